@@ -69,7 +69,7 @@ pub(crate) struct Args {
     /// Another flag for `latitude start`; may be repeated
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, help_heading = "Cluster")]
     pub start_flag: Vec<String>,
-    /// Plant a bug that the checks must find: for 3 seconds before each fault `power`, syncs do nothing
+    /// Inject a bug that the checks must find: for 3 seconds before each fault `power`, syncs do nothing
     #[arg(long, conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub skip_syncs: bool,
     /// Keep all nodes on loopback, even as root

@@ -10,7 +10,7 @@
 //! Elle's `rw-register` knows only `:r` and `:w`, and that a key begins as `nil`:
 //! - A conditional write that took effect is a read and a write.
 //! - An answer does not say which delete it shows. So a key that was ever deleted has neither deletes nor reads
-//!   of `nil` here; its values are still judged.
+//!   of `nil` here; its values are still checked.
 //!
 //! Lists are for its `list-append`. It has no checker for the other types, which are here as they were recorded.
 //!

@@ -16,7 +16,7 @@
 //! - In the end all replicas are equal, and every acknowledged write is there or was replaced.
 //!
 //! In counters every acknowledged add is counted exactly once. In sets no element is lost, comes back, or
-//! appears without an add; fields of maps, flags and siblings are judged as elements too. All replicas are equal.
+//! appears without an add; fields of maps, flags and siblings are checked as elements too. All replicas are equal.
 
 use std::collections::BTreeSet;
 use std::fmt;

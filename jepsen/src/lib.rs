@@ -1,10 +1,10 @@
-//! Latitude judged on real processes, disks and networks.
+//! Latitude checked on real processes, disks and networks.
 //!
 //! ```text
 //!   Load: clients of a workload ─▶ nodes ◀─ Nemesis: faults
 //!     │                                        │
 //!     └──────────▶ history (JSON lines) ◀──────┘
-//!                    ├─▶ judge (latitude-checker) ─▶ verdict
+//!                    ├─▶ checker (latitude-checker) ─▶ verdict
 //!                    ├─▶ report (one HTML file)
 //!                    └─▶ edn (for Elle and Knossos)
 //! ```

@@ -74,7 +74,7 @@ struct Shared {
     value_next: AtomicI64,
     phase: AtomicUsize,
     ok: [AtomicU64; 3],
-    /// Reads that a replica answered by its closed time, without asking the leader.
+    /// Reads that a replica answered by its closed timestamp, without asking the leader.
     by_closed_time: AtomicU64,
     /// Local writes that were acknowledged during the fault, by region.
     taken_during: BTreeMap<String, AtomicU64>,
@@ -234,7 +234,7 @@ impl Load {
         self.shared.handed_on.load(Ordering::SeqCst)
     }
 
-    /// The number of reads that a replica answered by its closed time.
+    /// The number of reads that a replica answered by its closed timestamp.
     pub fn by_closed_time(&self) -> u64 {
         self.shared.by_closed_time.load(Ordering::SeqCst)
     }

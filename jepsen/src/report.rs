@@ -47,7 +47,7 @@ pub enum Verdict {
     Valid,
     /// At least one was broken.
     Invalid,
-    /// No promise was found broken, but not all could be judged.
+    /// No promise was found broken, but not all could be checked.
     Unknown,
 }
 

@@ -1,4 +1,4 @@
-//! A planted bug that only real processes, disks and a power failure show.
+//! An injected bug that only real processes, disks and a power failure show.
 
 use std::process::Command;
 

@@ -1,6 +1,6 @@
 //! Is the whole store causally convergent (CCv)?
 //!
-//! An operation's *past* is what its session did and saw before, and the pasts of that. There must be
+//! An operation's *causal past*, or past, is what its session did and saw before, and the pasts of that. There must be
 //! ONE order of all writes that contains the past of each, such that every read returns the last write of
 //! its key, in that order, among those in its past; absent if there is none, or if it is a delete. Sessions
 //! may see writes at different times; they never see an effect without its causes, and never disagree on
@@ -28,7 +28,7 @@
 //!   the log's writes and their own session's (tokens included), but not a local write that the session
 //!   merely saw: it may not be folded yet. What they saw is in the past of what follows, like any read.
 //! - *Eventual* reads promise nothing: they are left out, except that every value they return was written.
-//!   *Eventual* writes carry no past: a session that sees one need not see more. But the later operations of
+//!   *Eventual* writes carry no dependencies: a session that sees one need not see more. But the later operations of
 //!   the writer's session have it in their past, and it is above what this session wrote to its key before.
 //! - A write of unknown outcome happened if an operation saw it, with the past of its session; otherwise it
 //!   does not matter. A failed write never happened: to see it is [`Pattern::ThinAirRead`].
@@ -66,7 +66,7 @@ pub enum Verdict {
     Causal,
     /// There is none.
     Violation(Pattern, Violation),
-    /// The history could not be judged.
+    /// The history could not be checked.
     Unknown(Doubt),
 }
 
@@ -85,7 +85,7 @@ pub enum Pattern {
     CyclicCF,
 }
 
-/// Why a history could not be judged.
+/// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
     /// This operation may have found any of several deletes, and there were too many combinations to try.
@@ -116,12 +116,12 @@ pub enum Doubt {
     },
 }
 
-/// A verdict, and the size of what was judged.
+/// A verdict, and the size of what was checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was judged.
+    /// How much was checked.
     pub counts: Counts,
 }
 
@@ -138,7 +138,7 @@ impl Default for Budget {
     }
 }
 
-/// Judges every operation of a history.
+/// Checks every operation of a history.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
 }
@@ -204,7 +204,7 @@ fn is_right(program: &Program<'_>, nulls: &mut Nulls<'_>) -> bool {
     outcome.is_ok_and(|walked| walk::cyclic(program, &sources, &walked.replaced).is_none())
 }
 
-/// Judges with one explanation of the absent keys.
+/// Checks with one explanation of the absent keys.
 fn attempt(program: &Program<'_>, nulls: &mut Nulls<'_>) -> Result<(), (Pattern, Violation)> {
     let (sources, outcome) = walk::walk(program, nulls, &[]);
     let explain = Explain::new(program).with_sources(&sources);
@@ -253,7 +253,7 @@ impl fmt::Display for Doubt {
             ),
             Self::WrittenTwice { key, lines: (one, other) } => write!(
                 f,
-                "key {key}: lines {one} and {other} left the same value, and nobody knows which was seen"
+                "key {key}: lines {one} and {other} left the same value, and it is unknown which was seen"
             ),
             Self::NotARegister { line, text } => {
                 write!(f, "line {line}: `{text}` is no single operation of a register")

@@ -17,7 +17,7 @@ use crate::History;
 use crate::history::{MicroOp, Operation, Outcome, Value};
 use crate::promise::{Broken, Doubt, Report, violation};
 
-/// Judges every final read of a history.
+/// Checks every final read of a history.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations())
 }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_judge_agrees_with_every_pair() {
+    fn the_checker_agrees_with_every_pair() {
         let (mut kept, mut broken) = (0, 0);
         for seed in 0..5_000 {
             let mut numbers = Numbers(seed);

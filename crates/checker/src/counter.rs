@@ -18,7 +18,7 @@
 //!
 //! An addition within bounds goes through the log, and counts if it succeeded. An addition that returns the new sum is
 //! one operation of two steps: `add`, and a read that includes the addition. An absent counter is 0. A history in which
-//! a counter is deleted cannot be judged yet: a delete ends some additions, and not others.
+//! a counter is deleted cannot be checked yet: a delete ends some additions, and not others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ use crate::promise::{Broken, Doubt, Report, violation};
 use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 
-/// Judges every counter of a history; operations that name no level are strict.
+/// Checks every counter of a history; operations that name no level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }

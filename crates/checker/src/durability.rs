@@ -16,7 +16,7 @@
 //! If a value was written several times, or the key is absent, the read may have seen any write that left this state. A
 //! read may show a write of unknown outcome, but need not. Final reads are marked by the harness and begin when
 //! everything else has returned; a write that returns later is not required either. Only keys with final reads can be
-//! judged; if a key that was written has none, the verdict is at best unknown.
+//! checked; if a key that was written has none, the verdict is at best unknown.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -27,7 +27,7 @@ use crate::promise::{Broken, Doubt, Report, violation};
 use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 
-/// Judges every final read of a history; operations that name no level are strict.
+/// Checks every final read of a history; operations that name no level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }

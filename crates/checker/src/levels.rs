@@ -8,9 +8,9 @@ use crate::history::{MicroOp, Operation};
 /// The level that an operation asked for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
-    /// Any node accepts and answers it; it carries no past.
+    /// Any node accepts and answers it; it carries no dependencies.
     Eventual,
-    /// Any node accepts it, with its session's past.
+    /// Any node accepts it, with its session's dependencies.
     Causal,
     /// Through the log; reads may be old.
     Sequential,

@@ -51,7 +51,7 @@ pub enum Verdict {
     Linearizable,
     /// There is none for this key.
     Violation(Violation),
-    /// No key was found in violation, but this one could not be judged.
+    /// No key was found in violation, but this one could not be checked.
     Unknown {
         /// The key.
         key: String,
@@ -60,7 +60,7 @@ pub enum Verdict {
     },
 }
 
-/// Why a key could not be judged.
+/// Why a key could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
     /// The search visited as many configurations as its budget allows.
@@ -74,12 +74,12 @@ pub enum Doubt {
     },
 }
 
-/// A verdict, and the size of what was judged.
+/// A verdict, and the size of what was checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was judged.
+    /// How much was checked.
     pub counts: Counts,
 }
 
@@ -97,12 +97,12 @@ impl Default for Budget {
     }
 }
 
-/// Judges every operation of a history.
+/// Checks every operation of a history.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
 }
 
-/// Judges operations of one history, in the order of their invocations. A caller whose history mixes levels
+/// Checks operations of one history, in the order of their invocations. A caller whose history mixes levels
 /// leaves out reads of weaker levels.
 pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
     Report { verdict: verdict(operations, budget), counts: Counts::of(operations) }
@@ -138,7 +138,7 @@ pub(crate) fn by_key<'a>(
     keys
 }
 
-/// Judges one key with the cheapest method that can.
+/// Checks one key with the cheapest method that can.
 fn judge(key: &str, operations: &[&Operation], budget: Budget) -> Result<Option<Violation>, Doubt> {
     match Kind::of(key, operations)? {
         Kind::Register => {

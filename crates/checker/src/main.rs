@@ -1,4 +1,4 @@
-//! `latitude-checker [--level LEVEL] [--check CHECK] FILE...` judges recorded histories.
+//! `latitude-checker [--level LEVEL] [--check CHECK] FILE...` checks recorded histories.
 //!
 //! Without `--check` a history is checked against its level:
 //! - `strict`, the default: every key, a register, counter or list, is linearizable, and its versions do not go
@@ -11,7 +11,7 @@
 //! show every acknowledged write), `convergence` (the final reads are the same on all nodes).
 //!
 //! Exit status: 0 if every file is as consistent as asked, 1 if one is not, else 2 if one could not be read or
-//! judged, or if the arguments are wrong.
+//! checked, or if the arguments are wrong.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     for file in files {
         let (status, text) = judge(asked, &file);
         say(&format!("{}: {text}", file.to_string_lossy()));
-        // A violation outweighs a file that could not be judged.
+        // A violation outweighs a file that could not be checked.
         if worst != VIOLATION && status != HOLDS {
             worst = status;
         }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use crate::history::Operation;
 
-/// Prints the verdict on a history, and the number of operations judged per second.
+/// Prints the verdict on a history, and the number of operations checked per second.
 #[expect(
     clippy::disallowed_methods,
     reason = "it measures this machine, and nothing depends on it"

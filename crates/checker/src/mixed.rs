@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A local write that never had an effect is left out: no answer of the log shows it. The checkers of the log
-//! then judge these histories like any other. Without an observer of the log, as with real processes, the
+//! then check these histories like any other. Without an observer of the log, as with real processes, the
 //! strict projection is still possible ([`shown`]).
 //!
 //! Source: contract 1.1, and 1.2 rules 2 to 4.

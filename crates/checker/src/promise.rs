@@ -12,14 +12,14 @@ pub enum Verdict {
     Kept,
     /// The promise is broken.
     Violation(Violation),
-    /// The history could not be judged.
+    /// The history could not be checked.
     Unknown(Doubt),
 }
 
-/// Why a history could not be judged.
+/// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// An operation of another type than the one judged, or with several steps.
+    /// An operation of another type than the one checked, or with several steps.
     NotOfType {
         /// The line of its invocation.
         line: usize,
@@ -56,12 +56,12 @@ pub enum Doubt {
     },
 }
 
-/// A verdict, and the size of what was judged.
+/// A verdict, and the size of what was checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was judged.
+    /// How much was checked.
     pub counts: Counts,
 }
 
@@ -133,7 +133,7 @@ impl fmt::Display for Doubt {
             Self::Level { line, level } => write!(f, "line {line}: there is no level {level}"),
             Self::WrittenTwice { key, lines: (one, other) } => write!(
                 f,
-                "key {key}: lines {one} and {other} left the same value, and nobody knows which was seen"
+                "key {key}: lines {one} and {other} left the same value, and it is unknown which was seen"
             ),
             Self::NoFinalReads => f.write_str("there are no final reads"),
             Self::NotReadAtTheEnd { key, node: None } => write!(f, "key {key} has no final read"),

@@ -272,7 +272,8 @@ fn name(key: usize) -> String {
     format!("k{key}")
 }
 
-/// Returns the answer to an operation, `None` for a mismatch, and the stamp of the write that it found or made.
+/// Returns the answer to an operation, `None` for a mismatch, and the commit timestamp of the write that it found or
+/// made.
 fn perform(
     store: &mut Store,
     op: &MicroOp,
@@ -317,7 +318,7 @@ fn perform(
         _ => return (None, held_stamp),
     };
     let origin = if log { log_origin } else { replica };
-    // A stamp is above the session's past; in the log it is also above everything in base.
+    // A commit timestamp is above the session's past; in the log it is also above everything in base.
     let above = if log { held_stamp.map_or(0, |stamp| stamp[0]) } else { 0 };
     let last = store.streams[origin].last().map_or(0, |write| write.stamp[0]);
     let stamp = [session.time.max(above).max(last) + 1, origin as u64 + 1];

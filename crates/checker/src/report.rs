@@ -1,4 +1,4 @@
-//! What a checker shows to people: the contradicting lines, and the size of what was judged.
+//! What a checker shows to people: the contradicting lines, and the size of what was checked.
 
 use std::fmt;
 
@@ -84,7 +84,7 @@ impl fmt::Display for Cited {
     }
 }
 
-/// The size of what was judged.
+/// The size of what was checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Operations that took effect.

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Unlike linearizability this is not local: keys that fit one by one need not fit together. So the whole
-//! store is judged at once.
+//! store is checked at once.
 //!
 //! What counts:
 //! - A session is a process. `token_from` says that the process took over another's token: everything that
@@ -25,13 +25,13 @@
 //!   `token_from`; otherwise it is a new session.
 //! - A failed operation did not happen, but what follows it in its session still follows what precedes it.
 //! - An operation at a weaker level promises nothing here: its reads are left out. Its writes enter the order
-//!   where they are folded, which these checkers cannot judge: they report that.
+//!   where they are folded, which these checkers cannot decide: they report that.
 //!
-//! There are two methods. By versions: replies with log stamps reveal the order of the writes, and then the
+//! There are two methods. By versions: replies with commit timestamps reveal the order of the writes, and then the
 //! question is decided exactly in O(n log n). By search: exact without versions, for small histories. A
 //! history of [`litmus`] programs is small enough.
 //!
-//! HAZARD: the versions must be those of the *values* (stamps of the writes that left them), comparable
+//! HAZARD: the versions must be those of the *values* (commit timestamps of the writes that left them), comparable
 //! over all ranges. A log index, or the last index applied where a read was served, is neither.
 //!
 //! Sources: Lamport, "How to make a multiprocessor computer" (1979) for the definition; Gibbons and
@@ -61,13 +61,13 @@ pub use crate::linearizable::Budget;
 pub enum Verdict {
     /// There is a legal order. It was found, so this holds even if the versions are wrong.
     Sequential,
-    /// There is none; or, if judged by versions, none that agrees with them.
+    /// There is none; or, if checked by versions, none that agrees with them.
     Violation(Violation),
-    /// The history could not be judged.
+    /// The history could not be checked.
     Unknown(Doubt),
 }
 
-/// Why a history could not be judged.
+/// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
     /// The search visited as many configurations as its budget allows.
@@ -99,18 +99,18 @@ pub enum Method {
     Search,
 }
 
-/// A verdict, how it was reached, and the size of what was judged.
+/// A verdict, how it was reached, and the size of what was checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
     /// The method. `None`: the history is not one of registers.
     pub method: Option<Method>,
-    /// The size of what was judged.
+    /// The size of what was checked.
     pub counts: Counts,
 }
 
-/// Judges every operation of a history: by versions if every reply that should carry one does, otherwise, or
+/// Checks every operation of a history: by versions if every reply that should carry one does, otherwise, or
 /// if the versions leave it open, by search.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
@@ -123,7 +123,7 @@ pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
 }
 
 /// As [`check_operations`], for a history with local writes. `folded` has the places of those that had an
-/// effect in the log; they are judged with the rest.
+/// effect in the log; they are checked with the rest.
 pub fn check_mixed(operations: &[Operation], folded: &[Folded], budget: Budget) -> Report {
     let Mixed { operations, local } = Mixed::new(operations, folded);
     report_of(Program::mixed(&operations, &local), &operations, budget, Trust::Versions)
@@ -230,7 +230,7 @@ impl fmt::Display for Doubt {
                 write!(f, "line {line}: `{text}` is no single operation of a register")
             }
             Self::Level { line, level } => {
-                write!(f, "line {line}: nobody knows the place of an operation at level {level}")
+                write!(f, "line {line}: the place of an operation at level {level} is unknown")
             }
         }
     }

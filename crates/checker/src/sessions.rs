@@ -19,9 +19,10 @@
 //!   writes follow reads).
 //!
 //! What counts: eventual reads are not checked. A session that has seen an eventual write need not see more (the write
-//! carries no past), but the writer's own session has to see it. Strict and sequential reads see only the log, and need
-//! not show local writes that their session merely saw. No read has to show an unknown write, but a session that saw
-//! one has seen what the writer's session did before. The causal checker finds failed writes and values from thin air.
+//! carries no dependencies), but the writer's own session has to see it. Strict and sequential reads see only the log,
+//! and need not show local writes that their session merely saw. No read has to show an unknown write, but a session
+//! that saw one has seen what the writer's session did before. The causal checker finds failed writes and values from
+//! thin air.
 //!
 //! Cheaper than [`causal`](crate::causal), and it names the broken guarantee; but it looks at most one
 //! session further, so a history that keeps all four may still not be causal.
@@ -56,7 +57,7 @@ pub enum Guarantee {
     WritesFollowReads,
 }
 
-/// Judges every session of a history; operations that name no level are causal.
+/// Checks every session of a history; operations that name no level are causal.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Causal)
 }

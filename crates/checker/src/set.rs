@@ -34,7 +34,7 @@ use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 use steps::{ON, added, elements, removed};
 
-/// Judges every set of a history; operations that name no level are strict.
+/// Checks every set of a history; operations that name no level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }
@@ -203,7 +203,7 @@ fn judge_read(
             return Some(violation("an element twice in a set", &[operation], why));
         }
         let Some(element) = set.get(&value) else {
-            let why = format!("line {line} answered {value}, which nobody ever added");
+            let why = format!("line {line} answered {value}, which no client ever added");
             return Some(violation("a phantom element", &[operation], why));
         };
         let additions = || element.additions.iter().filter(|&&at| known.may_show(read, at));

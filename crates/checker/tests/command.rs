@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Judges files below `tests/histories`; returns the exit status and the output.
+/// Checks files below `tests/histories`; returns the exit status and the output.
 fn run(files: &[&str]) -> (Option<i32>, String) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories");
     let mut command = Command::new(env!("CARGO_BIN_EXE_latitude-checker"));
@@ -29,7 +29,7 @@ fn a_linearizable_history_exits_with_0() {
 }
 
 #[test]
-fn a_violation_exits_with_1_whatever_the_other_files_are() {
+fn a_violation_exits_with_1_regardless_of_the_other_files() {
     let (status, said) = run(&[GOOD, BAD, NO_HISTORY]);
     assert!(said.contains("key k: a value from thin air"), "{said}");
     assert_eq!(status, Some(1));
@@ -82,7 +82,7 @@ fn an_order_that_two_observers_do_not_share_exits_with_1_at_level_sequential() {
 #[test]
 fn what_the_level_cannot_judge_exits_with_2() {
     let (status, said) = run(&["--level", "sequential", STALE, LOCAL]);
-    assert!(said.contains("unknown\nline 1: nobody knows the place"), "{said}");
+    assert!(said.contains("unknown\nline 1: the place of an operation"), "{said}");
     assert_eq!(status, Some(2));
 }
 

@@ -29,7 +29,7 @@ fn causal_verdict(history: &History) -> (String, causal::Verdict) {
     (format!("{}\n{}\n", report.counts, report.verdict), report.verdict)
 }
 
-/// Judges the histories whose names begin with that of a promise.
+/// Checks the histories whose names begin with that of a promise.
 fn promises(
     kind: &str,
     name: &str,
@@ -43,7 +43,7 @@ fn promises(
         .expect("the histories are there to be read")
 }
 
-/// Judges every history below `tests/histories/<kind>`, compares the verdict with the text file beside it and
+/// Checks every history below `tests/histories/<kind>`, compares the verdict with the text file beside it and
 /// returns the verdicts. To see what changed, write the new texts with `UPDATE_EXPECTED=1`, and read the
 /// difference before committing it.
 fn verdicts<V>(

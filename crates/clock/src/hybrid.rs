@@ -35,7 +35,7 @@ const COUNTER_MAX: u32 = 1 << 21;
 ///   physical ≲ clock ≤ bound (on disk) ≤ clock + reserve
 /// ```
 ///
-/// The life of a bound: [`HybridClock::bound_to_persist`] → write and sync it → [`HybridClock::raise_bound`];
+/// The steps of a bound: [`HybridClock::bound_to_persist`] → write and sync it → [`HybridClock::raise_bound`];
 /// about every [`BOUND_REFILL`], and after a [`ClockError::BeyondBound`]. A clock that has just started has
 /// no reserve: it returns no timestamp before the first raise.
 pub struct HybridClock {

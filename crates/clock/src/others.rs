@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_ahead_moves_nobody_and_a_majority_does() {
+    fn one_that_is_ahead_moves_no_other_clock_and_a_majority_does() {
         let time = |others: &[i64], own, size| {
             let told = |ahead: &i64| OtherClocks { time_ahead_us: *ahead, ..wall(0) };
             majority_time(&others.iter().map(told).collect::<Vec<_>>(), own, size)

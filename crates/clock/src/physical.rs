@@ -9,7 +9,7 @@ pub trait PhysicalClock: Send + Sync + 'static {
     /// The time of day: microseconds since the Unix epoch. May jump either way.
     fn wall_us(&self) -> u64;
 
-    /// Microseconds since a fixed moment in this process's life. Never goes back, and is independent of the
+    /// Microseconds since a fixed moment in this process's run. Never goes back, and is independent of the
     /// time of day.
     fn monotonic_us(&self) -> u64;
 }

@@ -37,7 +37,7 @@ enum Command {
     Merge { time: String },
     /// Receives a message from a node as its clocks stand.
     Receive { from: String },
-    /// Judges a client's time.
+    /// Checks a client's time.
     Admit { time: String },
     /// Time passes everywhere.
     Pass { ms: u64 },

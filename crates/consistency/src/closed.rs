@@ -1,15 +1,15 @@
-//! Closed times: the time up to which a replica knows everything in its range's log.
+//! Closed timestamps: the time up to which a replica knows everything in its range's log.
 //!
 //! ```text
 //!   leader, one section:  c = clock ──▶ round to a quorum ──▶ all given ≤ c applied at L ──▶ (L, c)
 //!   any replica:          applied ≥ L  ⇒  every entry stamped ≤ c is in what it has applied
 //! ```
 //!
-//! INV-4: (L, c) is published only if c is below every stamp that was given and is not in the log at L, the
+//! INV-4: (L, c) is published only if c is below every commit timestamp that was given and is not in the log at L, the
 //! range is not frozen below c, and a quorum of the effective configuration answered, without a higher vote,
 //! messages of the leader's vote that were sent when its clock was at c. Quorums intersect and clocks only
-//! rise, so every later leader stamps above c: this assumes nothing about clock skew. An applied stamp is
-//! closed by itself, because stamps rise in a log (INV-3).
+//! rise, so every later leader timestamps above c: this assumes nothing about clock skew. An applied commit timestamp
+//! is closed by itself, because commit timestamps rise in a log (INV-3).
 //!
 //! Source: closed timestamps of CockroachDB (follower reads) and safe time of Spanner, with an election
 //! quorum instead of a lease.
@@ -19,7 +19,7 @@ use std::time::Duration;
 use latitude_probe::Mark;
 use latitude_types::{NodeId, Stamp, Timestamp};
 
-/// The most closed times that wait to be reached: the newest are kept.
+/// The most closed timestamps that wait to be reached: the newest are kept.
 const AHEAD_MAX: usize = 8;
 
 /// A place in a range's log, for comparison.
@@ -51,7 +51,7 @@ impl Closed {
     }
 }
 
-/// The closed times that one replica knows.
+/// The closed timestamps that one replica knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClosedTimes {
     /// The largest time that is reached by what is applied.
@@ -77,7 +77,7 @@ impl ClosedTimes {
         }
     }
 
-    /// The largest closed time that a replica which has applied up to `applied` has reached.
+    /// The largest closed timestamp that a replica which has applied up to `applied` has reached.
     pub fn reached(&mut self, applied: LogPlace) -> Option<Closed> {
         let count = self.ahead.partition_point(|closed| closed.at <= applied);
         if count < self.ahead.len() {
@@ -92,9 +92,9 @@ impl ClosedTimes {
     }
 }
 
-/// The place up to which a replica knows everything: `max(last applied stamp, closed)`.
+/// The place up to which a replica knows everything: `max(last applied commit timestamp, closed)`.
 pub fn closed_up_to(last_stamp: Stamp, closed: Option<Closed>) -> Stamp {
-    // Every stamp with this time, of any node, is below the stamps of later leaders.
+    // Every commit timestamp with this time, of any node, is below the commit timestamps of later leaders.
     let end = closed.map(|closed| Stamp { time: closed.time, node: NodeId(u32::MAX) });
     last_stamp.max(end.unwrap_or(Stamp::ZERO))
 }
@@ -106,8 +106,8 @@ pub fn may_close(time: Timestamp, freeze: Option<Timestamp>) -> bool {
 
 /// The largest possible staleness of an answer.
 ///
-/// With a closed time that was requested, it is the time since the request, without any clock skew. Otherwise
-/// it is computed from the clock and the last applied stamp, which needs clocks to be within `max_offset` of
+/// With a closed timestamp that was requested, it is the time since the request, without any clock skew. Otherwise
+/// it is computed from the clock and the last applied commit timestamp, which needs clocks to be within `max_offset` of
 /// each other (pitfall 28): `None` if this node's clock is known not to be.
 ///
 /// - `now`: the monotonic clock that [`Closed::asked`] is of.
@@ -148,7 +148,7 @@ mod tests {
     }
 
     proptest! {
-        /// Even if some were dropped: a closed time is only returned if it was stated for a place that has
+        /// Even if some were dropped: a closed timestamp is only returned if it was stated for a place that has
         /// been reached, and the result never goes back.
         #[test]
         fn nothing_is_closed_before_its_place_is_reached(
@@ -231,7 +231,7 @@ mod tests {
         let ms = Duration::from_millis;
         let asked = Some(closed(1, 5, 40));
         assert_eq!(staleness(asked, ms(100), Stamp::ZERO, 0, None), Some(ms(60)));
-        // For a clock that is 10 s slow the last stamp is in the future, and not stale at all.
+        // For a clock that is 10 s slow the last commit timestamp is in the future, and not stale at all.
         let last = Timestamp::from_unix_ms(Timestamp::EPOCH_UNIX_MS + 20_000);
         let last = Stamp { time: last, node: NodeId(1) };
         let slow_us = (Timestamp::EPOCH_UNIX_MS + 10_000) * 1_000;

@@ -5,9 +5,10 @@
 //!                                     row kept ───────────────────────────┤ may be dropped
 //! ```
 //!
-//! The two ends meet: stamps rise, so once the last applied stamp has reached birth + 10 min every later copy of the id
-//! has a larger stamp, and apply refuses it. Copies of a local write come as deltas, which are never refused for their
-//! age once an origin has accepted them. So every origin that may still bring one must be folded that far.
+//! The two ends meet: commit timestamps rise, so once the last applied commit timestamp has reached birth + 10 min
+//! every later copy of the id has a larger commit timestamp, and apply refuses it. Copies of a local write come as
+//! deltas, which are never refused for their age once an origin has accepted them. So every origin that may still bring
+//! one must be folded that far.
 
 use latitude_types::{Error, OPERATION_ID_LIFETIME, Reason, Result, Timestamp};
 
@@ -40,8 +41,8 @@ impl OriginStatus {
     }
 }
 
-/// Whether a write born at `birth` may be accepted at `at`: a local write's position, or a log write's stamp.
-/// Apply checks this again with the stamp, but never for a folded delta.
+/// Whether a write born at `birth` may be accepted at `at`: a local write's origin timestamp, or a log write's commit
+/// timestamp. Apply checks this again with the commit timestamp, but never for a folded delta.
 ///
 /// # Errors
 ///
@@ -69,9 +70,9 @@ pub fn log_id_may_be_dropped(birth: Timestamp, last_stamp: Timestamp) -> bool {
 }
 
 /// Whether the row of a local write's id, or the record of a deleted key, may be dropped: when every origin
-/// that may still bring a copy is folded beyond the id's lifetime, and the last stamp is beyond it too.
+/// that may still bring a copy is folded beyond the id's lifetime, and the last commit timestamp is beyond it too.
 ///
-/// The stamp matters if there is no such origin, as in a log-only keyspace: the condition for "every origin"
+/// The commit timestamp matters if there is no such origin, as in a log-only keyspace: the condition for "every origin"
 /// alone would be true at once.
 pub fn local_id_may_be_dropped(
     birth: Timestamp,

@@ -14,19 +14,19 @@
 //! - A voter that still runs keeps its promise for L on its own clock. That is at least L(1−ρ), if clocks run at most ρ
 //!   apart, and the leader uses L(1−2ρ).
 //! - A voter that restarted has forgotten its promise, and is silent for L(1+ρ) on its own clock, which is L or more.
-//!   The leader counts only voters that have announced this in their current life, and only for messages that it sent
-//!   afterwards; and a node that stops keeping leases is silent once more at its next start. So whichever life of the
-//!   voter answered, the next one begins with a silence.
+//!   The leader counts only voters that have announced this in their current incarnation, and only for messages that it
+//!   sent afterwards; and a node that stops keeping leases is silent once more at its next start. So whichever
+//!   incarnation of the voter answered, the next one begins with a silence.
 //! - The other ρ is for a leader whose monotonic clock stood still, as it may while a virtual machine is paused:
 //!   [`LeaseRule::observe`] notices that wall and monotonic clock differ by more than L·ρ. Earlier acknowledgements no
 //!   longer count. The clocks are checked before *and after* the lease is checked ([`LeaseRule::grant`],
 //!   [`LeaseRule::still_holds`]), so that no pause goes unnoticed between the check and τ.
 //!
-//! A session that stands at a time s needs more: no later leader may stamp an entry at or below s, or the session would
-//! stand above an entry that it has not seen. Stamps of one range rise (INV-3), so it is enough that the range has
-//! applied a stamp of s or above; or that the quorum answered a message sent when the leader's clock was already at s:
-//! then every later leader's clock is (INV-4). An older acknowledgement is a lease for a read without a session, but
-//! not for this one.
+//! A session that stands at a time s needs more: no later leader may timestamp an entry at or below s, or the session
+//! would stand above an entry that it has not seen. Commit timestamps of one range rise (INV-3), so it is enough that
+//! the range has applied a commit timestamp of s or above; or that the quorum answered a message sent when the leader's
+//! clock was already at s: then every later leader's clock is (INV-4). An older acknowledgement is a lease for a read
+//! without a session, but not for this one.
 //!
 //! HAZARD: if the wall clock of a machine stands still together with the monotonic one, and is not corrected when the
 //! machine continues, this is not noticed. So leases are opt-in.
@@ -44,7 +44,7 @@ pub fn lease_usable(lease: Duration) -> Duration {
     lease - 2 * tolerance(lease)
 }
 
-/// How long a node is silent after its start if it, or its previous life, keeps leases of this length: L(1+ρ).
+/// How long a node is silent after its start if it, or its previous incarnation, keeps leases of this length: L(1+ρ).
 pub fn silence_after_start(lease: Duration) -> Duration {
     lease + tolerance(lease)
 }
@@ -74,10 +74,10 @@ impl ClockLook {
     }
 }
 
-/// What a voter's node has announced about its current life.
+/// What a voter's node has announced about its current incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Promise {
-    /// The number of the life: how often its store has been started.
+    /// The number of the incarnation: how often its store has been started.
     starts: u32,
     /// How long it keeps its promises, also across its next restart; zero: it does not.
     lease: Duration,
@@ -128,7 +128,7 @@ impl LeaseRule {
         self.observe(now);
         let promise = Promise { starts, lease, told_us: now.monotonic_us };
         match self.promises.get(&node) {
-            // A late message of an earlier life, or a repetition.
+            // A late message of an earlier incarnation, or a repetition.
             Some(known) if known.starts > starts => {}
             Some(known) if (known.starts, known.lease) == (starts, lease) => {}
             known => {
@@ -142,7 +142,7 @@ impl LeaseRule {
     }
 
     /// Whether a node may still be in the silence after its start, and would refuse a transfer: it was first
-    /// heard of in this life less than a silence ago.
+    /// heard of in this incarnation less than a silence ago.
     pub fn may_be_silent(&self, node: NodeId, now: ClockLook) -> bool {
         self.promises.get(&node).is_some_and(|promise| {
             let since = now.monotonic_us.saturating_sub(promise.told_us);
@@ -177,7 +177,7 @@ impl LeaseRule {
     }
 
     /// Whether this node may answer by lease for a range with these other voters, and how old the quorum's
-    /// acknowledgements may be. `stands` is the time of a session that no applied stamp of the range covers.
+    /// acknowledgements may be. `stands` is the time of a session that no applied commit timestamp of the range covers.
     pub fn grant(
         &mut self,
         others: impl IntoIterator<Item = NodeId>,
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_part_end_a_lease_until_it_is_earned_anew() {
+    fn clocks_that_part_end_a_lease_until_it_is_earned_again() {
         let mut rule = rule();
         assert_eq!(granted(&mut rule, at(5_000)), Some(800));
         // The monotonic clock stood still for a second.

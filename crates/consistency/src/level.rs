@@ -37,7 +37,7 @@ pub enum Route {
     /// One read-index round that starts after the read's arrival; answered when the replica has applied the
     /// resulting index.
     ReadIndex,
-    /// From a nearby replica, once its closed time has reached the session's.
+    /// From a nearby replica, once its closed timestamp has reached the session's.
     ClosedTime,
     /// Accepted durably by the nearest origin, and folded into the log later. A causal write waits until its
     /// session's dependencies are there.

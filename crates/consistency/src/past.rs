@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_a_range_that_shares_no_key_is_nobody_else_s_business() {
+    fn an_entry_of_a_range_that_shares_no_key_is_not_waited_for() {
         let (left, right) = (span("a", "m"), span("m", "z"));
         let known = |range| match range {
             LEFT => Some((Epoch(2), &left)),

@@ -1,5 +1,5 @@
 //! Reads of one range share rounds: strict ones ask a quorum for the commit index, sequential ones ask the
-//! leader for a closed time.
+//! leader for a closed timestamp.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,9 +32,9 @@ impl fmt::Display for RoundId {
 ///   join ──▶ waiting ──next_round──▶ in flight (≤ 4) ──completed──▶ answered once the index is applied
 /// ```
 ///
-/// A round asks for the current state: a quorum for the commit index, or the leader for a closed time. A read
+/// A round asks for the current state: a quorum for the commit index, or the leader for a closed timestamp. A read
 /// may use the answer of any round that *started* after the read arrived: everything acknowledged before the
-/// arrival was committed by then, and is below the closed time. So:
+/// arrival was committed by then, and is below the closed timestamp. So:
 ///
 /// - A read that arrives while rounds are in flight takes part in none of them.
 /// - A successful round also answers the reads of earlier rounds still in flight: it started after they did,
@@ -141,7 +141,7 @@ impl<W> Rounds<W> {
         NextRound::Starts(round)
     }
 
-    /// A round ended: with a state of its start or later (a commit index, a closed time), or with the reason
+    /// A round ended: with a state of its start or later (a commit index, a closed timestamp), or with the reason
     /// why it failed. A round that is not in flight affects no read.
     pub fn completed<T, E>(
         &mut self,
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_round_concerns_nobody() {
+    fn an_unknown_round_answers_no_read() {
         let mut rounds = unspaced(4);
         rounds.join("a");
         let round = start(&mut rounds, MS);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model that stamps every event with a step number: an answered read arrived before
+        /// Against a model that timestamps every event with a step number: an answered read arrived before
         /// the round that answered it started, and no read is lost or answered twice.
         #[test]
         fn a_round_answers_only_reads_that_arrived_before_it_started(

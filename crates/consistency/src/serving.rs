@@ -1,7 +1,7 @@
 //! Decides whether a replica may answer a read from its current base.
 //!
 //! ```text
-//!   a: last applied stamp        closed
+//!   a: last applied timestamp    closed
 //!   ───●───────────────────────────●──────▶ the one order of all log entries
 //!      └── the snapshot's place ───┘   s here or below: the answer stands at max(s, a)
 //!                                      s above: something below s may be missing
@@ -10,7 +10,7 @@
 //! Why the answers of all sessions fit into one order: the snapshot has every entry that will ever be stamped
 //! up to max(a, closed), and none above a. So the read may have any place from a to max(a, closed). It gets
 //! max(s, a), which is in this interval exactly if s is not above it. The session's next operation gets a
-//! place above that. Places in different ranges are comparable, because stamps are.
+//! place above that. Places in different ranges are comparable, because commit timestamps are.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ use crate::closed::{Closed, closed_up_to};
 /// What a replica knows at the moment of a snapshot of its base.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Known {
-    /// a: the stamp of the last entry in the snapshot.
+    /// a: the commit timestamp of the last entry in the snapshot.
     pub last_stamp: Stamp,
-    /// The closed time that was reached by what was applied *before* the snapshot was taken.
+    /// The closed timestamp that was reached by what was applied *before* the snapshot was taken.
     pub closed: Option<Closed>,
     /// The largest staleness of the snapshot, if it is proved without relying on clocks ([`Closed::age`]).
     pub staleness: Option<Duration>,
@@ -80,21 +80,22 @@ mod tests {
         Stamp { time: Timestamp(time), node: NodeId(1) }
     }
 
-    /// A log of one range, and its closed times: for each place, a time that no later entry reaches.
+    /// A log of one range, and its closed timestamps: for each place, a time that no later entry reaches.
     fn logs() -> impl Strategy<Value = Vec<(u64, u64)>> {
         prop::collection::vec((1u64..6, 0u64..6), 1..8)
     }
 
     proptest! {
         /// Compared with the definition, over two ranges: a session reads at replicas that have each applied
-        /// some prefix and know some of the closed times. Each answer has exactly the entries stamped at or
+        /// some prefix and know some of the closed timestamps. Each answer has exactly the entries stamped at or
         /// below some place, and those places never go down.
         #[test]
         fn the_answers_of_a_session_are_states_of_one_order(
             ranges in prop::collection::vec(logs(), 2),
             reads in prop::collection::vec((0usize..2, 0usize..9, any::<u16>()), 1..12),
         ) {
-            // Stamps rise by the first number of each pair; the second is how much further the time was closed.
+            // Commit timestamps rise by the first number of each pair; the second is how much further the time was
+            // closed.
             let logs: Vec<Vec<(u64, u64)>> = ranges.iter().map(|steps| {
                 let mut at = 0;
                 steps.iter().map(|(rise, beyond)| {

@@ -96,14 +96,14 @@ impl Token {
         self.stand_at(stamp);
     }
 
-    /// Notes a local write of the session, accepted by a node at this position.
+    /// Notes a local write of the session, accepted by a node at this origin timestamp.
     pub fn meet_own_write(&mut self, node: NodeId, position: Timestamp) {
         self.own.raise(node, position);
         self.past.seen.raise(node, position);
         self.meet_clock(position);
     }
 
-    /// Requires that a node's local writes up to this position are folded before the next strict or
+    /// Requires that a node's local writes up to this origin timestamp are folded before the next strict or
     /// sequential operation, though the session has neither made nor seen them.
     pub fn ask_folded(&mut self, node: NodeId, position: Timestamp) {
         self.own.raise(node, position);
@@ -114,15 +114,15 @@ impl Token {
     pub fn meet_past(&mut self, past: &Past) {
         self.past.join(past);
         self.meet_clock(self.past.seen.highest().max(self.past.log_highest().time));
-        // Every log stamp that a session sees, at any level, raises its place.
+        // Every commit timestamp that a session sees, at any level, raises its place.
         self.stand_at(past.log_highest());
     }
 
-    /// Drops local writes seen at or below these positions: every node shows them, and none forgets. The
+    /// Drops local writes seen at or below these origin timestamps: every node shows them, and none forgets. The
     /// session's own writes stay: held everywhere does not mean folded.
     ///
     /// Also drops log entries that every replica of their range has applied: `is_applied` tells that for a
-    /// range, an epoch and a stamp.
+    /// range, an epoch and a commit timestamp.
     pub fn forget_stable(
         &mut self,
         stable: &Positions,
@@ -134,7 +134,7 @@ impl Token {
     /// Joins two tokens of one session.
     ///
     /// # Errors
-    /// [`Reason::TokenForeign`] if they are of different clusters, or of two lives of one.
+    /// [`Reason::TokenForeign`] if they are of different clusters, or of two incarnations of one.
     pub fn join(&mut self, other: &Self) -> Result<(), Error> {
         if self.cluster != other.cluster {
             return Err(foreign(other.cluster, self.cluster));
@@ -214,7 +214,7 @@ impl Token {
     /// Decodes the token of a request to this cluster.
     ///
     /// # Errors
-    /// As [`Token::decode`]; [`Reason::TokenForeign`] for another cluster's, or another life's.
+    /// As [`Token::decode`]; [`Reason::TokenForeign`] for another cluster's, or another incarnation's.
     pub fn decode_for(bytes: &[u8], cluster: ClusterIdentity) -> Result<Self, Error> {
         let token = Self::decode(bytes)?;
         if token.cluster == cluster { Ok(token) } else { Err(foreign(token.cluster, cluster)) }

@@ -39,7 +39,7 @@ enum Command {
         #[arg(key)]
         index: Option<u64>,
     },
-    /// A replica applies its log up to an entry, as `term.index`, with this stamp.
+    /// A replica applies its log up to an entry, as `term.index`, with this commit timestamp.
     Apply {
         entry: String,
         #[arg(key)]
@@ -108,12 +108,12 @@ fn place(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
     Ok(LogPlace { term: term.parse()?, index: index.parse()? })
 }
 
-/// A stamp of node 1.
+/// A commit timestamp of node 1.
 fn stamp(ms: u64) -> Stamp {
     if ms == 0 { Stamp::ZERO } else { Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) } }
 }
 
-/// A stamp as the scripts show it.
+/// A commit timestamp as the scripts show it.
 fn shown(stamp: Stamp) -> String {
     let all = if stamp.node == NodeId(u32::MAX) { ", whichever node's" } else { "" };
     format!("{}{all}", stamp.time.ms())

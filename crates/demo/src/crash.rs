@@ -44,12 +44,12 @@ pub(crate) struct Crash {
     pub(crate) writes: Vec<Write>,
     /// Sequential reads of the ranges that the killed node led, from each other site, which began and ended
     /// while those ranges accepted no writes.
-    pub(crate) reads: BTreeMap<usize, Meanwhile>,
+    pub(crate) reads: BTreeMap<usize, OutageReads>,
 }
 
 /// Reads that were answered while writes were not.
 #[derive(Default)]
-pub(crate) struct Meanwhile {
+pub(crate) struct OutageReads {
     pub(crate) latencies: Latencies,
     /// The greatest possible age of the answers, as proved by their receipts.
     pub(crate) ages: Latencies,
@@ -91,7 +91,7 @@ pub(crate) async fn kill(
     victim: usize,
     progress: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<Crash> {
-    let writer = (0..world.sites.len()).find(|site| *site != victim).context("nobody is left")?;
+    let writer = (0..world.sites.len()).find(|site| *site != victim).context("no site is left")?;
     let log = Mutex::new(Vec::new());
     let stop = AtomicBool::new(false);
     let writers = (0..ranges.len()).map(|range| write(world, ranges, range, writer, &log, &stop));
@@ -112,7 +112,7 @@ pub(crate) async fn kill(
         back: BTreeMap::new(),
         others: Latencies::default(),
         writes: writes.into_iter().flatten().collect(),
-        reads: others.map(|site| (site, Meanwhile::default())).collect(),
+        reads: others.map(|site| (site, OutageReads::default())).collect(),
     };
     for (index, range) in ranges.iter().enumerate() {
         let after = log.iter().filter(|done| done.range == index && done.at > killed_at);
@@ -125,15 +125,15 @@ pub(crate) async fn kill(
             for read in of_range.filter(|read| {
                 gap.contains(&read.began) && gap.contains(&(read.began + read.latency))
             }) {
-                let meanwhile = crash.reads.entry(read.site).or_default();
-                meanwhile.latencies.add(read.latency);
-                read.age.into_iter().for_each(|age| meanwhile.ages.add(age));
+                let outage = crash.reads.entry(read.site).or_default();
+                outage.latencies.add(read.latency);
+                read.age.into_iter().for_each(|age| outage.ages.add(age));
             }
         }
     }
-    for (site, meanwhile) in &crash.reads {
+    for (site, outage) in &crash.reads {
         ensure!(
-            meanwhile.latencies.count() > 0,
+            outage.latencies.count() > 0,
             "no sequential read was answered in {} while {} was gone",
             world.sites[*site].region,
             world.name(victim)

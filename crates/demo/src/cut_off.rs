@@ -84,7 +84,7 @@ pub(crate) async fn show(
             });
             match found {
                 Some((bytes, receipt)) => {
-                    ensure!(bytes == value.as_bytes(), "{key} holds what nobody wrote");
+                    ensure!(bytes == value.as_bytes(), "{key} holds what no client wrote");
                     break (receipt.unwrap_or_default(), asked.elapsed());
                 }
                 None => ensure!(

@@ -88,7 +88,7 @@ impl Live {
             }
             sleep(PAUSE).await;
         }
-        unreachable!("nobody writes 2^64 numbers")
+        unreachable!("no client writes 2^64 numbers")
     }
 
     /// Waits until every key has been written.
@@ -116,7 +116,7 @@ impl Live {
             Some(bytes) => std::str::from_utf8(bytes)
                 .ok()
                 .and_then(|text| text.parse().ok())
-                .with_context(|| format!("{} holds what nobody wrote: {bytes:?}", key.name))?,
+                .with_context(|| format!("{} holds what no client wrote: {bytes:?}", key.name))?,
             None => 0,
         };
         let sent = key.sent.load(Ordering::Relaxed);

@@ -53,7 +53,8 @@ pub(crate) struct Row {
     by_followers: usize,
     /// The greatest possible age of the answers, as proved by their receipts.
     ages: Latencies,
-    /// How far the closed times of the answers lag behind. This can be measured here because all nodes share a clock.
+    /// How far the closed timestamps of the answers lag behind. This can be measured here because all nodes share a
+    /// clock.
     lags: Latencies,
 }
 

@@ -215,16 +215,16 @@ async fn kill_and_restart(
             seconds(last)
         ))?;
     }
-    for (site, meanwhile) in &reads {
+    for (site, outage) in &reads {
         let of = |some: &Latencies, percent| some.percentile(percent).map_or("–".into(), text);
         screen.text(format!(
             "until then {} of these ranges were answered in {}: half within {},\n\
              all within {}, and at most {} old",
-            count(meanwhile.latencies.count(), "sequential read"),
+            count(outage.latencies.count(), "sequential read"),
             world.sites[*site].region,
-            of(&meanwhile.latencies, 50),
-            of(&meanwhile.latencies, 100),
-            of(&meanwhile.ages, 100),
+            of(&outage.latencies, 50),
+            of(&outage.latencies, 100),
+            of(&outage.ages, 100),
         ))?;
     }
     if let (Some(p50), Some(most)) = (others.percentile(50), others.percentile(100)) {

@@ -14,7 +14,7 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Notes that a replica has applied everything up to this stamp. A late older report has no effect.
+    /// Notes that a replica has applied everything up to this commit timestamp. A late older report has no effect.
     pub fn hear(&mut self, range: RangeId, node: NodeId, stamp: Stamp) {
         let known = self.told.entry(range).or_default().entry(node).or_default();
         *known = stamp.max(*known);

@@ -43,7 +43,7 @@ impl Followers {
         *known = Told { shown, ..told };
     }
 
-    /// The nodes that durably hold this node's local write in a range at that position.
+    /// The nodes that durably hold this node's local write in a range at that origin timestamp.
     pub fn holders(
         &self,
         range: RangeId,

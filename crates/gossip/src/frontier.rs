@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   given, synced │ given, not synced yet │ not given
-//!   ──●───●───●───┼────●──────●───────────┼──────────▶ positions
+//!   ──●───●───●───┼────●──────●───────────┼──────────▶ origin timestamps
 //!                 D                       last given
 //! ```
 
@@ -10,21 +10,21 @@ use std::collections::VecDeque;
 
 use latitude_types::Timestamp;
 
-/// The position up to which every local write of this node is durable.
+/// The origin timestamp up to which every local write of this node is durable.
 ///
-/// The code that gives positions locks this, takes a position and a place in the write queue together, and
-/// writes in the order of the queue: so a sync covers a prefix.
+/// The code that gives origin timestamps locks this, takes an origin timestamp and a place in the write queue together,
+/// and writes in the order of the queue: so a sync covers a prefix.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Frontier {
-    /// Positions given and not synced yet, ascending.
+    /// Origin timestamps given and not synced yet, ascending.
     in_flight: VecDeque<Timestamp>,
-    /// The last position given, or a later time up to which no more are given.
+    /// The last origin timestamp given, or a later time up to which no more are given.
     last: Timestamp,
     durable: Timestamp,
 }
 
 impl Frontier {
-    /// Gives a position. Returns `false`, and gives nothing, if it is not above all earlier ones: then its
+    /// Gives an origin timestamp. Returns `false`, and gives nothing, if it is not above all earlier ones: then its
     /// time was not read under this lock.
     #[must_use]
     pub fn give(&mut self, position: Timestamp) -> bool {
@@ -44,9 +44,9 @@ impl Frontier {
         self.durable = self.durable.max(up_to.min(self.last));
     }
 
-    /// Guarantees that no position at or below `now` will be given, and returns the new frontier: `now` if
-    /// nothing is in flight, otherwise just below the first position in flight. `now` must be read from the
-    /// clock under the lock that positions are given under.
+    /// Guarantees that no origin timestamp at or below `now` will be given, and returns the new frontier: `now` if
+    /// nothing is in flight, otherwise just below the first origin timestamp in flight. `now` must be read from the
+    /// clock under the lock that origin timestamps are given under.
     pub fn lift(&mut self, now: Timestamp) -> Timestamp {
         self.last = self.last.max(now);
         let lifted = match self.in_flight.front() {
@@ -57,7 +57,7 @@ impl Frontier {
         self.durable
     }
 
-    /// The largest position given, or excluded by [`Frontier::lift`]: every later one is above it.
+    /// The largest origin timestamp given, or excluded by [`Frontier::lift`]: every later one is above it.
     pub fn last(&self) -> Timestamp {
         self.last
     }
@@ -79,7 +79,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Give,
-        /// The first of the positions in flight are synced, this many.
+        /// The first of the origin timestamps in flight are synced, this many.
         Sync(usize),
         Lift,
     }

@@ -13,7 +13,7 @@
 //! * INV-6: `W[range, o] = t` means that this replica holds durably, in base or overlay, every delta of o in
 //!   the range positioned ≤ t ([`Watermarks`]).
 //! * INV-7: a causal read shows the prefix V of each origin's stream whose causes are here ([`Visible`]).
-//! * Stable: tokens and pasts need not name what every node shows ([`Followers`]), nor what every replica of
+//! * Stable: tokens and dependencies need not name what every node shows ([`Followers`]), nor what every replica of
 //!   a range has applied of its log ([`Applied`]). [`Members`] tells which nodes must have it.
 //!
 //! Also here: whether a node is lost to most of the others ([`Silences`]).

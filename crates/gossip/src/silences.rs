@@ -1,7 +1,7 @@
 //! Which nodes do not hear which, as each of them reports: whether a node is lost to most of the others.
 //!
-//! One node that does not hear a leader may be the one that is cut off. If it stood for election it would depose a leader
-//! that serves the others well. So a leader counts as lost when a majority of the range's voters do not hear it.
+//! One node that does not hear a leader may be the one that is cut off. If it stood for election it would depose a
+//! leader that serves the others well. So a leader counts as lost when a majority of the range's voters do not hear it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

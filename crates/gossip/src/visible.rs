@@ -81,7 +81,7 @@ impl Visible {
     /// Shows everything whose dependencies are met. Returns whether that was anything new.
     ///
     /// - `own`: this node, whose stream is shown by [`Visible::show_own`].
-    /// - `logs_met`: whether every replica here has the log entries that a past names.
+    /// - `logs_met`: whether every replica here has the log entries that the dependencies name.
     pub fn advance(
         &mut self,
         own: NodeId,

@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_goes_on_where_somebody_has_it_if_the_base_has_what_is_before() {
+    fn a_stream_goes_on_where_a_sender_has_it_if_the_base_has_what_is_before() {
         let mut marks = Watermarks::default();
         assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(1)));
         marks.folded(RANGE, ORIGIN, Timestamp(10));
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_origin_s_mark_rises_and_is_waited_for_by_nobody() {
+    fn a_sealed_origin_s_mark_rises_and_is_not_waited_for() {
         let mut marks = Watermarks::default();
         marks.folded(RANGE, ORIGIN, Timestamp(10));
         marks.folded(RangeId(5), ORIGIN, Timestamp(30));

@@ -1,10 +1,10 @@
 //! Runs the scripts under `tests/scripts`: what a few nodes may report of their local writes, what they hold
 //! of each other's, and what they show.
 //!
-//! A command's prefix is the node, a letter. Positions and log times are bare numbers.
+//! A command's prefix is the node, a letter. Origin timestamps and log times are bare numbers.
 //!
 //! ```text
-//! x: give 100 r1 after="y@90 r3@50"  gives a position to a write in r1; it depends on y up to 90, and r3's log
+//! x: give 100 r1 after="y@90 r3@50"  timestamps a write in r1; it depends on y up to 90, and r3's log
 //! x: synced 100                      everything given up to there is on the disk
 //! x: lift 110                        guarantees that nothing at or below 110 will be given
 //! z: base r1 x=40 y=40               the base of r1 here has folded so far; this adds the range and its origins to z
@@ -12,7 +12,7 @@
 //! z: hear x from=40 to=100           a stretch of x's stream is stored and synced here; without from: where z would
 //!       ranges="r1 r2" dropped=r1@80 begin; without to: up to D. Of r1 x has dropped what is positioned up to 80
 //! z: hear x via=y                    the same by y, as far as y has it; if y lacks the beginning, z continues from
-//!                                    a later position, if it can
+//!                                    a later timestamp, if it can
 //! z: kept r1 x                       the part of x's stream in r1 that is stored completely, and W
 //! z: drop r1 x=80                    drops folded deltas up to there from the store
 //! z: leave r1                        the replica has left
@@ -49,7 +49,7 @@ struct Runner {
     nodes: BTreeMap<NodeId, Node>,
 }
 
-/// A node, and the local writes it has given positions to.
+/// A node, and the local writes it has given origin timestamps to.
 #[derive(Default)]
 struct Node {
     frontier: Frontier,
@@ -369,7 +369,7 @@ fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
     parts.map(|part| part.split_once('@').unwrap_or((part, "")))
 }
 
-/// Positions of nodes, and log times of ranges.
+/// Origin timestamps of nodes, and log times of ranges.
 fn past(text: &str) -> Result<Past> {
     let mut past = Past::default();
     for (of, at) in pairs(text) {

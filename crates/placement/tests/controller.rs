@@ -129,7 +129,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
-    fn every_change_ends_whatever_happens_on_the_way(
+    fn every_change_ends_despite_faults(
         voters in 1u32..=5, log_only in any::<bool>(), events in events()
     ) {
         let mut range = Range::new(voters, log_only);

@@ -7,7 +7,7 @@
 //!   find it is not worth much.
 //!
 //! This crate knows nothing of the others, and only counts and compares. A mark changes no behaviour: only
-//! tests read the counts. Without the feature a plant is the constant `false`.
+//! tests read the counts. Without the feature an injected bug is the constant `false`.
 //!
 //! Sources: `cov_mark` of rust-analyzer; `src/testing/marks.zig` of TigerBeetle; mutation testing.
 
@@ -17,5 +17,5 @@ mod plant;
 pub use mark::{Mark, Marks};
 pub use plant::Plant;
 
-/// Whether this build has planted bugs in it. No program with real data may have them.
+/// Whether this build has injected bugs in it. No program with real data may have them.
 pub const PLANTED: bool = cfg!(feature = "planted");

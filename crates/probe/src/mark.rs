@@ -38,27 +38,27 @@ marks! {
     IdRetired = "id-retired",
     /// Several entries are applied in one batch.
     BatchApplied = "batch-applied",
-    /// Entries of a leader that nobody else had are cut off.
+    /// A former leader's uncommitted entries are truncated.
     LogTruncated = "log-truncated",
     /// A leader that has not heard from a quorum lately takes no entry.
     ProposalWithoutQuorum = "proposal-without-quorum",
-    /// Another leader takes over while an entry is under way: nobody knows what became of it.
+    /// Another leader takes over while an entry is in flight, so its outcome is unknown.
     ProposalLost = "proposal-lost",
     /// A strict read finds that too few voters answer.
     RoundWithoutQuorum = "round-without-quorum",
     /// A lease is not relied on, because a quorum's acknowledgements are too old.
     LeaseTooOld = "lease-too-old",
-    /// A node that has just started refuses its vote, because its life before may have promised it.
+    /// A node that has just started refuses to vote, because its previous incarnation may have granted a lease.
     SilentVoteRefused = "silent-vote-refused",
     /// A replica may campaign from now on, a lease after its node's start.
     SilenceEnded = "silence-ended",
     /// A log is cut less than it could be, because a follower still reads it.
     LogCutWaits = "log-cut-waits",
-    /// A leader that closes a time waits for entries it has stamped before.
+    /// A leader that closes a timestamp waits for its earlier entries.
     SectionWaits = "section-waits",
     /// A session stands above what is applied, and the lease and its settled entries answer it all the same.
     LeaseAfterSettling = "lease-after-settling",
-    /// A strict read's session stands above what is applied, and a time is closed for it.
+    /// A strict read's session is ahead of the applied state, and the leader closes a timestamp for it.
     SessionClosesTime = "session-closes-time",
     /// A read has its index before the replica has applied it.
     ReadWaitsForApply = "read-waits-for-apply",
@@ -72,9 +72,9 @@ marks! {
     LeaderReadsStrictly = "leader-reads-strictly",
     /// A replica does not get to know enough for a session, and the read goes to another one.
     ReadMovedOn = "read-moved-on",
-    /// A closed time is known, and its place in the log is not applied here yet.
+    /// A closed timestamp is known, and its place in the log is not applied here yet.
     ClosedNotReached = "closed-not-reached",
-    /// The clock stands at its durable bound, and whoever wants a time waits for the disk.
+    /// The clock has reached its durable bound, and a request for a timestamp waits for the disk.
     BoundRaisedOnDemand = "bound-raised-on-demand",
     /// A client's time is further ahead than good clocks are, and is waited for.
     ClientTimeWaitedFor = "client-time-waited-for",
@@ -90,7 +90,7 @@ marks! {
     NodeUnfenced = "node-unfenced",
     /// Wall and monotonic clock have parted: no acknowledgement counts any more for a lease.
     ClocksParted = "clocks-parted",
-    /// A voter speaks in another life: what it promised in the last one counts no more.
+    /// A voter has a new incarnation, so the promises of its previous one no longer count.
     VoterRestarted = "voter-restarted",
     /// A leader that reads by its lease hands over.
     TransferUnderLease = "transfer-under-lease",
@@ -116,7 +116,7 @@ marks! {
     HintToDoubtful = "hint-to-doubtful",
     /// A client sends a write again, with the same id, that may have happened.
     RetriedUnknown = "retried-unknown",
-    /// A client has asked every replica in vain, and learns anew where they are.
+    /// No replica has served a client, and the client refreshes its routes.
     ReplicasAllAsked = "replicas-all-asked",
     /// A node is asked for a stream from where it does not keep it any more, or not yet.
     StreamRefused = "stream-refused",
@@ -124,9 +124,9 @@ marks! {
     StreamRelayed = "stream-relayed",
     /// Local writes arrive that the base has already, and are stored to be relayed.
     StreamBehindLog = "stream-behind-log",
-    /// A stream is followed from further on than where it ended, because its sender does not have what is between; the base does.
+    /// A stream resumes after a gap that its sender has dropped and the base includes.
     StreamGoesOnFurther = "stream-goes-on-further",
-    /// Local writes have arrived, and wait to be shown until what they follow is there.
+    /// Local writes have arrived, and stay invisible until their dependencies arrive.
     HeldAndNotShown = "held-and-not-shown",
     /// An entry folds from below what is folded, and only the rest of it counts.
     SegmentFoldedInPart = "segment-folded-in-part",

@@ -1,8 +1,8 @@
-//! Bugs that can be planted, each at a place where it could really have been made.
+//! Bugs that can be injected, each at a place where it could really have been made.
 
 macro_rules! plants {
     ($($(#[doc = $meaning:literal])+ $plant:ident = $name:literal,)+) => {
-        /// A bug that can be planted.
+        /// A bug that can be injected.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum Plant {
             $($(#[doc = $meaning])+ $plant,)+
@@ -40,15 +40,15 @@ plants! {
     AckBeforeSync = "ack-before-sync",
     /// A snapshot is sent without the ids of the writes in it.
     SnapshotWithoutIds = "snapshot-without-ids",
-    /// A write is stamped when it comes, before the section in which entries and closed times take their turns.
+    /// A write gets its commit timestamp on arrival, outside the section that orders entries and closed timestamps.
     StampOutsideSection = "stamp-outside-section",
-    /// A leader closes a time without a quorum having confirmed that it leads.
+    /// A leader closes a timestamp before a quorum has confirmed its leadership.
     ClosedWithoutQuorum = "closed-without-quorum",
-    /// What a replica without a vote acknowledges counts for the quorum that confirms a leader.
+    /// A learner's acknowledgement counts for the quorum that confirms a leader.
     LearnerCounted = "learner-counted",
     /// An answer that names a higher vote counts as an acknowledgement of the leader that is asking.
     AckWithoutVote = "acknowledged-without-vote",
-    /// A peer's clock is looked at, and not taken in.
+    /// A peer's clock is checked but not merged.
     PeerNotMerged = "peer-not-merged",
     /// The clock's bound is raised without being written.
     BoundNotPersisted = "bound-not-persisted",
@@ -58,21 +58,21 @@ plants! {
     SessionIgnored = "session-ignored",
     /// A sequential read takes the value from one snapshot of the store and its place in the log from a later one.
     TwoSnapshots = "two-snapshots",
-    /// A local write's position counts as durable as soon as it is given.
+    /// A local write's origin timestamp counts as durable as soon as it is given.
     PublishedEarly = "position-published-early",
     /// A subscription begins where the furthest range is, and a stretch behind a gap lifts the watermark all the same.
     LiftOverGap = "lift-over-gap",
-    /// A delta of another node is shown as soon as it is held, whatever it follows.
+    /// Another node's delta becomes visible before its dependencies.
     CausesIgnored = "causes-ignored",
     /// A causal read is answered without a look at what its session has seen.
     SeenIgnored = "seen-ignored",
     /// A strict or sequential operation does without its session's own local writes.
     OwnIgnored = "own-ignored",
-    /// A log write does not say what it follows.
+    /// A log write carries no dependencies.
     LogPastDropped = "log-past-dropped",
-    /// A leader goes on above what it has proposed to fold in vain, and a fold that begins above what is folded is applied.
+    /// A leader continues above a failed fold, and replicas apply a fold that begins after a gap.
     FoldGap = "fold-gap",
-    /// A leader proposes to fold from what is applied whatever is under way, and what is folded already is folded again.
+    /// A leader ignores folds in flight when it proposes the next, and replicas fold the overlap again.
     FoldTwice = "fold-twice",
     /// An overlay drops what has been proposed for folding, before it is folded.
     OverlayDropped = "overlay-dropped",
@@ -88,7 +88,7 @@ plants! {
     RelayForgets = "relay-forgets",
     /// A snapshot that is installed wipes local writes as well.
     InstallWipes = "install-wipes-overlay",
-    /// A node goes on taking local writes of a range after it has said up to where it took any.
+    /// A node accepts local writes of a range after it has reported its last one.
     SealIgnored = "seal-ignored",
     /// A local write that was sent again to another node counts again.
     CountedTwice = "retry-counted-twice",

@@ -228,7 +228,7 @@ impl ClientHost {
 
     /// Replaces the SDK by a new one, which knows only the address of node `at`, counted from 0 and wrapping
     /// around; `None`: the addresses of all nodes.
-    pub fn begin_anew(&mut self, at: Option<u32>) {
+    pub fn restart_client(&mut self, at: Option<u32>) {
         self.client = (self.build)(self.random.random(), at);
     }
 
@@ -543,7 +543,8 @@ impl Cluster {
         self.invariants.dropped(range);
     }
 
-    /// The local writes that won a register when they were folded: version, key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
+    /// timestamp.
     pub(crate) fn folded(&self) -> Vec<(WriteTime, Key, Content, Stamp)> {
         self.invariants.winners()
     }

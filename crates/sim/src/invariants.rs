@@ -5,7 +5,7 @@
 //!                             ├─ bound     INV-1  nothing is applied above the durable bound
 //!                             ├─ logs      INV-11 a replica goes once it is no member
 //!   both ─────────────────────├─ merged    INV-2  a question's clock comes before its effect, an answer's last
-//!                             ├─ stamps    INV-3  applied stamps rise
+//!                             ├─ stamps    INV-3  commit timestamps rise
 //!   client ── receipt ───────▶├─ closed    INV-4  what was closed stays closed
 //!   step ──── marks ─────────▶├─ frontier  INV-5  what is said of local writes is durable
 //!   wire ──── message ───────▶├─ held      INV-6  marks are over what is held
@@ -329,7 +329,8 @@ impl Invariants {
         (inner.logs.elections(), inner.closed.receipts())
     }
 
-    /// The local writes that won a register when they were folded: version, key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
+    /// timestamp.
     pub(crate) fn winners(&self) -> Vec<(WriteTime, Key, Content, Stamp)> {
         let inner = self.lock();
         // The rows show only what is left after an entry; the replay also has what the same entry replaced.

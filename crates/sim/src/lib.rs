@@ -5,7 +5,7 @@
 //!   seed ─┬─▶ Cluster ── turmoil ─┬─ node-1: Node::start ── ports: SimNet, SimClock, SimEngine, SlowFlush
 //!         │                       ├─ node-2: …                  │                       │
 //!         │                       └─ client-1: the SDK          ▼                       ▼
-//!         ├─▶ Workload ─▶ history ─▶ judge                    Trace                 Invariants
+//!         ├─▶ Workload ─▶ history ─▶ checker                  Trace                 Invariants
 //!         └─▶ faults, then none ─▶ everything must serve again
 //! ```
 //!

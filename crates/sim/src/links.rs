@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_breaks_this_end_and_wakes_whoever_waits_there() {
+    fn a_reset_breaks_this_end_and_wakes_its_waiting_tasks() {
         let (links, a, b): (_, Host, Host) = (Links::default(), "a".into(), "b".into());
         let here = links.connected(&a, &b);
         let there = links.connected(&b, &a);

@@ -71,7 +71,7 @@ struct Arguments {
     /// Prints the report of the seed as JSON.
     #[arg(long, requires = "seed")]
     json: bool,
-    /// Prints the names of the bugs that `PLANT` can plant in this build, one a line.
+    /// Prints the names of the bugs that `PLANT` can inject in this build, one a line.
     #[arg(long, exclusive = true)]
     plants: bool,
     /// Prints what nodes and clients log, filtered like `latitude_node=debug,openraft=info`.
@@ -204,7 +204,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
     worked.into_iter().collect::<Result<()>>()?;
     let (_, tally) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!("{}", tally.summary(begun.elapsed()));
-    // Fewer seeds need not hit every mark, and a planted bug may keep a run from some of them.
+    // Fewer seeds need not hit every mark, and an injected bug may keep a run from some of them.
     let owes_marks = !arguments.long
         && from == STANDARD.start
         && until.is_none_or(|until| until >= STANDARD.end);

@@ -2,7 +2,7 @@
 //! Then all nodes are healthy and must become equal.
 //!
 //! ```text
-//!   found, create ranges ─▶ faults of the plan ─▶ a quorum: served ─▶ all: served, equal ─▶ judged
+//!   found, create ranges ─▶ faults of the plan ─▶ a quorum: served ─▶ all: served, equal ─▶ checked
 //!                           └──── clients write and read all along ────────┘
 //! ```
 

@@ -5,14 +5,14 @@ use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-/// A check of a run. Its name is stable: tables of planted bugs and old reports name checks by it.
+/// A check of a run. Its name is stable: tables of injected bugs and old reports name checks by it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Check {
     /// No clock is above its durable bound.
     Bound,
     /// A request's clock is merged before it has an effect, and a reply's is read after everything that it reports.
     Merged,
-    /// Applied stamps rise.
+    /// Applied commit timestamps rise.
     Stamps,
     /// What was closed stays closed.
     Closed,
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_keeps_the_check_it_is_about_under_whatever_is_said_around_it() {
+    fn an_error_keeps_the_check_it_is_about_under_any_context() {
         let found = Check::Stamps.found("r4 applies 3 after 5");
         let plain = anyhow::Error::new(found.clone());
         assert_eq!(Violation::of(&plain), found);

@@ -438,7 +438,7 @@ impl Shared {
         let Character { workload, idles, home } =
             Character::draw(self.workload, at, &mut host.random);
         if home.is_some() {
-            host.begin_anew(home);
+            host.restart_client(home);
         }
         // Every other client uses only the element that all want, so that nothing else delays it.
         let is_after_one = workload.one_element && at % 2 == 1;
@@ -459,7 +459,7 @@ impl Shared {
                 false => log_level,
             };
             if host.random.random_range(0..10) < workload.forgets {
-                host.begin_anew(home);
+                host.restart_client(home);
             }
             // In a session of their own: in the client's session they would be causes that no checker knows.
             if is_after_one || host.random.random_range(0..10) < workload.typed {

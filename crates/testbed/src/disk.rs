@@ -96,7 +96,8 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Without a file system in the way, the directory can be removed. Its process is gone by now, or is being killed.
+        // Without a file system in the way, the directory can be removed. Its process is gone by now, or is being
+        // killed.
         let unmounted = std::process::Command::new("umount").arg("--lazy").arg(&self.at).status();
         if !unmounted.is_ok_and(|status| status.success()) {
             tracing::warn!("{} stays mounted", self.at.display());

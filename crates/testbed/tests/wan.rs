@@ -91,7 +91,7 @@ async fn a_region_reaches_its_own_nodes_directly_and_others_at_their_distance() 
 }
 
 #[tokio::test]
-async fn a_partition_parts_two_groups_whoever_dialled_and_heals() {
+async fn a_partition_parts_two_groups_in_both_directions_and_heals() {
     let (wan, _) = open().await;
     let mut across = [
         dial(&wan, EU, 1).await,
@@ -166,6 +166,6 @@ async fn distances_change_and_connections_reset_between_two_regions_only() {
 
 #[tokio::test]
 #[should_panic(expected = "there is no region mars")]
-async fn a_region_nobody_is_in_cannot_be_cut() {
+async fn an_empty_region_cannot_be_cut() {
     open().await.0.partition(&[EU], &["mars"]);
 }

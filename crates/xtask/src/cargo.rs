@@ -135,7 +135,7 @@ fn text(json: &Value) -> &str {
     json.as_str().unwrap_or_default()
 }
 
-/// Writes a file unless it already has this content, so that a new time stamp causes no rebuild. Returns
+/// Writes a file unless it already has this content, so that a new modification time causes no rebuild. Returns
 /// whether it wrote.
 pub(crate) fn write_if_different(path: &Path, content: &str) -> Result<bool> {
     if fs::read_to_string(path).is_ok_and(|old| old == content) {

@@ -1,4 +1,4 @@
-//! Plants bugs one after another and checks whether the general simulation finds them.
+//! Injects bugs one after another and checks whether the general simulation finds them.
 //!
 //! ```text
 //!   build latitude-sim once, with the feature `planted`
@@ -75,7 +75,7 @@ struct Caught {
     simulated: Duration,
 }
 
-/// Plants every bug. Fails if one is not found, or if a run without a bug fails.
+/// Injects every bug. Fails if one is not found, or if a run without a bug fails.
 pub(crate) fn planted(args: &[String]) -> Result<()> {
     let Arguments { only, limit } = Arguments::parse(args)?;
     let program = build()?;

@@ -16,7 +16,7 @@ use super::processes::{any, named, restart};
 use super::{all, defects};
 use crate::bed::Bed;
 
-/// The time before a power failure in which syncs do nothing, if that bug is planted. The kernel writes nothing
+/// The time before a power failure in which syncs do nothing, if that bug is injected. The kernel writes nothing
 /// back by itself so soon.
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
 

@@ -95,7 +95,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
 }
 
 /// Runs the checker on small histories, right and wrong, and compares it with the definition.
-fn judge_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tally {
+fn checker_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tally {
     let tally = Tally::default();
     let config = Config {
         cases: 5_000,
@@ -149,24 +149,24 @@ fn judge_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tally
 }
 
 #[test]
-fn the_judge_agrees_with_the_definition_on_causal_reads_and_writes() {
-    judge_agrees(PLAIN, CAUSAL);
+fn the_checker_agrees_with_the_definition_on_causal_reads_and_writes() {
+    checker_agrees(PLAIN, CAUSAL);
 }
 
 #[test]
-fn the_judge_agrees_with_the_definition_on_reads_and_writes_of_all_levels() {
-    judge_agrees(PLAIN, MIXED);
+fn the_checker_agrees_with_the_definition_on_reads_and_writes_of_all_levels() {
+    checker_agrees(PLAIN, MIXED);
 }
 
 #[test]
-fn the_judge_agrees_with_the_definition_on_every_causal_operation() {
-    let tally = judge_agrees(EVERYTHING, CAUSAL);
+fn the_checker_agrees_with_the_definition_on_every_causal_operation() {
+    let tally = checker_agrees(EVERYTHING, CAUSAL);
     assert!(tally.open.get() > 1_000, "{tally:?}");
 }
 
 #[test]
-fn the_judge_agrees_with_the_definition_on_every_operation_of_all_levels() {
-    let tally = judge_agrees(EVERYTHING, MIXED);
+fn the_checker_agrees_with_the_definition_on_every_operation_of_all_levels() {
+    let tally = checker_agrees(EVERYTHING, MIXED);
     assert!(tally.open.get() > 1_000, "{tally:?}");
 }
 
@@ -445,7 +445,7 @@ fn what_cannot_be_judged_is_unknown_and_says_why() {
     let twice = run(&[(0, write("x", 1)), (1, write("x", 1))]);
     assert_eq!(
         doubt(&twice),
-        "key x: lines 1 and 3 left the same value, and nobody knows which was seen"
+        "key x: lines 1 and 3 left the same value, and it is unknown which was seen"
     );
     let append = run(&[(0, MicroOp::Append { key: key(), value: 1 })]);
     assert_eq!(doubt(&append), "line 1: `x: append 1` is no single operation of a register");

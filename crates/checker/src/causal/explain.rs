@@ -47,7 +47,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         let finder = self.sources.iter().position(|&source| source == Source::Step(swap))?;
         let action = steps[swap].action?;
         let why = format!(
-            "line {} found {}, which only line {} could have left, by replacing {}; but nobody ever wrote \
+            "line {} found {}, which only line {} could have left, by replacing {}; but no client ever wrote \
              that",
             self.line(finder),
             show(action.leaves()?),

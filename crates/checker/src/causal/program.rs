@@ -21,7 +21,7 @@ use crate::session_order::{Place, SessionOrder};
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
     pub(super) source: &'a Operation,
-    /// Its effect on the register. `None`: none, or none that is judged.
+    /// Its effect on the register. `None`: none, or none that is checked.
     pub(super) action: Option<Action>,
     /// The number of the key, if `action` is something.
     pub(super) key: usize,

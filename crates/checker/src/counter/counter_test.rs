@@ -132,7 +132,7 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn the_judge_agrees_with_every_choice_of_what_is_possible() {
+fn the_checker_agrees_with_every_choice_of_what_is_possible() {
     let (mut kept, mut broken) = (0, 0);
     for seed in 0..6_000 {
         let wrong_percent = if seed % 2 == 0 { 0 } else { 30 };
@@ -175,7 +175,7 @@ fn a_causal_read_shows_what_its_session_added_and_a_strict_one_what_the_log_ackn
 }
 
 #[test]
-fn a_final_read_is_exact_up_to_what_nobody_knows() {
+fn a_final_read_is_exact_up_to_unknown_outcomes() {
     let end = |value, unknown: bool| {
         let mut steps =
             run(&[(0, "causal", add(5)), (1, "causal", add(3)), (2, "eventual", read(value))]);

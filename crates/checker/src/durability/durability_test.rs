@@ -81,7 +81,7 @@ fn nothing_is_lost(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn the_judge_agrees_with_the_definition() {
+fn the_checker_agrees_with_the_definition() {
     let (mut kept, mut broken) = (0, 0);
     for seed in 0..8_000 {
         let mut numbers = Numbers(!seed);

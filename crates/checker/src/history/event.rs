@@ -87,8 +87,8 @@ impl Extras {
     }
 }
 
-/// A place in the order of a key's versions: a log index or a position is one number, a stamp is its time and
-/// its node. Compares number by number, from the first on.
+/// A place in the order of a key's versions: a log index or an origin timestamp is one number, a commit timestamp is
+/// its time and its node. Compares number by number, from the first on.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(from = "VersionForm", into = "VersionForm")]
 pub struct Version(pub Vec<u64>);

@@ -26,7 +26,7 @@ pub(crate) fn judge(register: &Register<'_>) -> Option<Violation> {
             key: register.key.to_owned(),
             rule: "a value from thin air",
             operations: register.cite(&[finder.source]),
-            why: format!("line {}: {value} was there, but nobody ever wrote it", finder.ret),
+            why: format!("line {}: {value} was there, but no client ever wrote it", finder.ret),
         },
     };
     Some(violation)

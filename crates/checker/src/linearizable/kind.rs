@@ -4,7 +4,7 @@ use super::{Doubt, counter, list, register};
 use crate::Cited;
 use crate::history::Operation;
 
-/// The objects that can be judged.
+/// The objects that can be checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// Read, written, compared and set, put if absent, deleted; one at a time.

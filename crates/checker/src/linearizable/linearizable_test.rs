@@ -173,7 +173,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
 }
 
 /// Runs every checker on small histories, right and wrong, and compares each with the simple one.
-fn judges_agree(mix: &'static [&'static str], values: Option<usize>) {
+fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let (legal, illegal, by_zones) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let config = Config { cases: 6_000, failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new(config);
@@ -219,28 +219,28 @@ fn judges_agree(mix: &'static [&'static str], values: Option<usize>) {
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_reads_and_writes_of_values_written_once() {
-    judges_agree(PLAIN, None);
+fn checkers_agree_with_every_permutation_on_reads_and_writes_of_values_written_once() {
+    checkers_agree(PLAIN, None);
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_reads_and_writes_of_few_values() {
-    judges_agree(PLAIN, Some(3));
+fn checkers_agree_with_every_permutation_on_reads_and_writes_of_few_values() {
+    checkers_agree(PLAIN, Some(3));
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_cas_of_values_written_once() {
-    judges_agree(CONDITIONAL, None);
+fn checkers_agree_with_every_permutation_on_cas_of_values_written_once() {
+    checkers_agree(CONDITIONAL, None);
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_every_operation_of_few_values() {
-    judges_agree(EVERYTHING, Some(3));
+fn checkers_agree_with_every_permutation_on_every_operation_of_few_values() {
+    checkers_agree(EVERYTHING, Some(3));
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_every_operation_of_values_written_once() {
-    judges_agree(EVERYTHING, None);
+fn checkers_agree_with_every_permutation_on_every_operation_of_values_written_once() {
+    checkers_agree(EVERYTHING, None);
 }
 
 proptest! {

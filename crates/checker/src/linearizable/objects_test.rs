@@ -24,7 +24,7 @@ fn judged(operations: &[Operation], empty: &Held) -> (Found, Option<Violation>) 
 
 /// Runs the checkers on small histories, right and wrong, and compares each with the definition. For each fault, and
 /// without one, at least `least` histories must be illegal, and without a fault as many must be legal.
-fn judges_agree(shape: &Shape, faults: &[Fault], least: usize) {
+fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
     let (mut legal, mut quick) = (0, 0);
     let mut illegal: BTreeMap<Option<Fault>, usize> = BTreeMap::new();
     let kinds = faults.iter().copied().map(Some).chain([None]);
@@ -83,24 +83,24 @@ fn nothing() -> Held {
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_counters() {
+fn checkers_agree_with_every_permutation_on_counters() {
     use Fault::{Doubled, Lost, OutOfBounds, Phantom, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Phantom, OutOfBounds];
-    judges_agree(&shape(Held::Sum(0), COUNTER, Some(4)), &faults, 150);
+    checkers_agree(&shape(Held::Sum(0), COUNTER, Some(4)), &faults, 150);
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_lists_of_elements_appended_once() {
+fn checkers_agree_with_every_permutation_on_lists_of_elements_appended_once() {
     use Fault::{Doubled, Lost, Phantom, Reordered, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Reordered, Phantom];
-    judges_agree(&shape(nothing(), LIST, None), &faults, 150);
+    checkers_agree(&shape(nothing(), LIST, None), &faults, 150);
 }
 
 #[test]
-fn judges_agree_with_every_permutation_on_lists_of_few_elements() {
+fn checkers_agree_with_every_permutation_on_lists_of_few_elements() {
     use Fault::{Doubled, Lost, Phantom, Reordered, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Reordered, Phantom];
-    judges_agree(&shape(nothing(), LIST, Some(3)), &faults, 150);
+    checkers_agree(&shape(nothing(), LIST, Some(3)), &faults, 150);
 }
 
 #[test]

@@ -314,7 +314,7 @@ fn what_was_shown_is_enough_to_judge_the_strict_projection() {
 
 /// A local write of unknown outcome is identified by its value; a delete has nothing that identifies it.
 #[test]
-fn writes_that_nobody_heard_of_are_found_in_the_log() {
+fn unacknowledged_writes_are_found_in_the_log() {
     for seed in 0..2_000 {
         let mut world = World::history(seed, 30);
         for operation in &mut world.operations {

@@ -192,7 +192,7 @@ impl Litmus {
         Some(operations)
     }
 
-    /// Judges an outcome from the definition. `None`: the number of values does not match the number of reads.
+    /// Checks an outcome from the definition. `None`: the number of values does not match the number of reads.
     pub fn judge(&self, outcome: &[Vec<Option<i64>>]) -> Option<Report> {
         Some(check_operations(&self.operations(outcome)?, Budget::default()))
     }

@@ -65,7 +65,7 @@ pub(super) fn is_possible(program: &Program<'_>) -> bool {
     !program.steps.iter().any(silent)
 }
 
-/// Judges a program for which it [`is_possible`].
+/// Checks a program for which it [`is_possible`].
 pub(super) fn judge(program: &Program<'_>) -> Found {
     let order = match WriteOrder::new(program) {
         Ok(order) => order,
@@ -418,7 +418,7 @@ impl Walk<'_, '_> {
             self.version(place),
             lines.join("; "),
         );
-        self.violation(write.witness, "a version nobody could have written", &others, why)
+        self.violation(write.witness, "a version no client could have written", &others, why)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::linearizable::register::{Action, State, action};
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
     pub(super) source: &'a Operation,
-    /// Its effect on the register. `None`: none, or none that is judged. Such a step is certain and only
+    /// Its effect on the register. `None`: none, or none that is checked. Such a step is certain and only
     /// passes the order on from the steps before it to those after it.
     pub(super) action: Option<Action>,
     /// The number of the key, if `action` is something.
@@ -147,7 +147,7 @@ impl<'a> Program<'a> {
         Ok(program)
     }
 
-    /// The operations that are judged, including failed ones.
+    /// The operations that are checked, including failed ones.
     pub(super) fn judged(&self) -> impl Iterator<Item = &'a Operation> {
         // A write at a weaker level is here only if it has a place in the order.
         self.operations.iter().filter(|operation| !matches!(is_judged(operation), Ok(false)))

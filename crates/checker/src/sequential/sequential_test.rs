@@ -60,7 +60,7 @@ impl Log {
             MicroOp::PutIfAbsent { value, .. } if found.is_none() => Some(*value),
             _ => return None,
         };
-        // A stamp is a time and a node; entries of one time differ by the node.
+        // A commit timestamp is a time and a node; entries of one time differ by the node.
         let (time, node) = self.0.last().map_or((0, 0), |(.., last)| (last.0[0], last.0[1]));
         let stamp = if numbers.percent(30) { vec![time, node + 1] } else { vec![time + 3, 1] };
         self.0.push((op.key().to_owned(), state, Version(stamp.clone())));
@@ -219,7 +219,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
 struct Tally {
     legal: Cell<usize>,
     illegal: Cell<usize>,
-    /// Judged by versions, and found to have an order, or to have none.
+    /// Checked by versions, and found to have an order, or to have none.
     ordered: Cell<usize>,
     disordered: Cell<usize>,
     unclear: Cell<usize>,
@@ -263,7 +263,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
 }
 
 /// Runs all checkers on small histories, right and wrong, and compares each with the definition.
-fn judges_agree(mix: &'static [&'static str], values: Option<usize>) {
+fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let tally = Tally::default();
     let config = Config { cases: 10_000, failure_persistence: None, ..Config::default() };
     let strategy = (any::<u64>(), 2..4usize, 2..4usize, 4..8usize, 0..5usize);
@@ -300,23 +300,23 @@ fn judges_agree(mix: &'static [&'static str], values: Option<usize>) {
 }
 
 #[test]
-fn judges_agree_with_the_definition_on_reads_and_writes_of_values_written_once() {
-    judges_agree(PLAIN, None);
+fn checkers_agree_with_the_definition_on_reads_and_writes_of_values_written_once() {
+    checkers_agree(PLAIN, None);
 }
 
 #[test]
-fn judges_agree_with_the_definition_on_reads_and_writes_of_few_values() {
-    judges_agree(PLAIN, Some(2));
+fn checkers_agree_with_the_definition_on_reads_and_writes_of_few_values() {
+    checkers_agree(PLAIN, Some(2));
 }
 
 #[test]
-fn judges_agree_with_the_definition_on_every_operation_of_values_written_once() {
-    judges_agree(EVERYTHING, None);
+fn checkers_agree_with_the_definition_on_every_operation_of_values_written_once() {
+    checkers_agree(EVERYTHING, None);
 }
 
 #[test]
-fn judges_agree_with_the_definition_on_every_operation_of_few_values() {
-    judges_agree(EVERYTHING, Some(3));
+fn checkers_agree_with_the_definition_on_every_operation_of_few_values() {
+    checkers_agree(EVERYTHING, Some(3));
 }
 
 /// The outcomes of all interleavings of a program.

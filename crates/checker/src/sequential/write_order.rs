@@ -196,7 +196,7 @@ impl Known {
             let leaves = |&at: &usize| program.steps[at].leaves().is_some_and(allowed);
             candidates = program.unknown_writes(key).filter(leaves).collect();
             if candidates.is_empty() {
-                return Err(nobody_wrote(program, version, key, state, witness));
+                return Err(never_written(program, version, key, state, witness));
             }
         }
         // If all candidates left the same state, this is the state.
@@ -245,7 +245,7 @@ fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -
 }
 
 /// A version that no reply owns, of a value that no unknown write could have left.
-fn nobody_wrote(
+fn never_written(
     program: &Program<'_>,
     version: &Version,
     key: usize,
@@ -277,7 +277,7 @@ fn nobody_wrote(
     };
     Violation {
         key: program.keys[key].to_owned(),
-        rule: "a version nobody wrote",
+        rule: "a version no client wrote",
         operations: program.cite(&cited),
         why,
     }

@@ -20,7 +20,7 @@ const SMALL: Shape = Shape {
 };
 
 #[test]
-fn the_judge_agrees_with_the_definition() {
+fn the_checker_agrees_with_the_definition() {
     let mut rules = BTreeMap::<&str, usize>::new();
     for (levels, version_percent) in [(CAUSAL, 0), (CAUSAL, 70), (MIXED, 0), (MIXED, 70)] {
         let (mut kept, mut broken) = (0, 0);

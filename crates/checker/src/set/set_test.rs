@@ -170,7 +170,7 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn the_judge_agrees_with_every_choice_of_what_is_possible() {
+fn the_checker_agrees_with_every_choice_of_what_is_possible() {
     for elements in [None, Some(3)] {
         let (mut kept, mut broken) = (0, 0);
         for seed in 0..2_500 {
@@ -264,7 +264,7 @@ fn a_delete_is_a_removal_of_every_element() {
 }
 
 #[test]
-fn what_nobody_added_or_only_failed_is_a_phantom() {
+fn an_element_never_added_or_whose_add_failed_is_a_phantom() {
     let mut steps = run(&[(0, "strict", add(1)), (1, "eventual", read(&[1]))]);
     assert_eq!(rule(&steps), None);
     steps[0].outcome = Outcome::Fail;

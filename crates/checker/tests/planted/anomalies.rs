@@ -92,7 +92,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict", "sequential", "causal", "sessions"],
         ),
         register(
-            "lost write: nobody sees it, not even at the end",
+            "lost write: no client sees it, not even at the end",
             vec![
                 (0, write("x", 1_000), Ok),
                 (1, write("x", 1_001), Ok),
@@ -180,7 +180,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict", "sequential", "causal"],
         ),
         register(
-            "effect without cause: a value nobody wrote",
+            "effect without cause: a value no client wrote",
             vec![(0, write("x", 1_000), Ok), (1, read("x", 1_009), Ok)],
             &["strict", "sequential", "causal"],
         ),
@@ -252,7 +252,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["set"],
         ),
         set(
-            "effect without cause: an element nobody added",
+            "effect without cause: an element no client added",
             vec![(0, add("x", 5), Ok), (1, list("x", &[5, 6]), Ok)],
             &["set"],
         ),
@@ -263,7 +263,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict"],
         ),
         of_list(
-            "lost write: nobody sees an element, not even at the end",
+            "lost write: no client sees an element, not even at the end",
             vec![
                 (0, append("x", 5), Ok),
                 (1, append("x", 6), Ok),
@@ -297,7 +297,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict"],
         ),
         of_list(
-            "effect without cause: an element nobody appended",
+            "effect without cause: an element no client appended",
             vec![(0, append("x", 5), Ok), (1, list("x", &[5, 6]), Ok)],
             &["strict"],
         ),

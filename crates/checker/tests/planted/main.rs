@@ -1,8 +1,8 @@
-//! Bad histories from a seed: a right run with one anomaly planted in it, and the checkers that reject it.
+//! Bad histories from a seed: a right run with one anomaly injected in it, and the checkers that reject it.
 //!
 //! ```text
 //!   right run      w a 1   r a 1   w b 2   r b 2   w a 3  ...  r a 3 (final)   r b 2 (final)
-//!   planted           w x 7     w y 8    r y 8         r x null                at random places
+//!   injected          w x 7     w y 8    r y 8         r x null                at random places
 //! ```
 //!
 //! The run is of a store in one place, one operation after the other, so every checker accepts it. Whether a
@@ -190,7 +190,7 @@ fn rejecting(operations: &[Operation], of: Type) -> Vec<&'static str> {
             note("durability", is_broken(&durability::check_operations(operations, Level::Strict)));
             note("convergence", is_broken(&convergence::check_operations(operations)));
         }
-        // Operations that name no level are judged as causal.
+        // Operations that name no level are checked as causal.
         Type::Counter => {
             note("counter", is_broken(&counter::check_operations(operations, Level::Causal)))
         }

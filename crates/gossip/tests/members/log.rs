@@ -35,7 +35,7 @@ pub(crate) struct Origin {
 /// The state of a replica that has applied the log up to an entry.
 #[derive(Clone, Default)]
 pub(crate) struct State {
-    /// The stamp of the last entry that has one.
+    /// The commit timestamp of the last entry that has one.
     pub(crate) stamp: Stamp,
     pub(crate) members: Rc<BTreeSet<NodeId>>,
     /// The index of the entry that named the members.
@@ -80,7 +80,8 @@ impl Log {
         self.0.iter().rposition(is_before).map_or(0, |before| before + 1)
     }
 
-    /// Appends an entry, which is committed at once. Membership entries have no stamp; those of other entries rise.
+    /// Appends an entry, which is committed at once. Membership entries have no commit timestamp; those of other
+    /// entries rise.
     pub(crate) fn append(&mut self, entry: Entry, stamp: Stamp) -> usize {
         let mut state = self.0.last().cloned().unwrap_or_default();
         let index = self.0.len();

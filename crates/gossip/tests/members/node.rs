@@ -115,7 +115,7 @@ impl Node {
             self.marks.retain_origins(range, |origin| state.origins.contains_key(&origin));
             self.visible.retain_origins(range, |origin| state.origins.contains_key(&origin));
         }
-        // What an earlier life held is still on the disk.
+        // What an earlier incarnation held is still on the disk.
         let noted = self.noted.held.get(&range).filter(|_| begins);
         for (origin, noted) in noted.into_iter().flatten() {
             let folded = self.marks.of(range, *origin).unwrap_or_default();

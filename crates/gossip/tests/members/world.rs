@@ -71,10 +71,10 @@ struct Range {
     change: Option<Change>,
     /// The records of its replicas in the directory.
     records: Vec<BTreeSet<NodeId>>,
-    /// Local writes by origin and position, with the entry that admitted the origin.
+    /// Local writes by origin and origin timestamp, with the entry that admitted the origin.
     writes: BTreeMap<NodeId, BTreeMap<Timestamp, usize>>,
     admitted: BTreeMap<NodeId, usize>,
-    /// The largest stamp that some node has reported as applied by every replica.
+    /// The largest commit timestamp that some node has reported as applied by every replica.
     by_all: Stamp,
 }
 

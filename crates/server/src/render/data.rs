@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_one_line_whatever_it_holds() {
+    fn a_row_with_any_content_is_one_line() {
         assert_eq!(row_line(KeyForm::Text, b"a\tb", Some(b"1\n2")), "a\\tb\t1\\n2");
         assert_eq!(row_line(KeyForm::Hex, b"a\tb", Some(b"1")), "610962\t1");
     }

@@ -18,7 +18,7 @@ pub(crate) struct AppliedEntries {
     ranges: BTreeMap<RangeId, BTreeMap<u64, (EntryId, u64)>>,
     /// How far each host has applied each range.
     hosts: BTreeMap<Arc<str>, BTreeMap<RangeId, u64>>,
-    /// The stamps of each range's entries, without stamps that did not rise.
+    /// The commit timestamps of each range's entries, without those that did not rise.
     stamps: BTreeMap<RangeId, BTreeSet<Stamp>>,
 }
 
@@ -118,7 +118,7 @@ impl AppliedEntries {
         self.hosts.get(host)?.get(&range).copied()
     }
 
-    /// The last stamp of a range at or below `up_to`, of the entries that any host has applied.
+    /// The last commit timestamp of a range at or below `up_to`, of the entries that any host has applied.
     pub(crate) fn last_stamp(&self, range: RangeId, up_to: Stamp) -> Option<Stamp> {
         self.stamps.get(&range)?.range(..=up_to).next_back().copied()
     }

@@ -49,7 +49,7 @@ impl Closed {
         let about = self.ranges.entry(range).or_default();
         let known = about.told.entry(index).or_default();
         *known = time.max(*known);
-        // Stamps rise, so the next entry has the smallest.
+        // Commit timestamps rise, so the next entry has the smallest.
         let (next, stamp) = about.applied.range(index + 1..).next()?;
         (stamp.time < time).then(|| violation(range, *next, *stamp, (time, index)))
     }

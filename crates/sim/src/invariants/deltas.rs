@@ -19,7 +19,7 @@ use super::logs::node_of;
 /// Local writes as the disks have them.
 #[derive(Default)]
 pub(crate) struct Deltas {
-    /// Deltas that were durable at their origin, by origin and position.
+    /// Deltas that were durable at their origin, by origin and origin timestamp.
     taken: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
     /// The ids of those deltas, and of deltas that a base had before.
     ids: BTreeSet<DeltaId>,
@@ -32,7 +32,7 @@ pub(crate) type DeltaId = (Timestamp, [u8; 16], u64);
 /// The local writes on one host's disk.
 #[derive(Default)]
 pub(crate) struct Disk {
-    /// Durable deltas, by origin and position.
+    /// Durable deltas, by origin and origin timestamp.
     held: BTreeSet<(NodeId, Timestamp)>,
     /// Written, and not synced yet.
     written: Vec<Arc<Delta>>,
@@ -162,7 +162,7 @@ impl Deltas {
         self.taken.is_empty()
     }
 
-    /// The durable deltas of an origin with positions in (`from`, `to`], in order.
+    /// The durable deltas of an origin with origin timestamps in (`from`, `to`], in order.
     pub(crate) fn taken(
         &self,
         origin: NodeId,
@@ -195,7 +195,7 @@ impl Deltas {
 pub(crate) enum Event {
     /// It stores a delta that it has accepted itself.
     Takes(Arc<Delta>),
-    /// It drops the delta of that origin at that position.
+    /// It drops the delta of that origin at that origin timestamp.
     Drops((NodeId, Timestamp)),
 }
 

@@ -1,5 +1,5 @@
 //! A node whose clock is far ahead is refused, and its time is not adopted (`docs/internals/clocks.md`): no
-//! applied stamp is further ahead of true time than good nodes allow each other to be.
+//! applied commit timestamp is further ahead of true time than good nodes allow each other to be.
 
 use std::time::Duration;
 

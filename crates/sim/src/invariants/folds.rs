@@ -1,4 +1,5 @@
-//! INV-8 for local writes: each is folded once, at one entry, and none with a position at or below F is left out.
+//! INV-8 for local writes: each is folded once, at one entry, and none with an origin timestamp at or below F is left
+//! out.
 //!
 //! ```text
 //!   entries applied: (a, b]      segments in them: deltas of o
@@ -24,16 +25,16 @@ use crate::violation::{Check, Violation};
 #[derive(Default)]
 pub(crate) struct Folds {
     ranges: BTreeMap<RangeId, Folded>,
-    /// The entry with each stamp.
+    /// The entry with each commit timestamp.
     places: BTreeMap<Stamp, (RangeId, u64)>,
-    /// The local writes that won a register when they were folded: key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: key, content, and the entry's commit timestamp.
     winners: BTreeMap<WriteTime, (Key, Content, Stamp)>,
 }
 
 /// The folds of a range.
 #[derive(Default)]
 struct Folded {
-    /// The deltas in the segments of each entry: origin, position, and the row of the key.
+    /// The deltas in the segments of each entry: origin, origin timestamp, and the row of the key.
     entries: BTreeMap<u64, Vec<(NodeId, Timestamp, Vec<u8>)>>,
     /// The entries between which each delta took effect: above the first index, at or below the second.
     effects: BTreeMap<(NodeId, Timestamp), (u64, u64)>,
@@ -145,7 +146,8 @@ impl Folds {
         found
     }
 
-    /// The local writes that won a register when they were folded: version, key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
+    /// timestamp.
     pub(crate) fn winners(&self) -> impl Iterator<Item = (&WriteTime, &Key, &Content, Stamp)> {
         self.winners.iter().map(|(version, (key, content, stamp))| (version, key, content, *stamp))
     }

@@ -1,8 +1,9 @@
 //! INV-5: what a node shows, reports and acknowledges of its local writes is bounded by its durable frontier, never by
 //! its clock.
 //!
-//! Checked at the disk and the wire: when a node reports its stream up to some position, it has synced every delta up
-//! to there, and accepts none at or below it afterwards. A local write that was acknowledged to a client is on a disk.
+//! Checked at the disk and the wire: when a node reports its stream up to some origin timestamp, it has synced every
+//! delta up to there, and accepts none at or below it afterwards. A local write that was acknowledged to a client is on
+//! a disk.
 //!
 //! Source: pitfall 1, an idle watermark that overtakes a delta that is being synced.
 
@@ -14,7 +15,7 @@ use latitude_types::{NodeId, Timestamp, WriteTime, Writer};
 use super::deltas::Deltas;
 use crate::violation::{Check, Violation};
 
-/// The position up to which each node has reported its own local writes as durable.
+/// The origin timestamp up to which each node has reported its own local writes as durable.
 #[derive(Default)]
 pub(crate) struct Frontiers {
     said: BTreeMap<NodeId, Timestamp>,

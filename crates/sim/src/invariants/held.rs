@@ -1,7 +1,7 @@
 //! INV-6: the mark W of an origin in a range covers only deltas that are held durably, in base or stream.
 //!
-//! Checked at the disks: when a node raises a mark, or reports that it holds everything up to some position, it has
-//! every delta of that origin in the range up to there; and it drops no delta that its base has not folded.
+//! Checked at the disks: when a node raises a mark, or reports that it holds everything up to some origin timestamp, it
+//! has every delta of that origin in the range up to there; and it drops no delta that its base has not folded.
 //!
 //! Source: pitfalls 10, 18, B16.
 
@@ -98,7 +98,7 @@ mod tests {
     use super::super::deltas::tests::{RANGE, delta, meta, row, store};
     use super::*;
 
-    /// Pitfall 10, execution 2: a mark of another origin's stream covers what is synced or in the base.
+    /// Pitfall 10: a mark of another origin's stream covers what is synced or in the base.
     #[test]
     fn a_mark_is_over_what_is_held_or_folded() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());

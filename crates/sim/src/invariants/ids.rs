@@ -11,7 +11,7 @@ use latitude_types::{OperationId, Stamp, WriteTime, Writer};
 
 use crate::violation::{Check, Violation};
 
-/// The place of an operation in the one order: its entry's stamp, and its index in the entry.
+/// The place of an operation in the one order: its entry's commit timestamp, and its index in the entry.
 type Place = (Stamp, u32);
 
 /// The operations of entries that were applied.

@@ -72,7 +72,8 @@ impl View for History {
 }
 
 impl Replays {
-    /// The local writes that won a register when they were folded: version, key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
+    /// timestamp.
     pub(crate) fn winners(&self) -> impl Iterator<Item = (WriteTime, Key, Content, Stamp)> {
         self.0.values().flat_map(|replay| replay.values.winners())
     }

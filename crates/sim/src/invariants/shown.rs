@@ -32,7 +32,8 @@ impl Shown {
         self.0.remove(host);
     }
 
-    /// The marks of a host. `stamps` gives the last stamp up to a floor that was applied anywhere in a range.
+    /// The marks of a host. `stamps` gives the last commit timestamp up to a floor that was applied anywhere in a
+    /// range.
     pub(crate) fn marks(
         &mut self,
         host: &Arc<str>,

@@ -1,4 +1,4 @@
-//! INV-3: the stamps of applied entries strictly rise in a range.
+//! INV-3: the commit timestamps of applied entries strictly rise in a range.
 
 use latitude_range::RangeMeta;
 
@@ -6,7 +6,8 @@ use crate::violation::{Check, Violation};
 
 /// Checks a range's next state.
 ///
-/// Entries without a stamp (blank, membership) leave the last stamp as it is, so equal is allowed.
+/// Entries without a commit timestamp (blank, membership) leave the last commit timestamp as it is, so equal is
+/// allowed.
 pub(crate) fn violation(before: Option<&RangeMeta>, after: &RangeMeta) -> Option<Violation> {
     let before = before?.last_stamp;
     (after.last_stamp < before).then(|| {

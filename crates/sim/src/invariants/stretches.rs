@@ -1,7 +1,8 @@
 //! INV-6 on the wire: a stretch is a complete part of a stream, whichever node sends it.
 //!
 //! A pull names the origin and the ranges that are wanted. The stretch that answers it claims to have every local write
-//! of that origin in them with a position in (from, to]. It is compared with the writes that the origin accepted.
+//! of that origin in them with an origin timestamp in (from, to]. It is compared with the writes that the origin
+//! accepted.
 //!
 //! Source: pitfall B16, a relay that serves what it no longer keeps.
 

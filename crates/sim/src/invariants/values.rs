@@ -199,7 +199,8 @@ impl Values {
         self.unknown = true;
     }
 
-    /// The local writes that won a register when they were folded: version, key, content, and the entry's stamp.
+    /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
+    /// timestamp.
     pub(crate) fn winners(&self) -> impl Iterator<Item = (WriteTime, Key, Content, Stamp)> {
         self.winners.iter().cloned()
     }

@@ -58,7 +58,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Judges the nodes that have stopped by themselves.
+    /// Checks the nodes that have stopped by themselves.
     pub(crate) fn look(&mut self, cluster: &mut Cluster) -> Result<()> {
         for (node, why) in cluster.failures() {
             if why.contains("ALARM") {

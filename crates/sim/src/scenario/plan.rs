@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_fault_is_drawn_and_whatever_begins_ends() {
+    fn every_kind_of_fault_is_drawn_and_every_fault_ends() {
         let mut drawn = BTreeSet::new();
         for seed in 0..300 {
             let plan = Plan::of(seed, Length::Short);

@@ -337,5 +337,5 @@ fn decode(bytes: &[u8]) -> Result<i64> {
     let text = String::from_utf8_lossy(bytes);
     text.trim_end()
         .parse()
-        .map_err(|_| Check::Answers.found(format!("nobody wrote {text:?}")).into())
+        .map_err(|_| Check::Answers.found(format!("no client wrote {text:?}")).into())
 }

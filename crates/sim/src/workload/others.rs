@@ -105,7 +105,7 @@ impl Others {
     fn must_be_written(&self, mut values: impl Iterator<Item = Bytes>) -> Result<()> {
         let written = self.written.lock().expect(NO_PANIC);
         match values.find(|value| !written.contains(value)) {
-            Some(value) => bail!(Check::Set.found(format!("nobody wrote {value:?}"))),
+            Some(value) => bail!(Check::Set.found(format!("no client wrote {value:?}"))),
             None => Ok(()),
         }
     }

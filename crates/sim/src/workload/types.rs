@@ -260,8 +260,8 @@ impl Typed {
         let Turn { host, level, .. } = turn;
         let sets = host.client.without_session().keyspace(SETS);
         let sets = sets.with_timeout(TIMEOUT).with_level(*level);
-        let nobody = &mut Turn { host, asker: &mut self.asker(), level: *level };
-        self.remove(nobody, &sets, key, THE_ONE).await
+        let fresh = &mut Turn { host, asker: &mut self.asker(), level: *level };
+        self.remove(fresh, &sets, key, THE_ONE).await
     }
 
     async fn remove(
@@ -386,7 +386,7 @@ fn of_set(key: &str) -> String {
 fn elements(members: &[Bytes]) -> Result<Vec<i64>> {
     let decode = |element: &Bytes| {
         let text = String::from_utf8_lossy(element);
-        text.parse().map_err(|_| Check::Set.found(format!("nobody added {text:?}")).into())
+        text.parse().map_err(|_| Check::Set.found(format!("no client added {text:?}")).into())
     };
     members.iter().map(decode).collect()
 }

@@ -166,7 +166,7 @@ fn a_replica_whose_disk_has_turned_a_bit_is_named_and_no_other() {
         // A row that the log writes again is the same everywhere again.
         run_near(&mut cluster, 1, |host| async move {
             let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
-            strict.put("k002", "anew").await?;
+            strict.put("k002", "next").await?;
             Ok(())
         });
         assert_eq!(audit(&mut cluster), []);

@@ -27,7 +27,7 @@ fn cluster() -> Cluster {
 fn each_is_known_at_once(cluster: &mut Cluster) {
     let program = cluster.run_client(WITHIN, |mut host| async move {
         // The node that creates them learns of the others.
-        host.begin_anew(Some(1));
+        host.restart_client(Some(1));
         for at in 0..6 {
             let name = format!("new-{at}");
             let request = wire::CreateKeyspaceRequest {

@@ -151,7 +151,7 @@ fn no_write_waits_for_a_learner_and_it_catches_up_when_it_is_back() {
 fn p7_a_leader_that_was_replaced_closes_no_time_for_its_learner() {
     let mut cluster = cluster(Layout::small(5));
     let old = leader(&mut cluster);
-    // Its clock is ahead, by less than the others refuse: a time that it closed would cover what they stamp.
+    // Its clock is ahead, by less than the others refuse: a time that it closed would cover what they timestamp.
     cluster.skew(old, 200);
     run_near(&mut cluster, LEARNER, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE);

@@ -26,7 +26,7 @@ fn wait_until<F: Future<Output = Result<()>> + 'static>(
 ) {
     let asked = cluster.start_client(Duration::from_secs(10), |mut host| async move {
         // One that stays.
-        host.begin_anew(Some(1));
+        host.restart_client(Some(1));
         loop {
             let error = match is_so(host.client.admin()).await {
                 Ok(()) => return Ok(()),
@@ -203,7 +203,8 @@ fn what_any_node_holds_of_a_lost_one_outlives_it() {
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// A forgotten node that was only cut off has writes that no other node knows. It returns, and serves nothing from then on.
+/// A forgotten node that was only cut off has writes that no other node knows. It returns, and serves nothing from then
+/// on.
 #[test]
 fn a_forgotten_node_that_was_only_cut_off_serves_nothing() {
     let mut cluster = Cluster::new(Layout::three_regions(94));

@@ -36,7 +36,7 @@ fn create(cluster: &mut Cluster) -> RangeId {
         ..wire::CreateKeyspaceRequest::default()
     };
     let ranges = cluster.run_client(WITHIN, |mut host| async move {
-        host.begin_anew(Some(1));
+        host.restart_client(Some(1));
         host.client.admin().create_keyspace(request).await?;
         host.client.keyspace(KEYSPACE).put("k", "v").await?;
         host.client.admin().ranges(KEYSPACE).await
@@ -52,7 +52,7 @@ fn create(cluster: &mut Cluster) -> RangeId {
 fn drop_keyspace(cluster: &mut Cluster, range: RangeId) {
     cluster.range_dropped(range);
     let dropped = cluster.run_client(WITHIN, |mut host| async move {
-        host.begin_anew(Some(1));
+        host.restart_client(Some(1));
         host.client.admin().drop_keyspace(KEYSPACE).await
     });
     dropped.unwrap().unwrap();

@@ -89,14 +89,14 @@ fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
 }
 
 #[test]
-fn a_range_that_nobody_has_used_costs_one_question_and_a_bound_is_kept_or_the_leader_answers() {
+fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers() {
     let mut cluster = cluster(12);
     let led = led_by(&mut cluster);
     let (key, leader) = led[0];
     let (other_key, _) = led[3];
     run_near(&mut cluster, 1, move |host| async move {
         host.client.keyspace(KEYSPACE).put(key, "1").await?;
-        // Long after the last use of a range its closed time is no longer refreshed.
+        // Long after the last use of a range its closed timestamp is no longer refreshed.
         tokio::time::sleep(Duration::from_secs(15)).await;
         Ok(())
     });
@@ -290,7 +290,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         let known = Rc::clone(&knows_the_way);
         let writer = cluster.start_client(WITHIN, move |host| async move {
             let keyspace = host.client.keyspace(KEYSPACE);
-            // A leader confirms its leadership with a quorum before it stamps for the first time.
+            // A leader confirms its leadership with a quorum before it timestamps for the first time.
             keyspace.put(key, "d").await?;
             known.set(true);
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -332,15 +332,15 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
     assert!(seen[1] > 0, "no run had the entry below the session: {seen:?}");
 }
 
-/// Pitfall 8: a leader stamps an entry, is deposed before any other node has it, and is elected again. The
-/// stamp is below the time that its successor closed, so the entry must not be appended with it.
+/// Pitfall 8: a leader timestamps an entry, is deposed before any other node has it, and is elected again. The
+/// commit timestamp is below the time that its successor closed, so the entry must not be appended with it.
 #[test]
 fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
     for seed in 30..33 {
         let mut cluster = cluster(seed);
         let (key, old) = led_by(&mut cluster)[0];
         run_near(&mut cluster, old, move |host| async move {
-            // A leader confirms its leadership with a quorum before it stamps for the first time.
+            // A leader confirms its leadership with a quorum before it timestamps for the first time.
             host.client.keyspace(KEYSPACE).put(key, "a").await?;
             Ok(())
         });

@@ -1,5 +1,5 @@
 //! Wrong clocks. A node whose wall clock jumps goes on by the time that has passed. A node that has lost
-//! count of time accepts no writes, and nothing that it stamps wins over what others write.
+//! count of time accepts no writes, and nothing that it timestamps wins over what others write.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ const SIZE: usize = 8 << 10;
 const LASTS: Duration = Duration::from_secs(4);
 /// The number of measured operations, one after another.
 const MEASURED: usize = 20;
-/// The longest time that the design allows for a fold, besides one round trip.
+/// The longest time allowed for a fold, besides one round trip.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Starts a crowd in all regions. Each client returns the number of its puts.

@@ -151,7 +151,7 @@ fn a_sealed_node_passes_local_writes_on_until_it_is_admitted_again() {
     assert_eq!(taken_by(&mut cluster, 2), [NodeId(2); 4]);
 }
 
-/// Pitfall 17, execution 2: writes that only a node that is down has are not lost: the seal waits for it, and
+/// Pitfall 17: writes that only a node that is down has are not lost: the seal waits for it, and
 /// reports that.
 #[test]
 fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
@@ -205,10 +205,10 @@ fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// Pitfall 17, execution 1: a session that wrote at the node in another range does not wait for its writes in
+/// Pitfall 17: a session that wrote at the node in another range does not wait for its writes in
 /// ranges where it is sealed, and the receipt says so. Where it is not sealed the session waits as usual.
 #[test]
-fn nobody_waits_for_a_sealed_origin_that_is_out_of_reach() {
+fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
     let mut cluster = cluster(56);
     let sealed = run_near(&mut cluster, 1, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);

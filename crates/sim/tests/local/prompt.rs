@@ -12,7 +12,7 @@ use latitude_sim::{ClientHost, Layout};
 use crate::common::{WITHIN, run_near};
 use crate::world::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
 
-/// What the design allows besides one round trip, for 99 of 100 writes.
+/// The time allowed besides one round trip, for 99 of 100 writes.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Local writes by one client.

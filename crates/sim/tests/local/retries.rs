@@ -18,7 +18,7 @@ const AMOUNT: i64 = 7;
 
 /// What happens between the two writes and their folding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Meanwhile {
+enum Interlude {
     Nothing,
     /// The node that accepted the write first loses power.
     Restart,
@@ -55,10 +55,10 @@ async fn added(
 }
 
 /// Found by reading. A node that had received the first copy from its origin answered the second one with the
-/// origin's position, and with the entry that had admitted the node itself. A node that had not applied the
+/// origin's timestamp, and with the entry that had admitted the node itself. A node that had not applied the
 /// origin's admission did not know that something was missing.
 #[test]
-fn the_answer_to_a_copy_names_the_entry_that_admitted_whoever_took_the_first() {
+fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() {
     let mut cluster = cluster_of(Layout::three_regions(96));
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     let leader = leader_of(&mut cluster, COUNTERS, "c");
@@ -94,8 +94,8 @@ fn the_answer_to_a_copy_names_the_entry_that_admitted_whoever_took_the_first() {
 }
 
 /// The same add at X, which no other node hears, then at Y. Then both reconnect, X first or Y first.
-fn play(cluster: &mut Cluster, turn: u32, x_first: bool, meanwhile: Meanwhile) {
-    let what = format!("X first: {x_first}, {meanwhile:?}");
+fn play(cluster: &mut Cluster, turn: u32, x_first: bool, interlude: Interlude) {
+    let what = format!("X first: {x_first}, {interlude:?}");
     let key = format!("c{turn}");
     let leader = leader_of(cluster, COUNTERS, "c");
     let [x, y] = others(leader);
@@ -130,7 +130,7 @@ fn play(cluster: &mut Cluster, turn: u32, x_first: bool, meanwhile: Meanwhile) {
             Ok(id)
         }
     });
-    if meanwhile == Meanwhile::Restart {
+    if interlude == Interlude::Restart {
         cluster.crash(x, Crash::PowerLost);
         cluster.run_for(Duration::from_secs(1)).unwrap();
         cluster.restart(x);
@@ -149,7 +149,7 @@ fn play(cluster: &mut Cluster, turn: u32, x_first: bool, meanwhile: Meanwhile) {
         }
     });
     let installed = cluster.snapshots_installed();
-    if meanwhile == Meanwhile::Snapshot {
+    if interlude == Interlude::Snapshot {
         run_near(cluster, leader, move |host| async move {
             let strict = host.client.keyspace(COUNTERS).with_level(Level::Strict);
             for at in 0..40 {
@@ -161,7 +161,7 @@ fn play(cluster: &mut Cluster, turn: u32, x_first: bool, meanwhile: Meanwhile) {
     }
     cluster.heal();
     cluster.run_for(Duration::from_secs(8)).unwrap();
-    if meanwhile == Meanwhile::Snapshot {
+    if interlude == Interlude::Snapshot {
         assert!(cluster.snapshots_installed() > installed, "{what}: node {last} needed none");
     }
     find_everywhere(cluster, &key);
@@ -217,9 +217,9 @@ fn find_everywhere(cluster: &mut Cluster, key: &str) {
 fn an_add_that_two_nodes_took_under_one_id_counts_once_whichever_is_back_first() {
     let mut cluster = cluster_of(Layout::three_regions(72));
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
-    for (turn, meanwhile) in [Meanwhile::Nothing, Meanwhile::Restart].into_iter().enumerate() {
+    for (turn, interlude) in [Interlude::Nothing, Interlude::Restart].into_iter().enumerate() {
         for x_first in [true, false] {
-            play(&mut cluster, 2 * turn as u32 + u32::from(x_first), x_first, meanwhile);
+            play(&mut cluster, 2 * turn as u32 + u32::from(x_first), x_first, interlude);
         }
     }
 }
@@ -233,6 +233,6 @@ fn an_add_that_two_nodes_took_under_one_id_counts_once_also_where_a_snapshot_bri
     let mut cluster = cluster_of(layout);
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     for x_first in [true, false] {
-        play(&mut cluster, u32::from(x_first), x_first, Meanwhile::Snapshot);
+        play(&mut cluster, u32::from(x_first), x_first, Interlude::Snapshot);
     }
 }

@@ -71,7 +71,7 @@ fn receipts_tell_where_a_local_write_is() {
     }
 }
 
-/// Pitfall 10, execution 3: a node falls so far behind that it gets a snapshot of the base, which lacks the
+/// Pitfall 10: a node falls so far behind that it gets a snapshot of the base, which lacks the
 /// writes that the node has acknowledged in the meantime.
 #[test]
 fn a_snapshot_that_is_installed_touches_no_local_write_that_it_does_not_have() {

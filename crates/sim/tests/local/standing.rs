@@ -113,7 +113,7 @@ async fn insist(
 
 /// Heals the network while a client near each voter repeats an operation. Returns the answer to the first
 /// client that a leader served.
-fn heal_meanwhile(cluster: &mut Cluster, operation: &Operation, token: &str) -> wire::Reply {
+fn heal_during(cluster: &mut Cluster, operation: &Operation, token: &str) -> wire::Reply {
     let done = Rc::new(Cell::new(false));
     // One client in each region.
     let running: Vec<_> = REGIONS
@@ -146,7 +146,7 @@ fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
         let own: Vec<_> = read.own().by_node.iter().map(|(node, _)| *node).collect();
         assert_eq!(own, [NodeId(LEARNER)], "no log has it: {read:?}");
         let get = Operation::Get(wire::Get { key: KEY.as_bytes().into() });
-        let reply = heal_meanwhile(&mut cluster, &get, &token);
+        let reply = heal_during(&mut cluster, &get, &token);
         let Some(wire::reply::Result::Get(got)) = reply.result else { panic!("{reply:?}") };
         let sum = got.typed.and_then(|of| of.value);
         assert_eq!(sum, Some(wire::typed_value::Value::Counter(105)), "seed {seed}");
@@ -164,7 +164,7 @@ fn a_reset_ends_also_what_its_session_need_not_say_that_it_saw() {
         assert_eq!(read.own().by_node, [], "it is not its own: {read:?}");
         let key = KEY.as_bytes().into();
         let reset = Operation::CounterReset(wire::CounterReset { key });
-        heal_meanwhile(&mut cluster, &reset, &token);
+        heal_during(&mut cluster, &reset, &token);
         cluster.run_for(Duration::from_secs(5)).unwrap();
         for node in 1..=LEARNER {
             run_near(&mut cluster, node, move |host| async move {

@@ -131,7 +131,7 @@ impl<'a> Object for Beginnings<'_, 'a> {
 
     fn show(&self, state: usize) -> String {
         if state == NEVER_FOUND {
-            return "a list that nobody found".to_owned();
+            return "a list that no client found".to_owned();
         }
         let back: HashMap<usize, (usize, i64)> = self
             .longer

@@ -58,7 +58,7 @@ fn from_nowhere(
         };
         let line = finder.ret;
         let Some(failed) = list.failed.get(&element) else {
-            let why = format!("line {line}: {element} was there, but nobody ever appended it");
+            let why = format!("line {line}: {element} was there, but no client ever appended it");
             return Some(list.violation("an element from thin air", &[finder.source], why));
         };
         let why = format!(

@@ -238,7 +238,8 @@ impl World {
         Some(change)
     }
 
-    /// An origin that must stop reports its last position once its seal is on its disk, and all its writes are folded.
+    /// An origin that must stop reports its last origin timestamp once its seal is on its disk, and all its writes are
+    /// folded.
     fn seal(&mut self, at: usize, node: NodeId) {
         let (id, leader) = (self.ranges[at].id, self.ranges[at].leader);
         let of_node = self.nodes.get_mut(&node).expect("it is one of them");

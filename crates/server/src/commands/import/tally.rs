@@ -158,13 +158,13 @@ mod tests {
     #[test]
     fn failures_are_counted_by_reason_with_the_first_line_of_each() {
         let mut tally = tally();
-        tally.failed(6, &Error::unknown(Reason::Unreachable, "nobody answers"));
+        tally.failed(6, &Error::unknown(Reason::Unreachable, "no node answers"));
         tally.stopped_after = Some(9);
         assert_eq!(
             tally.text("rows.tsv"),
             "\
 4 rows written of 9 lines, 1 with an unknown outcome (run the import again), 2 not written, 1 malformed
-        1  UNREACHABLE, first in line 6: nobody answers (rows.tsv:6)
+        1  UNREACHABLE, first in line 6: no node answers (rows.tsv:6)
         2  VALUE_TOO_LARGE, first in line 3: the value of line 3 is too large (rows.tsv:3)
         1  LINE_TABS, first in line 5: there is no tab: write KEY<TAB>VALUE (rows.tsv:5)
 stopped: what follows line 9 was not tried"

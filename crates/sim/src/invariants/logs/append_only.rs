@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_leads_cuts_and_overwrites_nothing_and_whoever_follows_may() {
+    fn a_leader_cuts_and_overwrites_nothing_and_a_follower_may() {
         let host: Arc<str> = "node-1".into();
         let (applied, none) = (AppliedEntries::default(), BTreeSet::new());
         let mut logs = log_of(&host, &[id(1, 1), id(1, 2), id(1, 3)]);

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_leads_has_what_was_applied_before() {
+    fn a_leader_has_what_was_applied_before() {
         let host: Arc<str> = "node-1".into();
         let applied = AppliedEntries::with(RANGE, &[id(1, 1), id(1, 2)]);
         let lead = |entries: &[EntryId], term| {
