@@ -1,7 +1,7 @@
 //! A range whose leader crashes between any two steps, and whose nodes die and return, becomes what its record asks
 //! for.
 
-use latitude_placement::Replicas;
+use latitude_placement::{Replicas, Step};
 use latitude_types::{NodeId, ReplicaId};
 use proptest::prelude::*;
 
@@ -123,6 +123,51 @@ fn replace_gone(range: &mut Range) {
         }
         begin(range, &[voters, learners.clone()].concat(), learners.len(), None);
     }
+}
+
+/// Pitfall M8: a leader proposes to admit n4 and is deposed. The next one has that entry, and must remove n4.
+fn remove_while_an_admission_is_pending(ignores_pending: bool) {
+    let admit = Step::Admit(NodeId(4));
+    let advance = |range: &mut Range| {
+        for _ in 0..100 {
+            (1..=4).for_each(|node| range.catch_up(NodeId(node)));
+            if let Some(step) = range.steps().iter().find(|step| **step != admit) {
+                range.take(step);
+            }
+        }
+    };
+    let mut range = Range::new(3, false);
+    range.ignores_pending = ignores_pending;
+    range.begin(&[1, 2, 3], &[4], None);
+    assert!(range.has_leader());
+    advance(&mut range);
+    assert!(range.steps().contains(&admit));
+    range.down.extend([NodeId(2), NodeId(3)]);
+    range.take(&admit);
+    range.depose(true);
+    range.down.clear();
+
+    range.begin(&[1, 2, 3], &[], None);
+    assert!(range.elect(range.record.at_rest.voters[1]));
+    range.take(&Step::Finish);
+    // What the new leader decides now follows the admission in the log.
+    let decided = range.steps();
+    range.retry();
+    assert!(range.origins.contains_key(&NodeId(4)));
+    decided.iter().for_each(|step| range.take(step));
+    advance(&mut range);
+    assert!(range.record.leaving.is_empty() && !range.origins.contains_key(&NodeId(4)));
+}
+
+#[test]
+fn a_new_leader_applies_a_pending_admission_before_it_removes_the_node() {
+    remove_while_an_admission_is_pending(false);
+}
+
+#[test]
+#[should_panic(expected = "has local writes")]
+fn a_leader_that_ignores_a_pending_admission_removes_an_active_origin() {
+    remove_while_an_admission_is_pending(true);
 }
 
 proptest! {

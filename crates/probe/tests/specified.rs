@@ -44,15 +44,16 @@ fn rows(spec: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The numbers after `pitfall` or `pitfalls`: `12`, `B7`; for `16a` only the number.
+/// The numbers after `pitfall` or `pitfalls`: `12`, `B7`, `M8`; for `16a` only the number.
 fn cited(text: &str) -> BTreeSet<String> {
     let text = text.to_lowercase();
     let places = text.split("pitfall").skip(1).map(|after| after.trim_start_matches('s'));
     let lists = places.filter_map(|after| after.strip_prefix(' '));
     let number = |word: &str| {
-        let (letter, digits) = match word.strip_prefix('b') {
-            Some(digits) => ("B", digits),
-            None => ("", word),
+        let (letter, digits) = match word.split_at_checked(1)? {
+            ("b", digits) => ("B", digits),
+            ("m", digits) => ("M", digits),
+            _ => ("", word),
         };
         let digits: String = digits.chars().take_while(char::is_ascii_digit).collect();
         (!digits.is_empty()).then(|| format!("{letter}{digits}"))
@@ -66,7 +67,7 @@ fn every_pitfall_that_is_cited_has_a_row() {
     let known: BTreeSet<_> = rows(&spec).into_iter().map(|(number, _)| number).collect();
     assert!(known.contains("1") && known.contains("B19"), "{known:?}");
     let cited: BTreeSet<_> = texts().iter().flat_map(|text| cited(text)).collect();
-    assert!(cited.contains("B7") && cited.contains("12"), "{cited:?}");
+    assert!(["12", "B7", "M8"].iter().all(|number| cited.contains(*number)), "{cited:?}");
     let missing: Vec<_> = cited.difference(&known).collect();
     assert!(missing.is_empty(), "docs/spec.md has no row for {missing:?}");
 }

@@ -62,8 +62,9 @@ cargo xtask <verb>
 
   sim [args]    Simulates clusters from seeds, in the profile of the tests: `sim --seeds 0..200`,
                 `sim --seed 17 --trace`; `sim --help` shows its arguments.
-  planted       Plants bugs, one at a time, and fails if the simulation does not notice one within
-                20 minutes. `--only NAME` takes that bug alone, `--minutes M` is another limit.
+  planted       Injects bugs, one at a time. Fails if a bug's test passes, or if the simulation does
+                not find it within 20 minutes. `--only NAME` takes that bug alone, `--minutes M` is
+                another limit.
 
   fuzz [NAME]   Runs the fuzz targets, or those with this in their names, for a minute each;
                 `--time 5m` for another time.

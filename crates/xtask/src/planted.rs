@@ -8,6 +8,10 @@
 //!
 //! The seeds are the same for every bug and in the same order; none was chosen for a bug. So the table shows
 //! how well the simulation finds bugs that it was not written for.
+//!
+//! The bugs of [`patches`] run first. Each has a directed test instead.
+
+mod patches;
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -77,12 +81,27 @@ struct Caught {
 
 /// Injects every bug. Fails if one is not found, or if a run without a bug fails.
 pub(crate) fn planted(args: &[String]) -> Result<()> {
-    let Arguments { only, limit } = Arguments::parse(args)?;
+    let Arguments { mut only, limit } = Arguments::parse(args)?;
+    let all = only.is_empty();
+    let is_wanted = |name: &str| all || only.iter().any(|wanted| wanted == name);
+    let wanted: Vec<_> = patches::ALL.iter().filter(|patch| is_wanted(patch.name)).collect();
+    let missed = patches::missed(&wanted)?;
+    ensure!(missed.is_empty(), "not caught: {}", missed.join(", "));
+    only.retain(|name| wanted.iter().all(|patch| patch.name != name));
+    if all || !only.is_empty() {
+        simulate(&only, limit)?;
+    }
+    Ok(())
+}
+
+/// Runs the simulation with each of these bugs, or with each of all if none is named.
+fn simulate(only: &[String], limit: Duration) -> Result<()> {
     let program = build()?;
     let listed = output(Command::new(&program).arg("--plants"))?;
     let bugs: Vec<String> = listed.lines().map(str::to_owned).collect();
     if let Some(unknown) = only.iter().find(|name| !bugs.contains(name)) {
-        bail!("there is no bug `{unknown}`, only {}", bugs.join(", "));
+        let patches: Vec<_> = patches::ALL.iter().map(|patch| patch.name).collect();
+        bail!("there is no bug `{unknown}`, only {}, {}", bugs.join(", "), patches.join(", "));
     }
     let wanted = |bug: &String| only.is_empty() || only.contains(bug);
     let bugs: Vec<_> = bugs.into_iter().filter(wanted).collect();

@@ -6,17 +6,17 @@ pub(crate) enum Rule {
     MembersByTheLog,
     /// While a replica is not open, nothing is stable at its node.
     OpenFirst,
-    /// A node becomes an origin after every other member has applied the configuration that names it.
+    /// A node becomes an origin after every other member has applied the configuration that names it (pitfall M13).
     WaitBeforeAdmission,
-    /// What was called stable without a new node is folded before it becomes an origin.
+    /// What was called stable without a new node is folded before it becomes an origin (pitfall M13).
     FoldBeforeAdmission,
-    /// Only an active origin serves causal operations.
+    /// Only an active origin serves causal operations (pitfall M14).
     SealedServesNothing,
     /// A node reports its last origin timestamp after it has applied its seal.
     StopBeforeReport,
-    /// A sealed origin is removed after every other member has applied its seal.
+    /// A sealed origin is removed after every other member has applied its seal (pitfall M15).
     WaitBeforeRemoval,
-    /// The held mark of a removed origin is dropped.
+    /// The held mark of a removed origin is dropped (pitfall M16).
     MarksGoWithTheOrigin,
     /// A leader that was never an origin folds everything before a write that ends what its session saw.
     StrangerFoldsAll,

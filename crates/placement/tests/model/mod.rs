@@ -31,6 +31,8 @@ pub(crate) struct Range {
     pub(crate) down: BTreeSet<NodeId>,
     pub(crate) gone: BTreeSet<NodeId>,
     generation: u32,
+    /// An injected bug (pitfall M8): the leader decides while an earlier entry is not applied.
+    pub(crate) ignores_pending: bool,
 }
 
 fn set(replicas: &[ReplicaId]) -> BTreeSet<ReplicaId> {
@@ -175,7 +177,8 @@ impl Range {
 
     /// The steps that the leader would take now.
     pub(crate) fn steps(&self) -> Vec<Step> {
-        let Some(leader) = self.leader.filter(|_| self.pending.is_none()) else {
+        let Some(leader) = self.leader.filter(|_| self.pending.is_none() || self.ignores_pending)
+        else {
             return Vec::new();
         };
         let named = self.seen.next.iter().flat_map(Replicas::iter);

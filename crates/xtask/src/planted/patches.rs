@@ -1,0 +1,201 @@
+//! Bugs that are injected by editing a copy of the source, each with the test that must find it.
+//!
+//! They leave no trace in production code. The test must pass on the copy, and fail after the edit. An edit that does
+//! not compile is an error, not a find.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::cargo::{Metadata, cargo, output, root};
+
+/// A bug: one replacement in one file.
+pub(super) struct Patch {
+    pub(super) name: &'static str,
+    file: &'static str,
+    /// Occurs exactly once in the file.
+    right: &'static str,
+    wrong: &'static str,
+    /// The arguments of `cargo test` that select the test's program.
+    program: &'static str,
+    test: &'static str,
+}
+
+const CONTROLLER: &str = "crates/placement/src/controller.rs";
+const PLACEMENT: &str = "-p latitude-placement --lib";
+
+/// Each name begins with its pitfall in `docs/spec.md`.
+pub(super) const ALL: &[Patch] = &[
+    Patch {
+        name: "m1-joins-without-snapshot",
+        file: CONTROLLER,
+        right: "!self.is_member(*replica) && self.peer(*replica).exists",
+        wrong: "!self.is_member(*replica) && self.peer(*replica).answers",
+        program: PLACEMENT,
+        test: "a_new_replica_gets_the_data_then_follows_then_votes",
+    },
+    Patch {
+        name: "m5-new-voter-counted",
+        file: CONTROLLER,
+        right: "old.intersection(new)",
+        wrong: "new.iter()",
+        program: PLACEMENT,
+        test: "voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum",
+    },
+    Patch {
+        name: "m13-admitted-early",
+        file: CONTROLLER,
+        right: "self.ask(replica, self.actual.at)",
+        wrong: "self.ask(replica, 0)",
+        program: PLACEMENT,
+        test: "a_node_takes_local_writes_once_all_other_members_count_it",
+    },
+    Patch {
+        name: "m14-removed-unsealed",
+        file: CONTROLLER,
+        right: "OriginState::Sealing) => Err(None)",
+        wrong: "OriginState::Sealing) => Ok(())",
+        program: PLACEMENT,
+        test: "a_replica_is_removed_once_its_node_has_stopped_and_all_know",
+    },
+    Patch {
+        name: "m15-removed-early",
+        file: CONTROLLER,
+        right: "self.ask(replica, *at)",
+        wrong: "self.ask(replica, 0)",
+        program: PLACEMENT,
+        test: "a_replica_is_removed_once_its_node_has_stopped_and_all_know",
+    },
+    Patch {
+        name: "m16-watermark-kept",
+        file: "crates/gossip/src/watermarks.rs",
+        right: "|origin, _| is_origin(*origin)",
+        wrong: "|_, _| true",
+        program: "-p latitude-gossip --lib",
+        test: "the_mark_of_a_removed_origin_holds_back_nothing_of_other_ranges",
+    },
+    Patch {
+        name: "m23-leaving-blocks",
+        file: CONTROLLER,
+        right: "if self.may_change_to(&wanted)",
+        wrong: "if self.desired.leaving.is_empty() && self.may_change_to(&wanted)",
+        program: PLACEMENT,
+        test: "a_replica_that_cannot_leave_yet_delays_no_other_change",
+    },
+    Patch {
+        name: "m23-record-refuses",
+        file: "crates/directory/src/change.rs",
+        right: "self.check_next(&next, nodes)?;",
+        wrong: "if !self.leaving().is_empty() { return Err(ChangeError::UnderWay); }
+                self.check_next(&next, nodes)?;",
+        program: "-p latitude-directory --lib",
+        test: "a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns",
+    },
+];
+
+/// Applies each patch in turn. Returns the names of those that their tests did not find.
+pub(super) fn missed(patches: &[&Patch]) -> Result<Vec<&'static str>> {
+    let mut missed = Vec::new();
+    if patches.is_empty() {
+        return Ok(missed);
+    }
+    let dir = Metadata::load()?.target_dir()?.join("planted");
+    // The copy has its own target directory, so that no other build can pick up a crate with a bug.
+    let (copy, target) = (dir.join("source"), dir.join("target"));
+    copy_source(&copy)?;
+    for patch in patches {
+        ensure!(patch.passes(&copy, &target)?, "{} fails without a bug", patch.test);
+    }
+    for patch in patches {
+        let file = copy.join(patch.file);
+        let source = fs::read_to_string(&file).context(patch.file)?;
+        fs::write(&file, patch.apply(&source)?)?;
+        if patch.passes(&copy, &target)? {
+            println!("{}: NOT caught by {}", patch.name, patch.test);
+            missed.push(patch.name);
+        } else {
+            println!("{}: caught by {}", patch.name, patch.test);
+        }
+        fs::write(&file, source)?;
+    }
+    Ok(missed)
+}
+
+impl Patch {
+    fn apply(&self, source: &str) -> Result<String> {
+        let Self { name, file, right, wrong, .. } = self;
+        let count = source.matches(right).count();
+        ensure!(count == 1, "{name}: {file} has `{right}` {count} times, not once");
+        Ok(source.replace(right, wrong))
+    }
+
+    /// Runs the test in the copy.
+    fn passes(&self, copy: &Path, target: &Path) -> Result<bool> {
+        let mut command = cargo(&["test", "--quiet", self.test]);
+        command.args(self.program.split(' ')).current_dir(copy).env("CARGO_TARGET_DIR", target);
+        let ran = command.output().context("cannot start cargo")?;
+        passed(&String::from_utf8_lossy(&ran.stdout))
+            .with_context(|| format!("{}\n{}", self.name, String::from_utf8_lossy(&ran.stderr)))
+    }
+}
+
+/// Whether the one test of a run passed. The exit code is not enough: it is the same for a failed test and a failed
+/// build, and 0 if no test ran.
+fn passed(stdout: &str) -> Result<bool> {
+    if stdout.contains(" 1 passed; 0 failed;") {
+        Ok(true)
+    } else if stdout.contains(" 0 passed; 1 failed;") {
+        Ok(false)
+    } else {
+        bail!("expected the result of exactly one test, got {stdout:?}")
+    }
+}
+
+/// Copies the files that git does not ignore, with uncommitted changes.
+fn copy_source(copy: &Path) -> Result<()> {
+    if copy.exists() {
+        fs::remove_dir_all(copy).with_context(|| format!("cannot remove {}", copy.display()))?;
+    }
+    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    let files = output(Command::new("git").current_dir(root()).args(list))?;
+    for file in files.split('\0').filter(|file| root().join(file).is_file()) {
+        let to = copy.join(file);
+        fs::create_dir_all(to.parent().unwrap_or(copy))?;
+        // `fs::copy` may keep the modification time, and cargo would then keep the last bug.
+        fs::write(&to, fs::read(root().join(file))?)
+            .with_context(|| format!("cannot write {}", to.display()))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_patch_applies_and_is_documented() {
+        let read = |file| fs::read_to_string(root().join(file)).unwrap();
+        for patch in ALL {
+            patch.apply(&read(patch.file)).unwrap();
+            assert!(read("docs/testing.md").contains(patch.name), "{}", patch.name);
+        }
+    }
+
+    #[test]
+    fn a_patch_needs_exactly_one_place() {
+        let patch = &ALL[0];
+        assert_eq!(patch.apply(patch.right).unwrap(), patch.wrong);
+        assert!(patch.apply("").is_err());
+        assert!(patch.apply(&patch.right.repeat(2)).is_err());
+    }
+
+    #[test]
+    fn a_failed_build_or_a_missing_test_is_no_result() {
+        assert!(passed("test result: ok. 1 passed; 0 failed; 0 ignored").unwrap());
+        assert!(!passed("test result: FAILED. 0 passed; 1 failed; 0 ignored").unwrap());
+        assert!(passed("test result: ok. 0 passed; 0 failed; 0 ignored").is_err());
+        assert!(passed("").is_err());
+    }
+}
