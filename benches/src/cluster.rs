@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use latitude_client::{Builder, Client};
-use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, RoundTrips, US};
+use latitude_client::{Builder, Client, Tls};
+use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, RoundTrips, US};
 use tempfile::TempDir;
 
 use crate::peer::{Peer, Running};
@@ -40,6 +40,8 @@ enum Nodes {
 pub(crate) enum Wiring {
     /// Directly.
     Direct,
+    /// Directly, with TLS between all nodes and clients.
+    Encrypted,
     /// Through links without latency, which count bytes.
     Counted,
     /// Through links with the latencies between continents.
@@ -89,7 +91,13 @@ impl Subject {
         let temp = new_dir(dir)?;
         let regions: Vec<&str> = [EU, US, AP].into_iter().cycle().take(nodes).collect();
         let builder = ClusterBuilder::new(binary, temp.path()).nodes_in(&regions);
+        let mut client = Client::builder();
         let builder = match wiring {
+            Wiring::Encrypted => {
+                let certs = Certs::make(binary, temp.path(), &[]).await?;
+                client = client.tls(Tls::client(certs.authority(), Some(certs.client("root")))?);
+                builder.without_wan().certs(&certs)
+            }
             Wiring::Direct => builder.without_wan(),
             Wiring::Counted => builder.wan(RoundTrips::default()),
             Wiring::Published => builder.wan(RoundTrips::published()),
@@ -98,7 +106,7 @@ impl Subject {
         let addresses = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
         let regions = regions.into_iter().map(str::to_string).collect();
         let own = Own { nodes: Nodes::Latitude(Box::new(cluster)), _dir: temp };
-        Ok(Self { label, addresses, regions, own: Some(own), client: Client::builder() })
+        Ok(Self { label, addresses, regions, own: Some(own), client })
     }
 
     /// Starts a peer on this machine. Its label is its name.

@@ -61,6 +61,8 @@ pub struct Own {
     pub dir: Option<PathBuf>,
     /// The number of nodes.
     pub nodes: usize,
+    /// Whether each program of Latitude gets a second cluster under load, which speaks TLS.
+    pub with_tls: bool,
 }
 
 /// A closed loop of clients.
@@ -199,7 +201,14 @@ async fn start_all(own: &Own, say: Say<'_>) -> Result<Vec<Subject>> {
             continue;
         }
         say(&format!("starting {} nodes of {}", own.nodes, binary.display()));
-        subjects.push(Subject::start(binary, label, dir, own.nodes, Wiring::Direct).await?);
+        let wirings: &[_] = match own.with_tls {
+            true => &[("plain", Wiring::Direct), ("TLS", Wiring::Encrypted)],
+            false => &[("", Wiring::Direct)],
+        };
+        for (name, wiring) in wirings {
+            let label = format!("{label} {name}").trim().to_owned();
+            subjects.push(Subject::start(binary, label, dir, own.nodes, *wiring).await?);
+        }
     }
     Ok(subjects)
 }

@@ -1,6 +1,5 @@
 //! Encrypted clusters: who is accepted, and how a running cluster goes over to TLS.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,48 +10,15 @@ use latitude_rpc::error_from_status;
 use latitude_rpc::net::{self, Net, Tcp};
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
-use latitude_testbed::{Binary, Process};
+use latitude_testbed::Certs;
 use latitude_tests::bed::{PATIENCE, binary};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Bed, eventually};
 
 const KEYSPACE: &str = "guarded";
 
-/// The certificates of a cluster, made as an operator makes them.
-struct Certs(PathBuf);
-
-impl Certs {
-    async fn make(dir: &Path) -> Result<Self> {
-        let certs = Self(dir.join("certs"));
-        for command in [&["init"][..], &["node"], &["client", "root"], &["client", "ada"]] {
-            certs.run(command).await?;
-        }
-        Ok(certs)
-    }
-
-    async fn run(&self, command: &[&str]) -> Result<()> {
-        let log = self.0.with_extension("log");
-        let run = Binary::new(binary()?)
-            .args(["certs".into(), "--certs".into(), self.0.clone().into_os_string()])
-            .args(command.iter().copied());
-        let ended = tokio::time::timeout(PATIENCE, Process::spawn(&run, &log)?.wait()).await??;
-        ensure!(ended.success(), "{command:?}: {}", std::fs::read_to_string(&log)?);
-        Ok(())
-    }
-
-    fn dir(&self) -> Result<&str> {
-        self.0.to_str().context("the directory has a name")
-    }
-
-    fn client(&self, name: &str) -> Result<Tls> {
-        let file = |name: &str| self.0.join(name);
-        let own = (file(&format!("client.{name}.crt")), file(&format!("client.{name}.key")));
-        Ok(Tls::client(file("ca.crt"), Some(own))?)
-    }
-
-    fn stranger(&self) -> Result<Tls> {
-        Ok(Tls::client(self.0.join("ca.crt"), None)?)
-    }
+fn tls_of(certs: &Certs, name: Option<&str>) -> Result<Tls> {
+    Ok(Tls::client(certs.authority(), name.map(|name| certs.client(name)))?)
 }
 
 fn client(bed: &Bed, region: &str, net: impl Net) -> Client {
@@ -86,23 +52,24 @@ async fn restart_in_turn(
 async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -> Result<()> {
     let bed = Bed::three("tls", Duration::from_millis(2)).await?;
     bed.keyspace(KEYSPACE, 4).await?;
-    let certs = Certs::make(bed.dir()).await?;
+    let certs = Certs::make(&binary()?, bed.dir(), &["ada"]).await?;
+    let dir = certs.dir().to_string_lossy();
 
     let mut load = Steady::start(&bed, KEYSPACE);
-    let both = ["--certs", certs.dir()?, "--allow-plaintext"];
+    let both = ["--certs", &dir, "--allow-plaintext"];
     restart_in_turn(&bed, &mut load, &bed.client("eu"), &both).await?;
     load.finish().await?;
 
-    let tls = certs.client("root")?;
+    let tls = tls_of(&certs, Some("root"))?;
     let mut load = Steady::with_clients(|region| client(&bed, region, tls.clone()), KEYSPACE);
     let asks = client(&bed, "eu", tls.clone());
-    restart_in_turn(&bed, &mut load, &asks, &["--certs", certs.dir()?]).await?;
+    restart_in_turn(&bed, &mut load, &asks, &["--certs", &dir]).await?;
     load.finish().await?;
 
     // From now on a client without TLS is refused, and so is one without a certificate.
     for (net, reason, why) in [
         (Arc::new(Tcp) as Arc<dyn Net>, Reason::Unreachable, "speaks TLS"),
-        (Arc::new(certs.stranger()?), Reason::Unauthenticated, "--cert"),
+        (Arc::new(tls_of(&certs, None)?), Reason::Unauthenticated, "--cert"),
     ] {
         let address = bed.cluster().node(0).address().to_string();
         let stranger = Client::builder().seeds([address]).net(net).timeout(PATIENCE).build();
@@ -122,8 +89,8 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
 }
 
 async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<()> {
-    let root = client(bed, "eu", certs.client("root")?).admin();
-    let ada = client(bed, "us", certs.client("ada")?);
+    let root = client(bed, "eu", tls_of(certs, Some("root"))?).admin();
+    let ada = client(bed, "us", tls_of(certs, Some("ada"))?);
     let keyspace = ada.keyspace(KEYSPACE).with_level(Level::Causal);
     let reason = |error: Error| error.reason;
     ensure!(keyspace.get("eu/1").await.map_err(reason).err() == Some(Reason::PermissionDenied));

@@ -127,7 +127,12 @@ impl YcsbArgs {
         }
         let target = if self.to.is_empty() {
             let binaries = vec![self.binary.unwrap_or(this)];
-            Target::Own(Own { binaries, dir: self.dir, nodes: self.nodes as usize })
+            Target::Own(Own {
+                binaries,
+                dir: self.dir,
+                nodes: self.nodes as usize,
+                with_tls: false,
+            })
         } else {
             Target::Running(self.to, client)
         };

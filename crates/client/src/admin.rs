@@ -7,7 +7,6 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_types::{Error, KeyspaceId, Kind, NodeId, RangeId, Reason, Result};
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::answer::unfitting;
@@ -15,6 +14,7 @@ use crate::client::{Client, IntoRead};
 use crate::lock;
 use crate::race::race;
 use crate::run::patience;
+use crate::transport::Channel;
 
 /// How long `init` waits for the other nodes, and `audit` for the replicas, unless told.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
@@ -193,11 +193,17 @@ impl Admin {
         roles: &[String],
     ) -> Result<Option<v1::User>> {
         let (name, roles) = (name.to_string(), roles.to_vec());
-        let request = v1::SetUserRequest { name, change: change as i32, roles };
+        let request =
+            v1::SetUserRequest { name, change: change as i32, roles, ..Default::default() };
+        Ok(self.change_user(request).await?.user)
+    }
+
+    /// As [`Admin::set_user`], with password, tokens and limits. The reply has a new token, which is shown only there.
+    pub async fn change_user(&self, request: v1::SetUserRequest) -> Result<v1::SetUserReply> {
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.set_user(request).await })
         });
-        Ok(reply.await?.user)
+        reply.await
     }
 
     /// Makes a role. With `replace` it may exist, and changes for all its users.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use latitude_rpc::Credentials;
 use latitude_rpc::net::{Net, Tcp};
 use latitude_rpc::pb::v1;
 use latitude_tls::Tls;
@@ -23,6 +24,7 @@ use crate::race::race;
 use crate::routes::Routes;
 use crate::run::patience;
 use crate::session::Session;
+use crate::transport::Transport;
 
 /// How long an operation may take, all attempts included, unless set otherwise.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -65,6 +67,7 @@ impl Client {
             region: String::new(),
             timeout: TIMEOUT_DEFAULT,
             net: Arc::new(Tcp),
+            credentials: None,
             random_seed: None,
         }
     }
@@ -221,6 +224,7 @@ pub struct Builder {
     region: String,
     timeout: Duration,
     net: Arc<dyn Net>,
+    credentials: Option<Credentials>,
     random_seed: Option<u64>,
 }
 
@@ -260,6 +264,13 @@ impl Builder {
         self.net(Arc::new(tls))
     }
 
+    /// Logs in with a password or a token. Needs [`Builder::tls`]: without it every operation is refused, and the
+    /// secret is not sent.
+    #[must_use]
+    pub fn credentials(self, credentials: Credentials) -> Self {
+        Self { credentials: Some(credentials), ..self }
+    }
+
     /// The network; TCP unless set.
     #[must_use]
     pub fn net(self, net: Arc<dyn Net>) -> Self {
@@ -286,7 +297,7 @@ impl Builder {
             seeds: self.seeds,
             region: self.region,
             timeout: self.timeout,
-            net: self.net,
+            transport: Transport { net: self.net, credentials: self.credentials },
             ids,
             rng: Mutex::new(rng),
             routes: Mutex::default(),
@@ -314,7 +325,7 @@ pub(crate) struct Inner {
     seeds: Vec<String>,
     pub(crate) region: String,
     pub(crate) timeout: Duration,
-    net: Arc<dyn Net>,
+    transport: Transport,
     pub(crate) ids: Arc<Ids>,
     rng: Mutex<SmallRng>,
     pub(crate) routes: Mutex<Routes>,
@@ -342,8 +353,8 @@ impl Inner {
             return Ok(Arc::clone(link));
         }
         let seed = lock(&self.rng).random();
-        let (net, ids) = (Arc::clone(&self.net), Arc::clone(&self.ids));
-        let link = Arc::new(Link::start(net, address, &self.region, ids, seed)?);
+        let (transport, ids) = (self.transport.clone(), Arc::clone(&self.ids));
+        let link = Arc::new(Link::start(transport, address, &self.region, ids, seed)?);
         links.insert(address.to_string(), Arc::clone(&link));
         Ok(link)
     }

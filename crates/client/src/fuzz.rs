@@ -162,3 +162,13 @@ fn tokens_as_text() {
         true
     });
 }
+
+#[test]
+fn urls() {
+    fuzz(["latitude://ada:p%2Fw@eu1:7400,[::1]/orders?level=causal&ca=a".to_string()], |bytes| {
+        let Ok(url) = String::from_utf8_lossy(bytes).parse::<crate::Url>() else { return false };
+        let again: crate::Url = format!("latitude://{}", url.seeds.join(",")).parse().unwrap();
+        assert_eq!(again.seeds, url.seeds);
+        true
+    });
+}

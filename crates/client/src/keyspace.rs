@@ -90,6 +90,11 @@ impl Keyspace {
         &self.name
     }
 
+    /// The client that it belongs to.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) fn options(&self) -> &Options {
         &self.options
     }

@@ -34,6 +34,7 @@ mod client;
 mod fuzz;
 mod ids;
 mod keyspace;
+mod limit;
 mod link;
 mod operation;
 mod race;
@@ -42,25 +43,29 @@ mod routes;
 mod run;
 mod scan;
 mod session;
+mod transport;
 mod typed;
+mod url;
 
 pub use admin::Admin;
 pub use answer::{Answer, CasOutcome, Outcome, Value};
 pub use client::{Builder, Client, Cluster};
 pub use keyspace::Keyspace;
+pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};
 /// The messages of `/proto` that the administration takes and gives.
 pub use latitude_rpc::pb::v1 as wire;
 pub use latitude_tls::{FileError, Tls};
 pub use latitude_types::{
-    ClientId, ClusterIdentity, Error, Kind, Level, NodeId, RangeId, Reason, Result, Timestamp,
-    WriteTime,
+    Allowance, ClientId, ClusterIdentity, Error, Kind, Level, NodeId, RangeId, Rate, Reason,
+    Result, Timestamp, WriteTime,
 };
 pub use operation::{Expected, Operation};
 pub use receipt::{Duplicate, Proof, Receipt, ReceiptDetail, Role, Unfolded};
 pub use scan::{Page, Row, Scan};
 pub use session::Session;
 pub use typed::{AddOutcome, Added, Held, Sibling, Siblings, TypedValue};
+pub use url::Url;
 
 /// Locks a mutex whose critical sections neither block nor panic.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -21,22 +21,22 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use latitude_rpc::net::{Net, channel};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
+use latitude_rpc::pb::v1::limiter_client::LimiterClient;
 use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
-use latitude_types::{Error, Outcome, Reason, Result, Timestamp};
+use latitude_types::{Error, Kind, Outcome, Reason, Result, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Streaming;
-use tonic::transport::Channel;
 use tracing::debug;
 
 use crate::ids::Ids;
 use crate::lock;
+use crate::transport::{Channel, Transport};
 
 /// The most commands in a frame.
 const FRAME_COMMANDS_MAX: usize = 512;
@@ -76,15 +76,15 @@ impl Link {
     /// Starts a link: spawns its event loop, which connects when the first command comes. It ends when
     /// the link is dropped.
     pub(crate) fn start(
-        net: Arc<dyn Net>,
+        transport: Transport,
         address: &str,
         region: &str,
         ids: Arc<Ids>,
         seed: u64,
     ) -> Result<Self> {
         let shared = Arc::new(Shared {
-            channel: Mutex::new(new_channel(&net, address)?),
-            net,
+            channel: Mutex::new(transport.channel(address, OPEN_TIMEOUT)?),
+            transport,
             address: address.to_string(),
             region: region.to_string(),
             ids,
@@ -191,6 +191,21 @@ impl Link {
         self.shared.unary(patience, client.locate(request)).await
     }
 
+    /// Takes tokens of a rate limit.
+    pub(crate) async fn take(
+        &self,
+        request: v1::TakeRequest,
+        patience: Duration,
+    ) -> Result<v1::TakeReply> {
+        let mut client = LimiterClient::new(lock(&self.shared.channel).clone());
+        let reply = self.shared.unary(patience, client.take(request)).await;
+        if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
+            // Not the nearest any more, until it is measured again.
+            lock(&self.shared.round_trips).clear();
+        }
+        reply
+    }
+
     /// A client of the node's administration.
     pub(crate) fn admin(&self) -> AdminClient<Channel> {
         AdminClient::new(lock(&self.shared.channel).clone())
@@ -272,7 +287,7 @@ impl Job {
 
 /// What the link and its event loop both see.
 struct Shared {
-    net: Arc<dyn Net>,
+    transport: Transport,
     address: String,
     region: String,
     ids: Arc<Ids>,
@@ -293,13 +308,6 @@ impl fmt::Debug for Shared {
     }
 }
 
-fn new_channel(net: &Arc<dyn Net>, address: &str) -> Result<Channel> {
-    channel(Arc::clone(net), address, OPEN_TIMEOUT).map_err(|error| {
-        let message = format!("{address:?} is not an address (host:port): {error}");
-        Error::new(Reason::ArgumentInvalid, message)
-    })
-}
-
 impl Shared {
     fn client(&self) -> LatitudeClient<Channel> {
         LatitudeClient::new(lock(&self.channel).clone())
@@ -309,7 +317,7 @@ impl Shared {
 
     /// Leaves the connection to those who still use it; the next call opens a new one.
     fn renew(&self) {
-        if let Ok(channel) = new_channel(&self.net, &self.address) {
+        if let Ok(channel) = self.transport.channel(&self.address, OPEN_TIMEOUT) {
             *lock(&self.channel) = channel;
         }
     }

@@ -52,7 +52,7 @@ const REDIRECTS_AT_ONCE: u32 = 3;
 /// So many other nodes are asked for their clocks at most, where one node's is in doubt.
 const CLOCKS_ASKED_MAX: usize = 4;
 /// Where nothing listens, a node that was started a moment ago is waited for so long.
-const START_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const START_PATIENCE: Duration = Duration::from_secs(1);
 /// A client's own session begins again at most so often for one operation: commands side by side may bring back what
 /// was refused.
 const SESSIONS_MAX: u32 = 3;

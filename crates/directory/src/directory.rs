@@ -72,8 +72,9 @@ impl Directory {
             } else if starts(key::NEXT) {
                 // A record that a later version wrote allows nothing here.
                 if starts(key::USER) {
-                    let user = User::decode(value).map(|user| (user.name.clone(), user));
-                    directory.users.users.extend(user.ok());
+                    if let Ok(user) = User::decode(value) {
+                        directory.users.add(user);
+                    }
                 } else if starts(key::ROLE) {
                     let role = Role::decode(value).map(|role| (role.name.clone(), role));
                     directory.users.roles.extend(role.ok());

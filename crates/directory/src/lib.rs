@@ -37,7 +37,7 @@ pub use record::{
     Address, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord,
     RecordError, RegionReplicas, key,
 };
-pub use users::{Intent, ROOT, Right, Role, User, Users};
+pub use users::{ANONYMOUS, Intent, ROOT, Right, Role, TokenHash, User, Users};
 
 #[cfg(doc)]
 use latitude_types::KeyspaceId;

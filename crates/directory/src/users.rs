@@ -9,13 +9,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_types::{KeySpan, Level};
+use latitude_types::{KeySpan, Level, Rate};
 use serde::{Deserialize, Serialize};
 
 use crate::record::RecordError;
 
 /// The user that may do everything, and has no record.
 pub const ROOT: &str = "root";
+
+/// The user of clients that prove nothing. They are refused unless it has a record.
+pub const ANONYMOUS: &str = "anonymous";
 
 const VERSION: u8 = 1;
 
@@ -62,13 +65,33 @@ pub struct Role {
     pub level_max: Level,
 }
 
+/// The SHA-256 of a token.
+pub type TokenHash = [u8; 32];
+
 /// A user.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// Its name: the common name of its certificate.
+    /// Its name.
     pub name: String,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
+    /// The common name of its certificates, if that is not its name.
+    pub cert_subject: Option<String>,
+    /// The Argon2id hash of its password, as a PHC string.
+    pub password: Option<String>,
+    /// Its tokens.
+    pub tokens: Vec<TokenHash>,
+    /// The limit of its operations, over all nodes.
+    pub operations: Option<Rate>,
+    /// The limit of the bytes that it writes and reads, over all nodes.
+    pub bytes: Option<Rate>,
+}
+
+impl User {
+    /// The common name of its certificates.
+    pub fn subject(&self) -> &str {
+        self.cert_subject.as_deref().unwrap_or(&self.name)
+    }
 }
 
 /// What a request wants to do.
@@ -140,15 +163,39 @@ fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
 /// All users and roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Users {
-    pub(crate) users: BTreeMap<String, User>,
+    users: BTreeMap<String, User>,
+    /// The names of users, by their tokens and by the subjects of their certificates.
+    tokens: BTreeMap<TokenHash, String>,
+    subjects: BTreeMap<String, Vec<String>>,
     pub(crate) roles: BTreeMap<String, Role>,
 }
 
 impl Users {
-    /// Whether a user may do this. Whoever is not known may do nothing.
+    pub(crate) fn add(&mut self, user: User) {
+        self.tokens.extend(user.tokens.iter().map(|token| (*token, user.name.clone())));
+        self.subjects.entry(user.subject().to_owned()).or_default().push(user.name.clone());
+        self.users.insert(user.name.clone(), user);
+    }
+
+    /// The user that has this token.
+    pub fn of_token(&self, token: &TokenHash) -> Option<&User> {
+        self.users.get(self.tokens.get(token)?)
+    }
+
+    /// The user of a certificate with this common name. Concurrent changes can give two users one subject: the
+    /// certificate then proves neither.
+    pub fn of_subject(&self, subject: &str) -> Option<&User> {
+        let [name] = &self.subjects.get(subject)?[..] else { return None };
+        self.users.get(name)
+    }
+
+    /// Whether a user may do this. An unknown user may do nothing.
     pub fn allows(&self, user: &str, intent: Intent<'_>) -> bool {
         if user == ROOT {
             return true;
+        }
+        if user == ANONYMOUS && intent == Intent::Admin {
+            return false;
         }
         let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|role| self.roles.get(role)).any(|role| role.allows(intent))
@@ -221,7 +268,7 @@ mod tests {
             };
         let user = |name: &str, roles: &[&str]| {
             let roles = roles.iter().map(|role| (*role).to_owned()).collect();
-            (name.to_owned(), User { name: name.into(), roles })
+            (name.to_owned(), User { name: name.into(), roles, ..User::default() })
         };
         Users {
             users: BTreeMap::from([
@@ -234,6 +281,7 @@ mod tests {
                 role("watch", &[Right::Monitor], None, b"", Level::Strict),
                 role("all", &[Right::Admin], None, b"", Level::Strict),
             ]),
+            ..Users::default()
         }
     }
 
@@ -285,6 +333,29 @@ mod tests {
         let users = Users::default();
         assert!(!users.allows("eve", Intent::Monitor) && !users.allows("", Intent::Monitor));
         assert!(users.allows(ROOT, Intent::Admin));
+    }
+
+    #[test]
+    fn no_role_lets_anonymous_clients_administer() {
+        let mut users = users();
+        users.add(User { name: ANONYMOUS.into(), roles: ["all".into()].into(), ..User::default() });
+        assert!(
+            users.allows(ANONYMOUS, Intent::Monitor) && !users.allows(ANONYMOUS, Intent::Admin)
+        );
+    }
+
+    #[test]
+    fn a_subject_proves_one_user_or_none() {
+        let mut users = Users::default();
+        users.add(User {
+            name: "ada".into(),
+            cert_subject: Some("shop".into()),
+            ..User::default()
+        });
+        assert_eq!(users.of_subject("shop").unwrap().name, "ada");
+        assert_eq!(users.of_subject("ada"), None);
+        users.add(User { name: "shop".into(), ..User::default() });
+        assert_eq!(users.of_subject("shop"), None);
     }
 
     #[test]

@@ -3,74 +3,35 @@
 //! ```text
 //!                       probes   known   data, monitor, admin     peers
 //!   node, or no TLS     yes      yes     yes                      yes
-//!   client certificate  yes      yes     as its user's roles say  no
-//!   no certificate      yes      no      no                       no
+//!   a user              yes      yes     as its roles say         no
+//!   no user             yes      no      no                       no
 //! ```
 //!
 //! A command is checked once, at the node that gets it from its client. Nodes that it is passed on to trust that one.
+
+mod asker;
+pub(crate) mod expiry;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::{Directory, Intent, Right};
 use latitude_range::Op;
-use latitude_rpc::net::Identity;
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, KeySpan, Level, Reason};
 
+pub(crate) use self::asker::Asker;
 use crate::access_log;
 use crate::connections::Line;
+use crate::quota::Quota;
 use crate::request::{Operation, Request};
-
-/// Who a request is from.
-#[derive(Clone, Debug)]
-pub(crate) struct Asker {
-    opener: Identity,
-    /// The address of its connection.
-    from: Arc<str>,
-}
-
-impl Asker {
-    /// The one that opened a connection.
-    pub(crate) fn of(line: &Line) -> Self {
-        Self { opener: line.opener().clone(), from: Arc::clone(line.from()) }
-    }
-
-    /// A node of the cluster.
-    pub(crate) fn node() -> Self {
-        Self { opener: Identity::Node, from: "".into() }
-    }
-
-    /// The address of its connection.
-    pub(crate) fn from(&self) -> &str {
-        &self.from
-    }
-
-    /// Its user, if its rights are limited.
-    fn user(&self) -> Option<&str> {
-        match &self.opener {
-            Identity::Unproven | Identity::Node => None,
-            Identity::Client(name) => Some(name),
-            // It gets no further than `check`.
-            Identity::Anonymous => Some(""),
-        }
-    }
-
-    /// Its name in the log.
-    pub(crate) fn name(&self) -> &str {
-        match &self.opener {
-            Identity::Unproven | Identity::Anonymous => "-",
-            Identity::Node => "node",
-            Identity::Client(name) => name,
-        }
-    }
-}
+use crate::shared::Shared;
 
 /// What a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Door {
     /// Nothing.
     Probe,
-    /// A certificate.
+    /// A user.
     Known,
     /// A role for the data. Each command is checked.
     Data,
@@ -92,6 +53,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/latitude.v1.Latitude/Batch", Door::Data),
     ("/latitude.v1.Latitude/Stream", Door::Data),
     ("/latitude.v1.Latitude/Locate", Door::Data),
+    ("/latitude.v1.Limiter/Take", Door::Data),
     ("/latitude.v1.Admin/ListKeyspaces", Door::Known),
     ("/latitude.v1.Admin/Status", Door::Monitor),
     ("/latitude.v1.Admin/ListNodes", Door::Monitor),
@@ -129,36 +91,62 @@ impl Door {
     }
 }
 
-/// Checks whether the opener of a connection may make this call.
-pub(crate) fn check(asker: &Asker, path: &str, directory: &Directory) -> Result<(), Error> {
+/// Finds the sender of a call, and checks whether it may make the call. Credentials go before a client's certificate.
+pub(crate) async fn check(
+    shared: &Arc<Shared>,
+    line: &Line,
+    path: &str,
+    credentials: Option<&[u8]>,
+) -> Result<Asker, Error> {
     let door = Door::of(path);
-    let allowed = check_door(&asker.opener, door, directory);
-    access_log::call(asker, path, door == Door::Admin, &allowed);
-    allowed
+    let mut asker = Asker::of(line, &shared.catalog.current());
+    if door == Door::Probe {
+        return Ok(asker);
+    }
+    let allowed = async {
+        if let (Some(header), Some(_)) = (credentials, asker.user()) {
+            asker = Asker::log_in(shared, line, header).await?;
+        }
+        asker.confirm(shared)?;
+        // Commands are counted one by one. `Hello` costs no more than a refusal, and clients probe nodes with it.
+        let is_counted =
+            path.ends_with("/Locate") || door != Door::Data && !path.ends_with("/Hello");
+        if is_counted && let Some(quota) = Quota::of(shared, &asker) {
+            quota.admit_call(shared).await?;
+        }
+        check_door(&asker, door, &shared.catalog.current())
+    }
+    .await;
+    access_log::call(&asker, path, door == Door::Admin, &allowed);
+    allowed.map(|()| asker)
 }
 
-fn check_door(opener: &Identity, door: Door, directory: &Directory) -> Result<(), Error> {
-    let name = match opener {
-        _ if door == Door::Probe => return Ok(()),
-        Identity::Unproven | Identity::Node => return Ok(()),
-        Identity::Client(name) => name,
-        Identity::Anonymous => {
-            let message =
-                "the node accepts only clients with a certificate: name it with --cert and --key";
-            return Err(Error::new(Reason::Unauthenticated, message));
-        }
-    };
-    let needed = match door {
+fn check_door(asker: &Asker, door: Door, directory: &Directory) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    let (intent, right) = match door {
         Door::Probe | Door::Known | Door::Data => return Ok(()),
-        Door::Monitor => Some((Intent::Monitor, "monitor")),
-        Door::Admin => Some((Intent::Admin, "admin")),
-        Door::Peer => None,
+        Door::Monitor => (Intent::Monitor, "monitor"),
+        Door::Admin => (Intent::Admin, "admin"),
+        Door::Peer => return Err(denied(name, "is no node, and the call is for nodes only")),
     };
-    match needed {
-        Some((intent, _)) if directory.users().allows(name, intent) => Ok(()),
-        Some(_) if !is_known(directory) => Err(not_known()),
-        Some((_, right)) => Err(denied(name, &format!("lacks the right `{right}`"))),
-        None => Err(denied(name, "is no node, and the call is for nodes only")),
+    match directory.users().allows(name, intent) {
+        true => Ok(()),
+        false => Err(denied(name, &format!("lacks the right `{right}`"))),
+    }
+}
+
+/// Checks whether tokens of an application's limit may be taken.
+pub(crate) fn check_limit(
+    asker: &Asker,
+    keyspace: &str,
+    span: &KeySpan,
+    directory: &Directory,
+) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    let intent = Intent::Data { right: Right::Write, keyspace, span, level: Level::Eventual };
+    match directory.users().allows(name, intent) {
+        true => Ok(()),
+        false => Err(denied(name, &format!("may not write this key of keyspace {keyspace:?}"))),
     }
 }
 
@@ -186,7 +174,6 @@ pub(crate) fn check_command(
     };
     match rights.iter().find(lacks) {
         None => Ok(()),
-        Some(_) if !is_known(directory) => Err(not_known()),
         Some(right) => {
             let right = right.name();
             let what =
@@ -205,7 +192,6 @@ pub(crate) fn check_locate(
     let Some(name) = asker.user() else { return Ok(()) };
     match directory.users().allows(name, Intent::Locate { keyspace }) {
         true => Ok(()),
-        false if !is_known(directory) => Err(not_known()),
         false => Err(denied(name, &format!("may neither read nor write keyspace {keyspace:?}"))),
     }
 }
@@ -229,13 +215,14 @@ fn denied(name: &str, why: &str) -> Error {
 mod tests {
     use std::collections::BTreeSet;
 
-    use latitude_directory::{Change, ROOT, RangeRecord, Role, User, key};
+    use latitude_directory::{ANONYMOUS, Change, ROOT, RangeRecord, Role, User, key};
     use latitude_range::ValueType;
     use latitude_rpc::FILE_DESCRIPTOR_SET;
-    use latitude_types::{Epoch, KeySpan, KeyspaceId, Level, RangeId};
+    use latitude_types::{Epoch, KeyspaceId, RangeId};
     use prost::Message;
     use prost_types::FileDescriptorSet;
 
+    use super::asker::Proof;
     use super::*;
 
     /// The path of every call that the descriptors have.
@@ -251,6 +238,10 @@ mod tests {
         calls
     }
 
+    fn client(name: &str) -> Asker {
+        Asker::new(name, Proof::Certificate(name.into()), "".into())
+    }
+
     /// A directory with one user for each right.
     fn directory() -> Directory {
         let mut rows = Vec::new();
@@ -264,7 +255,11 @@ mod tests {
                 level_max: Level::Strict,
             };
             rows.push((key::role(&name), role.encode()));
-            let user = User { name: name.clone(), roles: BTreeSet::from([name.clone()]) };
+            let user = User {
+                name: name.clone(),
+                roles: BTreeSet::from([name.clone()]),
+                ..User::default()
+            };
             rows.push((key::user(&name), user.encode()));
         }
         let rows = rows.iter().map(|(key, value)| (key.as_bytes(), value.as_slice()));
@@ -301,7 +296,7 @@ mod tests {
         let manual = include_str!("../../../docs/security.md");
         let rows = [
             (Door::Probe, "| nothing |"),
-            (Door::Known, "| a certificate |"),
+            (Door::Known, "| a user |"),
             (Door::Data, "| a role with"),
             (Door::Monitor, "| `monitor` or `admin` |"),
             (Door::Admin, "| `admin` |"),
@@ -324,25 +319,30 @@ mod tests {
     #[test]
     fn each_caller_may_make_the_calls_of_its_doors_and_no_others() {
         let directory = directory();
-        let client = |name: &str| Identity::Client(name.into());
+        let without_user = |proof| Asker::new(ANONYMOUS, proof, "".into());
         let paths =
             calls().into_iter().chain(["/metrics", "/healthz", "/no/such"].map(str::to_owned));
         for path in paths {
             let door = Door::of(&path);
-            let reason = |opener: &Identity| {
-                check_door(opener, door, &directory).err().map(|error| error.reason)
+            let reason = |asker: &Asker| {
+                let proved =
+                    if door == Door::Probe { Ok(()) } else { asker.confirm_in(&directory) };
+                proved
+                    .and_then(|()| check_door(asker, door, &directory))
+                    .err()
+                    .map(|error| error.reason)
             };
-            assert_eq!(reason(&Identity::Node), None, "{path}");
-            assert_eq!(reason(&Identity::Unproven), None, "{path}");
+            assert_eq!(reason(&Asker::node()), None, "{path}");
+            assert_eq!(reason(&without_user(Proof::Open)), None, "{path}");
             let anonymous = (door != Door::Probe).then_some(Reason::Unauthenticated);
-            assert_eq!(reason(&Identity::Anonymous), anonymous, "{path}");
+            assert_eq!(reason(&without_user(Proof::Nothing)), anonymous, "{path}");
             for (name, doors) in [
                 ("read", &[Door::Known, Door::Data][..]),
                 ("write", &[Door::Known, Door::Data]),
                 ("monitor", &[Door::Known, Door::Data, Door::Monitor]),
                 ("admin", &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
                 (ROOT, &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
-                ("stranger", &[Door::Known, Door::Data]),
+                ("stranger", &[]),
             ] {
                 let is_open = door == Door::Probe || doors.contains(&door);
                 let expected = (!is_open).then_some(Reason::PermissionDenied);
@@ -354,20 +354,15 @@ mod tests {
     #[test]
     fn a_node_that_does_not_know_the_users_yet_denies_nothing_for_good() {
         let unknown = Directory::default();
-        let ada = Identity::Client("ada".into());
-        for door in [Door::Monitor, Door::Admin] {
-            let error = check_door(&ada, door, &unknown).unwrap_err();
-            assert!(error.is_retryable(), "{error}");
-        }
-        let asker = Asker { opener: ada, from: "".into() };
-        assert!(check_locate(&asker, "default", &unknown).unwrap_err().is_retryable());
+        assert!(client("ada").confirm_in(&unknown).unwrap_err().is_retryable());
+        assert_eq!(client(ROOT).confirm_in(&unknown), Ok(()));
     }
 
     #[test]
     fn only_users_with_a_role_for_the_data_learn_where_it_is() {
         let directory = directory();
         let locate = |name: &str| {
-            let asker = Asker { opener: Identity::Client(name.into()), from: "".into() };
+            let asker = client(name);
             check_locate(&asker, "default", &directory).is_ok()
         };
         assert!(locate("read") && locate("write") && locate(ROOT));

@@ -1,6 +1,8 @@
 //! Who did what: one log line for each call that changes the cluster, and for each call that a user was refused. With
 //! `latitude_access=debug` in the log level, for every command on data too. Lines have no values.
 
+use std::fmt::Debug;
+
 use latitude_types::{Error, Reason};
 
 use crate::access::Asker;
@@ -13,18 +15,32 @@ const TARGET: &str = "latitude_access";
 pub(crate) fn call(asker: &Asker, path: &str, changes: bool, allowed: &Result<(), Error>) {
     let (user, from) = (asker.name(), asker.from());
     match allowed {
-        // Anyone could fill the log with these.
-        Err(error) if error.reason == Reason::Unauthenticated => {
+        // Any client could fill the log with these.
+        Err(error) if error.reason != Reason::PermissionDenied || asker.is_anonymous() => {
             tracing::debug!(target: TARGET, user, from, call = path, allowed = false, reason = %error.reason);
         }
         Err(error) => {
             tracing::info!(target: TARGET, user, from, call = path, allowed = false, reason = %error.reason);
         }
-        Ok(()) if changes && user != "node" => {
+        Ok(()) if changes && !asker.is_node() => {
             tracing::info!(target: TARGET, user, from, call = path, allowed = true);
         }
         Ok(()) => {}
     }
+}
+
+/// Notes the arguments of a call that changes the cluster.
+pub(crate) fn change(asker: &Asker, request: &impl Debug) {
+    if !asker.is_node() {
+        tracing::info!(target: TARGET, user = asker.name(), from = asker.from(), ?request);
+    }
+}
+
+/// Notes a wrong password. Their rate is limited.
+pub(crate) fn wrong_password(asker: &Asker) {
+    // The name is the client's choice.
+    let user = &asker.name()[..asker.name().floor_char_boundary(64)];
+    tracing::info!(target: TARGET, user, from = asker.from(), allowed = false, reason = %Reason::Unauthenticated);
 }
 
 /// Notes a command on data.

@@ -1,14 +1,19 @@
-//! The real world behind the ports: the system's clocks, and a thread that syncs the disk.
+//! The real world behind the ports: the system's clocks and randomness, and threads that sync the disk and hash
+//! passwords.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_clock::PhysicalClock;
 use latitude_consensus::Flush;
 use latitude_storage::{Engine, Error, Kind, Result};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
+
+use crate::ports::Secrets;
 
 /// The system's clocks.
 #[derive(Debug, Clone, Copy)]
@@ -87,5 +92,28 @@ impl Flush for FlushThread {
                 .unwrap_or_else(|_| Err(Error::new(Kind::Fatal, "the syncing thread ended")))
         }
         .boxed()
+    }
+}
+
+/// Randomness seeded by the system, and Argon2id with 19 MiB and two passes.
+#[derive(Debug, Clone, Copy)]
+pub struct SystemSecrets;
+
+#[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+impl Secrets for SystemSecrets {
+    fn random(&self) -> [u8; 32] {
+        rand::random()
+    }
+
+    fn hash(&self, password: String) -> BoxFuture<'static, Option<String>> {
+        let salt = self.random();
+        let hash =
+            move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt[..16]);
+        spawn_blocking(hash).map(|hash| Some(hash.ok()?.ok()?.to_string())).boxed()
+    }
+
+    fn verify(&self, password: String, hash: String) -> BoxFuture<'static, bool> {
+        let verify = move || Argon2::default().verify_password(password.as_bytes(), hash.as_str());
+        spawn_blocking(verify).map(|verified| matches!(verified, Ok(Ok(())))).boxed()
     }
 }

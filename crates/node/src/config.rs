@@ -82,6 +82,8 @@ pub struct Limits {
     /// Answers that clients have not taken yet are to take this much memory at most, in bytes: further ones
     /// are begun only once some have left.
     pub unsent_bytes_max: usize,
+    /// A node that cannot confirm its users and roles with the meta range for this long serves only `root`.
+    pub permissions_age_max: Duration,
 }
 
 impl Default for Limits {
@@ -94,6 +96,7 @@ impl Default for Limits {
             laggards_bytes_max: 256 << 20,
             connections_max: 10_000,
             unsent_bytes_max: 256 << 20,
+            permissions_age_max: Duration::from_secs(86_400),
         }
     }
 }

@@ -30,6 +30,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
+use crate::login::Remembered;
 use crate::shared::NO_PANIC;
 use crate::unsent::{Room, Unsent};
 
@@ -50,7 +51,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) enum Caller {
     Peer,
     Client,
-    /// An operator or a probe.
+    /// An operator, a probe or an anonymous client.
     Other,
 }
 
@@ -79,6 +80,7 @@ struct State {
     number: u64,
     opener: Identity,
     from: Arc<str>,
+    password: Remembered,
     /// Set with the first request that needs one. That of a client is counted.
     seat: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
@@ -101,6 +103,11 @@ impl Line {
     /// The address that it was opened from.
     pub(crate) fn from(&self) -> &Arc<str> {
         &self.0.from
+    }
+
+    /// The password that was last accepted on it.
+    pub(crate) fn password(&self) -> &Remembered {
+        &self.0.password
     }
 
     fn close(&self) {
@@ -163,6 +170,7 @@ impl Connections {
             number,
             opener: io.opener().clone(),
             from: Arc::clone(io.from()),
+            password: Remembered::default(),
             seat: OnceLock::new(),
             unsent: Arc::new(Unsent::new(Arc::clone(&self.room))),
             closed: AtomicBool::new(false),

@@ -76,6 +76,7 @@ pub(crate) fn refusal(request: &Request, error: Error) -> Response {
     let code = match error.kind() {
         Kind::Unauthenticated => StatusCode::UNAUTHORIZED,
         Kind::Forbidden => StatusCode::FORBIDDEN,
+        Kind::Exhausted => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     (code, format!("{}\n", error.message)).into_response()

@@ -27,15 +27,17 @@ use crate::connections::Connections;
 use crate::controller;
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::leases::{Leases, Promise};
+use crate::limiter::Limiter;
 use crate::lives::{History, Lives};
 use crate::local::{Local, LocalMarks};
+use crate::login::Logins;
 use crate::metrics::Metrics;
 use crate::peers::{Peers, PeersConfig, region_addresses};
 use crate::planner;
 use crate::ports::Ports;
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
 use crate::{
-    balancer, bootstrap, closing, disk_watch, liveness, lives, local, narrator, reconciler,
+    access, balancer, bootstrap, closing, disk_watch, liveness, lives, local, narrator, reconciler,
     service, succession, wall_clock,
 };
 
@@ -87,7 +89,7 @@ impl From<IdentityError> for StartError {
 impl Node {
     /// Starts a node on its ports. It serves once it is in a cluster.
     pub async fn start(config: NodeConfig, ports: Ports) -> Result<Self, StartError> {
-        let Ports { clock: physical, net, engine, flush, failpoints, seed } = ports;
+        let Ports { clock: physical, net, engine, flush, failpoints, secrets, seed } = ports;
         let mut identity = Identity::load(&*engine, config.store)?;
         let promise = Promise::of_start(&*engine, &config)?;
         let silent_until = promise.silent_until();
@@ -131,6 +133,9 @@ impl Node {
         let shared = Arc::new(Shared {
             connections: Arc::new(connections),
             admission: Arc::new(Semaphore::new(config.limits.requests_in_flight_max)),
+            logins: Logins::new(secrets),
+            limiter: Limiter::default(),
+            permissions_confirmed: Mutex::new(Instant::now()),
             address,
             listens_on: listens_on.clone(),
             engine,
@@ -426,6 +431,9 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::announce(Arc::clone(shared)));
     tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));
+    if shared.net.is_encrypted() {
+        tokio::spawn(access::expiry::keep_confirmed(Arc::clone(shared)));
+    }
 }
 
 /// A client for calls to a node that may be in no cluster yet.

@@ -334,6 +334,18 @@ impl Peers {
         pb::LoadAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
+    /// Asks the home of a rate limit for tokens.
+    pub(crate) async fn tokens(
+        &self,
+        node: NodeId,
+        fetch: pb::TokenFetch,
+    ) -> Result<pb::TokenGrant, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let (kind, body) = (pb::MessageKind::Tokens, fetch.encode_to_vec().into());
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
+        pb::TokenGrant::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
     /// Sends what is small and urgent to a node.
     fn send(
         &self,

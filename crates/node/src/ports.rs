@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use latitude_clock::PhysicalClock;
 use latitude_consensus::{Failpoints, Flush};
 use latitude_rpc::net::Net;
@@ -19,6 +20,20 @@ pub struct Ports {
     pub flush: Box<dyn Flush>,
     /// Told of each step of a snapshot: tests stop the node there.
     pub failpoints: Arc<dyn Failpoints>,
-    /// Everything random follows from it.
+    /// Makes tokens and hashes passwords.
+    pub secrets: Arc<dyn Secrets>,
+    /// Everything else that is random follows from it.
     pub seed: u64,
+}
+
+/// What credentials need: randomness that follows from no seed, and slow hashes that block no task.
+pub trait Secrets: Send + Sync {
+    /// Bytes that cannot be guessed.
+    fn random(&self) -> [u8; 32];
+
+    /// The salted hash of a password; `None` if it could not be computed.
+    fn hash(&self, password: String) -> BoxFuture<'static, Option<String>>;
+
+    /// Whether a password has this hash.
+    fn verify(&self, password: String, hash: String) -> BoxFuture<'static, bool>;
 }

@@ -30,6 +30,7 @@ use crate::catalog::{self, meta_keyspace};
 use crate::clock_keeper::in_time;
 use crate::metrics::Asked;
 use crate::proposer::not_leader;
+use crate::quota::Quota;
 use crate::range_handle::RangeHandle;
 use crate::request::{Request, RoutingKey, WriteId};
 use crate::serve::{Answer, give_up_at, serve, session_of_own_writes};
@@ -38,7 +39,7 @@ use crate::shared::{Beginning, OwnId, Shared};
 /// How long a request waits for the end of an election at a node that does not lead.
 const ELECTED_WITHIN: Duration = Duration::from_millis(500);
 /// The keyspace that every cluster has.
-const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 /// Does what a client's command says; every error becomes part of the reply.
 pub(crate) async fn execute(
@@ -49,7 +50,7 @@ pub(crate) async fn execute(
     let started = Instant::now();
     let tag = command.tag;
     let mut asked = Asked::of(&command);
-    let mut reply = match admitted(shared, asker, command, started, &mut asked).await {
+    let mut reply = match metered(shared, asker, command, started, &mut asked).await {
         Ok(reply) => reply,
         Err(error) => v1::Reply {
             result: Some(v1::reply::Result::Error(error_to_pb(&error))),
@@ -64,6 +65,27 @@ pub(crate) async fn execute(
     }
     shared.metrics.observe_reply(asked, &reply, started.elapsed());
     reply
+}
+
+/// Serves a command within the limits of its user.
+async fn metered(
+    shared: &Arc<Shared>,
+    asker: &Asker,
+    command: v1::Command,
+    started: Instant,
+    asked: &mut Asked,
+) -> Result<v1::Reply, Error> {
+    asker.confirm(shared)?;
+    let quota = Quota::of(shared, asker);
+    if let Some(quota) = &quota {
+        let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
+        quota.admit(shared, bytes).await?;
+    }
+    let reply = admitted(shared, asker, command, started, asked).await?;
+    if let Some(quota) = &quota {
+        quota.charge(shared, &reply);
+    }
+    Ok(reply)
 }
 
 async fn admitted(

@@ -1,59 +1,41 @@
 //! The doors of a node: gRPC for clients, operators and peers, and plain HTTP (`http.rs`), on one port.
 
+mod limits;
+mod operators;
+mod peers;
 mod stream;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::HeaderValue;
+use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use bytes::Bytes;
-use futures::stream::{BoxStream, FuturesUnordered};
-use futures::{FutureExt, Stream, StreamExt};
-use latitude_clock::{Judge, Reading};
-use latitude_directory::Directory;
-use latitude_rpc::pb::peer::peer_server::{Peer, PeerServer};
-use latitude_rpc::pb::peer::{self as pb, Frame, Greeting, Message};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use latitude_rpc::pb::peer::peer_server::PeerServer;
 use latitude_rpc::pb::v1;
-use latitude_rpc::pb::v1::admin_server::{Admin, AdminServer};
+use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
+use latitude_rpc::pb::v1::limiter_server::LimiterServer;
 use latitude_rpc::{
-    COMMANDS_MAX, FILE_DESCRIPTOR_SET, FromWire, MESSAGE_LEN_MAX, error_to_pb, status_from_error,
+    COMMANDS_MAX, FILE_DESCRIPTOR_SET, FromWire, MESSAGE_LEN_MAX, status_from_error,
 };
-use latitude_types::{
-    ClusterId, Error, Generation, KeyspaceId, NodeId, RangeId, Reason, StoreId, Timestamp,
-};
+use latitude_types::{Error, Reason, Timestamp};
 use prost::Message as _;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::time::{Instant, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::timeout;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access::{self, Asker};
-use crate::admin;
-use crate::audit;
-use crate::bootstrap;
-use crate::catalog;
-use crate::closing;
-use crate::connections::{Caller, Connections, Line};
-use crate::frames::{first_of, fitting, fitting_batch, refused};
-use crate::health;
-use crate::http;
-use crate::identity::Membership;
-use crate::lives;
-use crate::loads;
-use crate::local;
-use crate::members;
-use crate::moves;
-use crate::origins;
-use crate::peers::CLOCK_REFUSED;
-use crate::planner;
-use crate::router;
+use crate::connections::{Caller, Line};
+use crate::frames::{fitting, fitting_batch, refused};
+use crate::quota::Quota;
 use crate::shared::Shared;
 use crate::unsent::{Held, HeldBody, Unsent};
+use crate::{admin, health, http, router};
 
 /// The most bytes of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -76,6 +58,7 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
         .max_decoding_message_size(limit)
         .max_encoding_message_size(limit);
     let grpc = Routes::new(latitude)
+        .add_service(LimiterServer::new(doors.clone()))
         .add_service(AdminServer::new(doors))
         .add_service(peer)
         .add_service(reflection)
@@ -86,7 +69,7 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
     // take the system's, which a simulation cannot replay.
     let dated = axum::middleware::map_response(move |mut response: axum::response::Response| {
         let now = std::time::UNIX_EPOCH + Duration::from_micros(clock.hybrid().physical_us());
-        if let Ok(date) = axum::http::HeaderValue::try_from(httpdate::fmt_http_date(now)) {
+        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(now)) {
             response.headers_mut().insert(axum::http::header::DATE, date);
         }
         async move { response }
@@ -97,10 +80,7 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
         async move {
             match has_left(&shared, request.uri().path()) {
                 Some(error) => status(error).into_http(),
-                None => {
-                    let directory = shared.catalog.current();
-                    on_its_connection(&shared.connections, &directory, request, next).await
-                }
+                None => on_its_connection(&shared, request, next).await,
             }
         }
     });
@@ -108,23 +88,32 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
     Ok(http::routes(grpc, shared).layer(dated).layer(seated).into())
 }
 
-/// Answers a request if its connection has a seat, and counts what waits to be sent on it.
+/// Answers a request if it is allowed and its connection has a seat, and counts what waits to be sent on it.
 async fn on_its_connection(
-    connections: &Connections,
-    directory: &Directory,
-    request: axum::extract::Request,
+    shared: &Arc<Shared>,
+    mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
     let Some(line) = request.extensions().get::<Line>().cloned() else {
-        return next.run(request).await;
+        return status(Error::new(Reason::Internal, "the request has no connection")).into_http();
     };
-    if let Err(error) = access::check(&Asker::of(&line), request.uri().path(), directory) {
-        return http::refusal(&request, error);
-    }
-    if let Err(error) = connections.seat(&line, caller(request.uri().path())) {
+    let path = request.uri().path();
+    let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    let asker = match access::check(shared, &line, path, credentials).await {
+        Ok(asker) => asker,
+        Err(error) => return http::refusal(&request, error),
+    };
+    // Without a seat an anonymous client gives way when the node is full.
+    let caller = if asker.is_anonymous() { Caller::Other } else { caller(path) };
+    if let Err(error) = shared.connections.seat(&line, caller) {
         return status(error).into_http();
     }
+    let quota = Quota::of(shared, &asker);
+    request.extensions_mut().insert(asker);
     let mut response = next.run(request).await;
+    if let Some(quota) = quota {
+        quota.tell(shared, response.headers_mut());
+    }
     let held = response.extensions_mut().remove::<Arc<Held>>();
     let unsent = Arc::clone(line.unsent());
     response.map(|body| axum::body::Body::new(HeldBody::new(body, unsent, held)))
@@ -144,7 +133,9 @@ fn caller(path: &str) -> Caller {
     let service = path.trim_start_matches('/').split('/').next();
     if service == Some(PeerServer::<Doors>::NAME) {
         Caller::Peer
-    } else if service == Some(LatitudeServer::<Doors>::NAME) {
+    } else if service == Some(LatitudeServer::<Doors>::NAME)
+        || service == Some(LimiterServer::<Doors>::NAME)
+    {
         Caller::Client
     } else {
         Caller::Other
@@ -248,8 +239,7 @@ fn unsent<T>(request: &Request<T>) -> Result<Arc<Unsent>, Status> {
 
 /// Who a request is from.
 fn asker<T>(request: &Request<T>) -> Result<Asker, Status> {
-    let line = request.extensions().get::<Line>();
-    line.map(Asker::of).ok_or_else(|| Status::internal("no connection"))
+    request.extensions().get::<Asker>().cloned().ok_or_else(|| Status::internal("no connection"))
 }
 
 /// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
@@ -402,481 +392,6 @@ fn too_many_commands(of: &str) -> Status {
         "the {of} has more than the {COMMANDS_MAX} commands that are taken at once: send several"
     );
     status(Error::new(Reason::BatchTooLarge, message))
-}
-
-#[tonic::async_trait]
-impl Admin for Doors {
-    async fn init(
-        &self,
-        request: Request<v1::InitRequest>,
-    ) -> Result<Response<v1::InitReply>, Status> {
-        let patience = match request.into_inner().timeout_ms {
-            0 => Duration::from_secs(30),
-            ms => Duration::from_millis(u64::from(ms)),
-        };
-        bootstrap::init(&self.shared, patience).await.map(Response::new).map_err(status)
-    }
-
-    async fn status(
-        &self,
-        _request: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusReply>, Status> {
-        Ok(Response::new(admin::status(&self.shared)))
-    }
-
-    async fn list_nodes(
-        &self,
-        _request: Request<v1::ListNodesRequest>,
-    ) -> Result<Response<v1::ListNodesReply>, Status> {
-        self.shared.begun().await;
-        self.shared.node().map_err(status)?;
-        Ok(Response::new(v1::ListNodesReply { nodes: admin::node_statuses(&self.shared) }))
-    }
-
-    async fn list_deltas(
-        &self,
-        request: Request<v1::ListDeltasRequest>,
-    ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        let reply = local::report_unfolded(&self.shared, &request.into_inner());
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn list_origins(
-        &self,
-        request: Request<v1::ListOriginsRequest>,
-    ) -> Result<Response<v1::ListOriginsReply>, Status> {
-        origins::list(&self.shared, &request.into_inner()).map(Response::new).map_err(status)
-    }
-
-    async fn set_origin(
-        &self,
-        request: Request<v1::SetOriginRequest>,
-    ) -> Result<Response<v1::SetOriginReply>, Status> {
-        let passed_on = admin::others::is_passed_on(&request);
-        let reply = origins::set(&self.shared, request.into_inner(), passed_on).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn list_ranges(
-        &self,
-        request: Request<v1::ListRangesRequest>,
-    ) -> Result<Response<v1::ListRangesReply>, Status> {
-        self.shared.begun().await;
-        let passed_on = admin::others::is_passed_on(&request);
-        let reply = admin::ranges::list(&self.shared, request.into_inner(), passed_on).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn create_keyspace(
-        &self,
-        request: Request<v1::CreateKeyspaceRequest>,
-    ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
-        self.shared.begun().await;
-        admin::create_keyspace(&self.shared, request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(status)
-    }
-
-    async fn list_keyspaces(
-        &self,
-        _request: Request<v1::ListKeyspacesRequest>,
-    ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
-        self.shared.begun().await;
-        admin::list_keyspaces(&self.shared).map(Response::new).map_err(status)
-    }
-
-    async fn drop_keyspace(
-        &self,
-        request: Request<v1::DropKeyspaceRequest>,
-    ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
-        admin::drop_keyspace(&self.shared, request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(status)
-    }
-
-    async fn audit(
-        &self,
-        request: Request<v1::AuditRequest>,
-    ) -> Result<Response<v1::AuditReply>, Status> {
-        audit::run(&self.shared, request.into_inner()).await.map(Response::new).map_err(status)
-    }
-
-    async fn move_replica(
-        &self,
-        request: Request<v1::MoveReplicaRequest>,
-    ) -> Result<Response<v1::MoveReplicaReply>, Status> {
-        let reply = moves::move_replica(&self.shared, request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn list_moves(
-        &self,
-        request: Request<v1::ListMovesRequest>,
-    ) -> Result<Response<v1::ListMovesReply>, Status> {
-        let passed_on = admin::others::is_passed_on(&request);
-        moves::list(&self.shared, passed_on).await.map(Response::new).map_err(status)
-    }
-
-    async fn cancel_move(
-        &self,
-        request: Request<v1::CancelMoveRequest>,
-    ) -> Result<Response<v1::CancelMoveReply>, Status> {
-        let reply = moves::cancel(&self.shared, &request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn plan(
-        &self,
-        request: Request<v1::PlanRequest>,
-    ) -> Result<Response<v1::PlanReply>, Status> {
-        let reply = planner::answer(&self.shared, &request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn set_rebalancer(
-        &self,
-        request: Request<v1::SetRebalancerRequest>,
-    ) -> Result<Response<v1::SetRebalancerReply>, Status> {
-        let reply = admin::set_rebalancer(&self.shared, &request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn set_node(
-        &self,
-        request: Request<v1::SetNodeRequest>,
-    ) -> Result<Response<v1::SetNodeReply>, Status> {
-        let reply = admin::set_node(&self.shared, &request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn alter_keyspace(
-        &self,
-        request: Request<v1::AlterKeyspaceRequest>,
-    ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
-        let reply = admin::alter_keyspace(&self.shared, request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn set_user(
-        &self,
-        request: Request<v1::SetUserRequest>,
-    ) -> Result<Response<v1::SetUserReply>, Status> {
-        let reply = admin::users::set_user(&self.shared, request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn set_role(
-        &self,
-        request: Request<v1::SetRoleRequest>,
-    ) -> Result<Response<v1::SetRoleReply>, Status> {
-        let reply = admin::users::set_role(&self.shared, request.into_inner()).await;
-        reply.map(Response::new).map_err(status)
-    }
-
-    async fn list_users(
-        &self,
-        _request: Request<v1::ListUsersRequest>,
-    ) -> Result<Response<v1::ListUsersReply>, Status> {
-        admin::users::list(&self.shared).map(Response::new).map_err(status)
-    }
-
-    async fn transfer_leader(
-        &self,
-        request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderReply>, Status> {
-        let passed_on = admin::others::is_passed_on(&request);
-        let reply = admin::transfer_leader(&self.shared, request.into_inner(), passed_on).await;
-        reply.map(Response::new).map_err(status)
-    }
-}
-
-#[tonic::async_trait]
-impl Peer for Doors {
-    type ExchangeStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send + 'static>>;
-
-    async fn exchange(
-        &self,
-        request: Request<Streaming<Frame>>,
-    ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let mut incoming = request.into_inner();
-        let membership = self.shared.membership();
-        let membership = membership.ok_or_else(|| status(self.shared.not_joined()))?;
-        let hello =
-            incoming.message().await?.ok_or_else(|| Status::invalid_argument("no greeting"))?;
-        let greeting = hello.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
-        let from = check_greeting(&self.shared, &membership, &greeting)?;
-        let met = self.shared.lives.meet(from, &greeting).await;
-        met.map_err(Status::permission_denied)?;
-        self.shared.peers().met(from, &greeting);
-        let (frames, answers) = mpsc::channel(16);
-        let hello = self.shared.peers().hello(from, greeting.class);
-        frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is gone"))?;
-        tokio::spawn(serve_peer(Arc::clone(&self.shared), from, incoming, frames));
-        Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
-    }
-
-    async fn identify(
-        &self,
-        _request: Request<pb::IdentifyRequest>,
-    ) -> Result<Response<pb::IdentifyReply>, Status> {
-        Ok(Response::new(bootstrap::identify(&self.shared)))
-    }
-
-    async fn adopt(
-        &self,
-        request: Request<pb::AdoptRequest>,
-    ) -> Result<Response<pb::AdoptReply>, Status> {
-        bootstrap::adopt(&self.shared, &request.into_inner()).await.map_err(status)?;
-        Ok(Response::new(pb::AdoptReply {}))
-    }
-
-    async fn join(
-        &self,
-        request: Request<pb::JoinRequest>,
-    ) -> Result<Response<pb::JoinReply>, Status> {
-        bootstrap::admit(&self.shared, &request.into_inner())
-            .await
-            .map(Response::new)
-            .map_err(status)
-    }
-
-    async fn directory(
-        &self,
-        request: Request<pb::DirectoryRequest>,
-    ) -> Result<Response<pb::DirectoryReply>, Status> {
-        let answer = catalog::answer(&self.shared, &request.into_inner()).await;
-        answer.map(Response::new).map_err(status)
-    }
-
-    async fn forward(
-        &self,
-        request: Request<pb::ForwardRequest>,
-    ) -> Result<Response<pb::ForwardReply>, Status> {
-        let held = unsent(&request)?.hold(0);
-        let command = v1::Command::decode(request.into_inner().command)
-            .map_err(|error| status(Error::new(Reason::Malformed, error.to_string())))?;
-        let (reply, held) = if command.keyspace_id == KeyspaceId::META.0 {
-            let reply = match router::execute_on_meta(&self.shared, command).await {
-                Ok(reply) => reply,
-                Err(error) => v1::Reply {
-                    result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-                    ..v1::Reply::default()
-                },
-            };
-            (reply, held)
-        } else {
-            // Its client was checked where the command came in.
-            execute(&self.shared, &Asker::node(), command, held).await
-        };
-        Ok(holding(pb::ForwardReply { reply: reply.encode_to_vec().into() }, held))
-    }
-}
-
-/// Who is at the other end, if it may be there.
-fn check_greeting(
-    shared: &Shared,
-    membership: &Membership,
-    greeting: &Greeting,
-) -> Result<NodeId, Status> {
-    let refuse = |message: String| Err(Status::permission_denied(message));
-    let cluster = <[u8; 16]>::try_from(&greeting.cluster_id[..]).map(ClusterId).unwrap_or_default();
-    if (cluster, greeting.cluster_incarnation)
-        != (membership.cluster.id, membership.cluster.incarnation)
-    {
-        return refuse(format!("this is cluster {}, not {cluster}", membership.cluster));
-    }
-    if greeting.to_node != membership.node.0 {
-        return refuse(format!("this is {}, not n{}", membership.node, greeting.to_node));
-    }
-    let from = NodeId(greeting.node);
-    let store = <[u8; 16]>::try_from(&greeting.store_id[..]).map(StoreId).unwrap_or_default();
-    // A node whose disk was emptied, or copied, is not the node it was.
-    let directory = shared.catalog.current();
-    if directory.is_gone(from) {
-        return refuse(lives::has_left(from));
-    }
-    if let Some(known) = directory.node(from)
-        && known.store != store
-    {
-        return refuse(format!("{from} is bound to store {}, not {store}", known.store));
-    }
-    Ok(from)
-}
-
-type MessageAnswer = futures::future::BoxFuture<'static, Message>;
-
-/// Serves one connection of another node.
-async fn serve_peer(
-    shared: Arc<Shared>,
-    from: NodeId,
-    mut incoming: Streaming<Frame>,
-    frames: mpsc::Sender<Result<Frame, Status>>,
-) {
-    let mut in_hand: FuturesUnordered<MessageAnswer> = FuturesUnordered::new();
-    let mut ready: Vec<Message> = Vec::new();
-    let mut open = true;
-    let mut spoke = Instant::now();
-    let speaks_within = shared.peers().silence_max() / 2;
-    loop {
-        while let Some(Some(message)) = in_hand.next().now_or_never() {
-            ready.push(message);
-        }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            permit = frames.reserve(), if !ready.is_empty() => match permit {
-                Ok(permit) => {
-                    permit.send(Ok(shared.peers().frame(first_of(&mut ready))));
-                    spoke = Instant::now();
-                }
-                Err(_) => return,
-            },
-            Some(message) = in_hand.next(), if !in_hand.is_empty() => ready.push(message),
-            frame = incoming.next(), if open => match frame {
-                Some(Ok(frame)) => {
-                    let heard = match shared.catalog.current().is_gone(from) {
-                        true => Err(lives::has_left(from)),
-                        false => shared.lives.hear(from, &frame),
-                    };
-                    if let Err(why) = heard {
-                        drop(frames.send(Err(Status::permission_denied(why))).await);
-                        return;
-                    }
-                    take_frame(&shared, from, frame, &mut in_hand, &mut ready).await;
-                }
-                Some(Err(_)) | None => open = false,
-            },
-            // What takes long (a snapshot is installed) is under way: a peer that hears nothing would give it up, and
-            // ask for it again.
-            () = sleep_until(spoke + speaks_within), if !in_hand.is_empty() => {
-                match frames.try_send(Ok(shared.peers().frame(Vec::new()))) {
-                    Err(TrySendError::Closed(_)) => return,
-                    // With so many to be sent nothing need be said.
-                    Ok(()) | Err(TrySendError::Full(_)) => spoke = Instant::now(),
-                }
-            }
-            else => return,
-        }
-    }
-}
-
-/// Hands a frame's messages to their replicas, in order. A frame refused for its clock has no effect at
-/// all (INV-2).
-async fn take_frame(
-    shared: &Arc<Shared>,
-    from: NodeId,
-    frame: Frame,
-    in_hand: &mut FuturesUnordered<MessageAnswer>,
-    ready: &mut Vec<Message>,
-) {
-    shared.peers().spoke(from);
-    let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
-    let verdict = shared.clock.receive(reading).await;
-    shared.peers().observe_refusal(from, Judge::Us, verdict.is_err());
-    let refusal = verdict.err().map(|refusal| format!("{CLOCK_REFUSED}{refusal}"));
-    for message in frame.messages {
-        let kind = message.kind();
-        let Message { call, range_id, generation, body, .. } = message;
-        let answer = move |body: Bytes, failure: String| Message {
-            call,
-            range_id,
-            generation,
-            body,
-            failure,
-            kind: kind as i32,
-        };
-        if let Some(refusal) = &refusal {
-            ready.push(answer(Bytes::new(), refusal.clone()));
-        } else if kind == pb::MessageKind::Ping {
-            ready.push(answer(shared.peers().pong(!body.is_empty()), String::new()));
-        } else if kind == pb::MessageKind::Load {
-            ready.push(answer(loads::own(shared).encode_to_vec().into(), String::new()));
-        } else if kind == pb::MessageKind::Nudge {
-            // One of which nothing can be read is one without a number: it has no number to be answered with.
-            let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
-            shared.local().nudged(from, number);
-            ready.push(answer(Bytes::new(), String::new()));
-        } else if kind == pb::MessageKind::Pull
-            && let Some(why) = shared.lives.trial()
-        {
-            // What this node took may be missing in its stream, and others would take the gap for silence.
-            ready.push(answer(Bytes::new(), why.to_string()));
-        } else if kind == pb::MessageKind::Pull {
-            let local = shared.local().clone();
-            let mut served = async move {
-                match pb::Pull::decode(body) {
-                    Ok(pull) => {
-                        let stretch = local::serve_pull(&local, from, pull).await;
-                        answer(stretch.encode_to_vec().into(), String::new())
-                    }
-                    Err(error) => answer(Bytes::new(), error.to_string()),
-                }
-            }
-            .boxed();
-            // The first poll is the pull's place among those of its subscriber.
-            match futures::poll!(&mut served) {
-                std::task::Poll::Ready(message) => ready.push(message),
-                std::task::Poll::Pending => in_hand.push(served),
-            }
-        } else if kind == pb::MessageKind::Close {
-            let shared = Arc::clone(shared);
-            in_hand.push(
-                async move {
-                    match closing::close_here(&shared, RangeId(range_id)).await {
-                        Ok((at, time)) => {
-                            let closed =
-                                pb::Closed { term: at.term, index: at.index, time: time.0 };
-                            answer(closed.encode_to_vec().into(), String::new())
-                        }
-                        Err(error) => answer(Bytes::new(), error.to_string()),
-                    }
-                }
-                .boxed(),
-            );
-        } else if kind == pb::MessageKind::Member {
-            let (shared, range) = (Arc::clone(shared), RangeId(range_id));
-            in_hand.push(
-                async move {
-                    match members::answer(&shared, range, Generation(generation)).await {
-                        Ok(member) => answer(member.encode_to_vec().into(), String::new()),
-                        Err(error) => answer(Bytes::new(), error),
-                    }
-                }
-                .boxed(),
-            );
-        } else if kind == pb::MessageKind::Audit {
-            let shared = Arc::clone(shared);
-            in_hand.push(
-                async move {
-                    match audit::answer(&shared, RangeId(range_id), body).await {
-                        Ok(audited) => answer(audited.encode_to_vec().into(), String::new()),
-                        Err(error) => answer(Bytes::new(), error.to_string()),
-                    }
-                }
-                .boxed(),
-            );
-        } else {
-            match shared.registry.dispatch(RangeId(range_id), Generation(generation), &body) {
-                Ok(handled) => {
-                    let mut handled = async move {
-                        match handled.await {
-                            Ok(body) => answer(body, String::new()),
-                            Err(error) => answer(Bytes::new(), error.to_string()),
-                        }
-                    }
-                    .boxed();
-                    // The first poll is the message's place in Raft's queue.
-                    match futures::poll!(&mut handled) {
-                        std::task::Poll::Ready(message) => ready.push(message),
-                        std::task::Poll::Pending => in_hand.push(handled),
-                    }
-                }
-                Err(error) => ready.push(answer(Bytes::new(), error.to_string())),
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -22,8 +22,10 @@ use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::identity::{Identity, Membership};
 use crate::leases::Leases;
+use crate::limiter::Limiter;
 use crate::lives::Lives;
 use crate::local::Local;
+use crate::login::Logins;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::range_handle::RangeHandle;
@@ -70,6 +72,10 @@ pub(crate) struct Shared {
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
     /// Those that others have opened.
     pub(crate) connections: Arc<Connections>,
+    pub(crate) logins: Logins,
+    pub(crate) limiter: Limiter,
+    /// When the meta range last confirmed the users and roles that this node knows.
+    pub(crate) permissions_confirmed: Mutex<Instant>,
     /// Requests in hand.
     pub(crate) admission: Arc<Semaphore>,
     /// Too little space is left for writes.

@@ -95,3 +95,14 @@ fn errors_in_the_details_of_a_status() {
         !read.message.contains("a proxy")
     });
 }
+
+#[test]
+fn credentials() {
+    use crate::Credentials;
+    let password = Credentials::Password { user: "ada".into(), password: "a:b ü".into() };
+    fuzz([password.to_header(), "Bearer lat_00ff".to_string()], |bytes| {
+        let Some(read) = Credentials::from_header(bytes) else { return false };
+        assert_eq!(Credentials::from_header(read.to_header().as_bytes()), Some(read));
+        true
+    });
+}

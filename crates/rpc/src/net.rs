@@ -141,6 +141,11 @@ pub trait Net: Send + Sync + 'static {
     /// Listens on `host:port`. Also returns the actual address, for port 0.
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<(String, Incoming)>>;
 
+    /// Whether connections are encrypted, so that they may carry passwords and tokens.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
     /// What an operator should know about the safety of a node that listens on `address`.
     fn warnings(&self, _address: &str) -> Vec<String> {
         Vec::new()

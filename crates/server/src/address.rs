@@ -52,7 +52,10 @@ impl fmt::Display for Address {
 
 /// A text was not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not an address: write HOST:PORT, like 127.0.0.1:7400 or [::1]:7400")]
+#[error(
+    "{0:?} is not an address: write HOST:PORT, like 127.0.0.1:7400 or [::1]:7400{hint}",
+    hint = if .0.starts_with("latitude://") { "; a URL goes into --url" } else { "" }
+)]
 pub struct ParseAddressError(String);
 
 impl FromStr for Address {

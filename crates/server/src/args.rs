@@ -4,21 +4,22 @@ mod admin;
 mod bench;
 mod certs;
 mod data;
+mod limit;
 mod receipt;
 mod session;
 mod shell;
 mod steer;
 mod tips;
+mod tls;
 mod transfer;
 mod typed;
+mod url;
 mod users;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use latitude_client::{Builder, Client, Tls};
 use latitude_types::Level;
 
 pub use admin::{
@@ -30,18 +31,20 @@ pub use certs::{CertsArgs, CertsCommand, ClientCertArgs, IssueArgs, NodeCertArgs
 pub use data::{
     CasArgs, DataArgs, DeleteArgs, GetArgs, KeyspaceArgs, PutArgs, ReceiptArg, ScanArgs,
 };
+pub use limit::{LimitArgs, LimitCommand, TakeArgs};
 pub use receipt::join_receipt;
 pub use session::{DurabilityFlags, FreshnessFlags, SessionArgs, SessionCommand, SessionFlags};
 pub use shell::ShellArgs;
 pub use steer::{NodeCommand, PlanArgs, RangeCommand, RebalancerCommand, SetKeyspaceArgs};
 pub use tips::with_tip;
+pub use tls::TlsArgs;
 pub use transfer::{ExportArgs, ImportArgs, OnError};
 pub use typed::{AddArgs, FlagAction, FlagArgs, MapAction, MapArgs, ResetArgs, SetAction, SetArgs};
-pub use users::{CreateRoleArgs, GrantArgs, RightArg, RoleCommand, UserCommand};
+pub use url::{UrlArg, parse_with_url};
+pub use users::{CreateRoleArgs, GrantArgs, RightArg, RoleCommand, UserCommand, UserSettings};
 
 use crate::address::{Address, PlaceName};
 use crate::exit::Exit;
-use crate::failure::Failure;
 use crate::output::Format;
 use crate::settings::StartFlags;
 use crate::units::duration;
@@ -139,6 +142,9 @@ pub enum Ask {
     /// Turn a flag on or off
     #[command(after_help = typed::FLAG_EXAMPLES)]
     Flag(FlagArgs),
+    /// Take tokens of a rate limit that all clients share
+    #[command(after_help = limit::EXAMPLES)]
+    Limit(LimitArgs),
     /// Write the rows of a file
     #[command(after_help = transfer::IMPORT_EXAMPLES, mut_arg("timeout", patient), mut_arg("cert_key", beside_columns))]
     Import(Box<ImportArgs>),
@@ -187,6 +193,7 @@ impl Ask {
             Self::Set(args) => args.data.output.output,
             Self::Map(args) => args.data.output.output,
             Self::Flag(args) => args.data.output.output,
+            Self::Limit(args) => args.output.output,
             Self::Import(args) => args.output.output,
             Self::Export(args) => args.output.output,
             Self::Admin(args) => args.output.output,
@@ -225,6 +232,9 @@ pub struct InitArgs {
     /// A node of the cluster to be
     #[arg(long, value_name = "ADDR", env = "LATITUDE_TO", default_value = Address::DEFAULT, value_delimiter = ',')]
     pub to: Vec<Address>,
+    /// A URL in the place of flags.
+    #[command(flatten)]
+    pub url: UrlArg,
     /// How long to wait for the other nodes
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub wait: Duration,
@@ -242,6 +252,9 @@ pub struct ConnectArgs {
     /// Nodes to ask, by comma or repeated; one that answers is enough
     #[arg(long, value_name = "ADDR", env = "LATITUDE_TO", default_value = Address::DEFAULT, value_delimiter = ',', help_heading = "Connection", global = true)]
     pub to: Vec<Address>,
+    /// A URL in the place of flags.
+    #[command(flatten)]
+    pub url: UrlArg,
     /// The region this command runs in: it decides by which addresses nodes are reached
     #[arg(
         long,
@@ -257,65 +270,6 @@ pub struct ConnectArgs {
     /// How to prove who asks.
     #[command(flatten)]
     pub tls: TlsArgs,
-}
-
-/// Certificates, for nodes that have them.
-#[derive(Args, Clone, PartialEq, Eq, Default, Debug)]
-pub struct TlsArgs {
-    /// The certificate authority of the nodes: connections are encrypted
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "LATITUDE_CA",
-        help_heading = "Connection",
-        global = true
-    )]
-    pub ca: Option<PathBuf>,
-    /// This client's certificate
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "LATITUDE_CERT",
-        help_heading = "Connection",
-        global = true
-    )]
-    pub cert: Option<PathBuf>,
-    /// The key of the certificate [default: the file beside it that ends in .key]
-    #[arg(
-        id = "cert_key",
-        long = "key",
-        value_name = "FILE",
-        env = "LATITUDE_KEY",
-        help_heading = "Connection",
-        global = true
-    )]
-    pub key: Option<PathBuf>,
-}
-
-impl TlsArgs {
-    /// The settings of a client, with its certificates.
-    ///
-    /// # Errors
-    /// If a file cannot be used, or one is missing.
-    pub fn client(&self) -> Result<Builder, Failure> {
-        let own = match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
-            (Some(cert), None) => Some((cert.clone(), cert.with_extension("key"))),
-            (None, _) => None,
-        };
-        match &self.ca {
-            Some(ca) => {
-                let tls =
-                    Tls::client(ca, own).map_err(|error| Failure::Usage(error.to_string()))?;
-                Ok(Client::builder().tls(tls))
-            }
-            None if own.is_some() => {
-                let message = "--cert needs --ca, the certificate authority of the nodes";
-                Err(Failure::Usage(message.to_string()))
-            }
-            None => Ok(Client::builder()),
-        }
-    }
 }
 
 /// How to print.

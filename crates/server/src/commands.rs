@@ -7,6 +7,7 @@ mod context;
 mod data;
 mod export;
 mod import;
+mod limit;
 mod session;
 mod typed;
 mod waiting;
@@ -88,6 +89,7 @@ async fn answer(command: Ask, context: &Context, output: &mut Output<'_>) -> Res
         Ask::Set(args) => typed::set(args, context, output).await,
         Ask::Map(args) => typed::map(args, context, output).await,
         Ask::Flag(args) => typed::flag(args, context, output).await,
+        Ask::Limit(args) => limit::run(args, context, output).await,
         Ask::Import(args) => import::run(*args, context, output).await,
         Ask::Export(args) => export::run(*args, context, output).await,
         Ask::Admin(args) => admin::run(args, context, output).await,

@@ -82,6 +82,7 @@ pub struct Security {
     pub certs: Entry<PathBuf>,
     pub allow_plaintext: Entry<bool>,
     pub node_cert_name: Entry<String>,
+    pub permissions_max_age: Entry<Millis>,
 }
 
 /// How much the node takes.

@@ -24,6 +24,7 @@ mod fuzz;
 pub mod log_writer;
 pub mod open_files;
 pub mod output;
+mod password;
 pub mod progress;
 pub mod render;
 pub mod rows;
@@ -38,9 +39,9 @@ pub mod units;
 use std::io::{BufWriter, stderr, stdout};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 
-use args::{Cli, Command, join_receipt, with_tip};
+use args::{Cli, Command, join_receipt, parse_with_url, with_tip};
 use exit::Exit;
 use failure::Failure;
 use output::Output;
@@ -49,7 +50,8 @@ use telemetry::{LogFilter, LogFormat};
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let words = join_receipt(std::env::args_os());
-    let cli = match Cli::try_parse_from(&words) {
+    let matches = parse_with_url(Cli::command(), &words);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => {
             let error = with_tip(error, &Cli::command(), words.get(1..).unwrap_or_default());

@@ -84,6 +84,10 @@ pub struct StartFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = "Security")]
     pub allow_plaintext: Option<bool>,
 
+    /// With --certs: how long a node that is cut off serves users by the permissions it knows [default: 24h]
+    #[arg(long, value_name = "DURATION", help_heading = "Security")]
+    pub permissions_max_age: Option<Millis>,
+
     /// With --certs: the common name in the certificates of nodes; all others are clients' [default: node]
     #[arg(long, value_name = "NAME", help_heading = "Security")]
     pub node_cert_name: Option<String>,
@@ -292,6 +296,16 @@ pub fn settle(
         let message = "has no effect without certs: without them no connection is encrypted";
         return Err(allow_plaintext.error(file, message.to_string()));
     }
+    let permissions_max_age = Setting::new(
+        "permissions_max_age",
+        flags.permissions_max_age,
+        security.permissions_max_age,
+    )
+    .or(Millis::new(24 * 3_600_000));
+    if permissions_max_age.value < Millis::new(5000) {
+        let message = "must be at least 5s: an election of the meta range must fit into it";
+        return Err(permissions_max_age.error(file, message.to_string()));
+    }
     let node_cert_name =
         Setting::new("node_cert_name", flags.node_cert_name, security.node_cert_name)
             .or(latitude_tls::Options::NODE_NAME.to_string());
@@ -356,6 +370,7 @@ pub fn settle(
         join: join.value,
         certs: certs.value,
         allow_plaintext: allow_plaintext.value,
+        permissions_max_age: permissions_max_age.value,
         node_cert_name: node_cert_name.value,
         cache_size: cache_size.value,
         free_space_floor: free_space_floor.value,
@@ -490,6 +505,7 @@ pub fn to_toml(options: &StartOptions) -> String {
         security: Security {
             certs: options.certs.clone().and_then(entry),
             allow_plaintext: entry(options.allow_plaintext),
+            permissions_max_age: entry(options.permissions_max_age),
             node_cert_name: entry(options.node_cert_name.clone()),
         },
         limits: Limits {

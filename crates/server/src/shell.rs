@@ -35,7 +35,14 @@ use state::State;
 use terminal::{Read, Terminal};
 
 /// Runs a shell until its lines end.
-pub fn run(args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+pub fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    // Once, and before the prompt has the terminal.
+    let tls = &mut args.connect.tls;
+    if let (Some(user), None) =
+        (tls.user.as_ref().filter(|user| !user.is_empty()), &tls.login_password)
+    {
+        tls.login_password = Some(crate::password::of(user)?);
+    }
     // Not on this thread: connections live on while it waits for a line.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, Settings, SnapshotSettings, Step};
 use latitude_directory as directory;
-use latitude_node::adapters::{FlushThread, SystemClock};
+use latitude_node::adapters::{FlushThread, SystemClock, SystemSecrets};
 use latitude_node::{Limits, Node, NodeConfig, Ports, StartError};
 use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
@@ -56,6 +56,8 @@ pub struct StartOptions {
     pub certs: Option<PathBuf>,
     /// Whether connections without TLS are accepted too.
     pub allow_plaintext: bool,
+    /// How long the node serves users by permissions that it cannot confirm.
+    pub permissions_max_age: Millis,
     /// The common name in the certificates of nodes.
     pub node_cert_name: String,
     /// Memory for blocks of the store read from disk, at least 8 MiB.
@@ -252,6 +254,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
         limits: Limits {
             requests_in_flight_max: options.max_requests_in_flight as usize,
             free_space_floor: options.free_space_floor.0,
+            permissions_age_max: options.permissions_max_age.0,
             connections_max: connections_max(),
             unfolded_bytes_max: usize::try_from(options.unfolded_bytes.0).unwrap_or(usize::MAX),
             ..Limits::default()
@@ -270,6 +273,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
         flush: Box::new(FlushThread::start(Arc::clone(&engine))),
         engine,
         failpoints: failpoints()?,
+        secrets: Arc::new(SystemSecrets),
         seed: rand::make_rng::<StdRng>().random(),
     };
     Ok((config, ports))

@@ -17,6 +17,7 @@
 //! processes, and its delays are real. It controls Latitude as an operator does, by flags, signals and
 //! sockets, and must not depend on the client or on anything inside the server.
 
+mod certs;
 mod cluster;
 mod command;
 mod defects;
@@ -30,6 +31,7 @@ mod process;
 mod wan;
 mod way;
 
+pub use certs::Certs;
 pub use cluster::{Cluster, ClusterBuilder};
 pub use defects::{Defects, Syncs};
 pub use disk::Disk;

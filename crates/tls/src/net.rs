@@ -113,6 +113,10 @@ impl Net for Tls {
         })
     }
 
+    fn is_encrypted(&self) -> bool {
+        true
+    }
+
     fn warnings(&self, _address: &str) -> Vec<String> {
         let open = "connections without TLS are accepted (--allow-plaintext): every client can read and change everything";
         let open = self.inner.allow_plaintext.then(|| open.to_owned());

@@ -36,7 +36,7 @@ pub enum Kind {
     Precondition,
     /// This server does not support it: use another level or a newer server.
     Unimplemented,
-    /// Prove who you are: with a certificate.
+    /// Prove who you are: with a certificate, a password or a token.
     Unauthenticated,
     /// Ask an operator for the right to do it.
     Forbidden,
@@ -173,6 +173,8 @@ reasons! {
     Unreachable = "UNREACHABLE", Unavailable;
     /// The node has reached its limit of requests, clients, or answers that are not read yet.
     TooManyRequests = "TOO_MANY_REQUESTS", Exhausted;
+    /// The user has used up its rate of operations or bytes, or the address has sent too many wrong passwords.
+    RateLimited = "RATE_LIMITED", Exhausted;
     /// The range has reached its limit of local writes that are not in its log yet. Reads and log writes still work.
     UnfoldedQuota = "UNFOLDED_QUOTA", Exhausted;
     /// The disk has less free space than the floor: until there is room, only reads and deletes are accepted.

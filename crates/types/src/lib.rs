@@ -14,6 +14,7 @@ mod key;
 mod level;
 mod operation_id;
 mod past;
+mod rate;
 mod time;
 
 pub use error::{Error, Kind, LeaderHint, MissingQuorum, Outcome, Reason, Result};
@@ -25,4 +26,5 @@ pub use key::{KEY_LEN_MAX, Key, KeySpan};
 pub use level::{Level, ParseLevelError};
 pub use operation_id::{OPERATION_ID_LIFETIME, OperationId, OperationKind, WriteTime, Writer};
 pub use past::{PAST_RANGES_MAX, Past, Positions};
+pub use rate::{Allowance, Rate};
 pub use time::{Stamp, Timestamp};

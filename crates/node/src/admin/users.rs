@@ -1,19 +1,28 @@
 //! Users and roles, as an operator changes them.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use latitude_directory::{Directory, ROOT, Right, Role, User, key};
+use latitude_directory::{ANONYMOUS, Directory, ROOT, Right, Role, User, key};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::set_user_request::Change;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KEY_LEN_MAX, Level, Reason};
+use latitude_types::{Error, KEY_LEN_MAX, Level, Rate, Reason};
 use tokio::time::Instant;
 
-use crate::moves;
+use super::others::ask_all;
+use crate::login::{token_hash, token_id};
 use crate::shared::Shared;
+use crate::{catalog, moves};
 
 const NAME_LEN_MAX: usize = 64;
+const PASSWORD_LEN: RangeInclusive<usize> = 8..=256;
+const SUBJECT_LEN_MAX: usize = 256;
+const TOKENS_MAX: usize = 16;
+/// The limits that the user `anonymous` begins with.
+const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
+const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
 
 fn invalid(message: String) -> Error {
     Error::new(Reason::ArgumentInvalid, message)
@@ -25,10 +34,12 @@ pub(crate) async fn set_user(
     request: v1::SetUserRequest,
 ) -> Result<v1::SetUserReply, Error> {
     shared.node()?;
-    let (change, name) = (request.change(), request.name);
+    let (change, name) = (request.change(), request.name.clone());
     check_name(&name)?;
     if name == ROOT {
-        return Err(invalid(format!("{ROOT:?} may do everything, and needs no roles")));
+        return Err(invalid(format!(
+            "{ROOT:?} may do everything, and logs in with its certificate only"
+        )));
     }
     let directory = moves::newest(shared, Instant::now()).await?;
     let known = directory.users().user(&name);
@@ -40,13 +51,30 @@ pub(crate) async fn set_user(
     let mut user = match (change, known) {
         (Change::Unspecified, _) => return Err(invalid("say what is to change".into())),
         (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} exists"))),
-        (Change::Create, None) => User { name: name.clone(), roles: BTreeSet::new() },
-        (Change::Grant | Change::Revoke | Change::Remove, None) => return Err(missing()),
+        (Change::Create, None) => User {
+            name: name.clone(),
+            operations: (name == ANONYMOUS).then_some(ANONYMOUS_OPERATIONS),
+            bytes: (name == ANONYMOUS).then_some(ANONYMOUS_BYTES),
+            ..User::default()
+        },
+        (_, None) => return Err(missing()),
         (_, Some(known)) => known.clone(),
     };
     if change == Change::Remove {
         moves::delete(shared, &key::user(&name)).await?;
-        return Ok(v1::SetUserReply { user: None });
+        spread(shared).await;
+        return Ok(v1::SetUserReply::default());
+    }
+    if change == Change::Alter && !request.roles.is_empty() {
+        return Err(invalid("roles are granted or revoked, not altered".into()));
+    }
+    let token = set_credentials(shared, &directory, &mut user, &request).await?;
+    for (limit, wire) in
+        [(&mut user.operations, request.operations), (&mut user.bytes, request.bytes)]
+    {
+        if let Some(wire) = wire {
+            *limit = (wire.count > 0).then(|| wire.try_into()).transpose()?;
+        }
     }
     for role in request.roles {
         if change == Change::Revoke {
@@ -60,7 +88,71 @@ pub(crate) async fn set_user(
         }
     }
     write_user(shared, known, &user).await?;
-    Ok(v1::SetUserReply { user: Some(user_to_wire(&user)) })
+    spread(shared).await;
+    Ok(v1::SetUserReply { user: Some(user_to_wire(&user)), token: token.unwrap_or_default() })
+}
+
+/// Changes how a user logs in. Returns its new token, if it gets one.
+async fn set_credentials(
+    shared: &Shared,
+    directory: &Directory,
+    user: &mut User,
+    request: &v1::SetUserRequest,
+) -> Result<Option<String>, Error> {
+    let v1::SetUserRequest { name, password, new_token, revoke_tokens, cert_subject, .. } = request;
+    if name == ANONYMOUS && (password.is_some() || *new_token || cert_subject.is_some()) {
+        return Err(invalid(format!(
+            "{ANONYMOUS:?} is the user of clients without credentials, and has none"
+        )));
+    }
+    if let Some(subject) = cert_subject {
+        if subject.len() > SUBJECT_LEN_MAX || subject == ROOT {
+            return Err(invalid(format!(
+                "a subject has at most {SUBJECT_LEN_MAX} bytes, and is not {ROOT:?}"
+            )));
+        }
+        user.cert_subject = Some(subject.clone()).filter(|subject| !subject.is_empty());
+    }
+    let subject = user.subject();
+    if let Some(other) = directory.users().of_subject(subject).filter(|other| other.name != *name) {
+        return Err(invalid(format!(
+            "certificates of {subject:?} belong to user {:?}",
+            other.name
+        )));
+    }
+    match password.as_deref() {
+        None => {}
+        Some("") => user.password = None,
+        Some(new) if PASSWORD_LEN.contains(&new.chars().count()) => {
+            user.password = Some(shared.logins.hash(new.to_owned()).await?);
+        }
+        Some(_) => {
+            let (least, most) = PASSWORD_LEN.into_inner();
+            return Err(invalid(format!("a password has {least} to {most} characters")));
+        }
+    }
+    for id in revoke_tokens {
+        let at = user.tokens.iter().position(|hash| token_id(hash) == *id);
+        // Without the id: it may be the token itself, by mistake.
+        let message =
+            format!("user {name:?} has no token with this id: see `latitude admin user list`");
+        user.tokens.remove(at.ok_or_else(|| invalid(message))?);
+    }
+    let token = new_token.then(|| shared.logins.new_token());
+    user.tokens.extend(token.as_deref().map(token_hash));
+    if user.tokens.len() > TOKENS_MAX {
+        return Err(invalid(format!(
+            "user {name:?} has {TOKENS_MAX} tokens, the most there may be: revoke one"
+        )));
+    }
+    Ok(token)
+}
+
+/// Waits until the nodes that answer know a change, so that it holds when the operator's command ends.
+async fn spread(shared: &Shared) {
+    let others =
+        ask_all(shared, |mut admin| async move { admin.list_users(v1::ListUsersRequest {}).await });
+    futures::join!(catalog::refresh(shared), others);
 }
 
 /// Makes or removes a role.
@@ -80,6 +172,7 @@ pub(crate) async fn set_role(
         // First, so that it allows nothing from now on.
         moves::delete(shared, &key::role(&wire.name)).await?;
         take_away(shared, &directory, &wire.name).await?;
+        spread(shared).await;
         return Ok(v1::SetRoleReply {});
     }
     if known.is_some() && !request.replace {
@@ -94,6 +187,7 @@ pub(crate) async fn set_role(
         take_away(shared, &directory, &role.name).await?;
     }
     moves::swap(shared, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
+    spread(shared).await;
     Ok(v1::SetRoleReply {})
 }
 
@@ -114,9 +208,10 @@ async fn write_user(shared: &Arc<Shared>, known: Option<&User>, user: &User) -> 
     moves::swap(shared, &key::user(&user.name), known.map(User::encode), user.encode()).await
 }
 
-/// Every user and every role.
-pub(crate) fn list(shared: &Shared) -> Result<v1::ListUsersReply, Error> {
+/// Every user and every role: the newest, if the meta range answers.
+pub(crate) async fn list(shared: &Shared) -> Result<v1::ListUsersReply, Error> {
     shared.node()?;
+    catalog::refresh(shared).await;
     let directory = shared.catalog.current();
     let users = directory.users();
     Ok(v1::ListUsersReply {
@@ -136,7 +231,15 @@ fn check_name(name: &str) -> Result<(), Error> {
 }
 
 fn user_to_wire(user: &User) -> v1::User {
-    v1::User { name: user.name.clone(), roles: user.roles.iter().cloned().collect() }
+    v1::User {
+        name: user.name.clone(),
+        roles: user.roles.iter().cloned().collect(),
+        has_password: user.password.is_some(),
+        token_ids: user.tokens.iter().map(token_id).collect(),
+        cert_subject: user.cert_subject.clone().unwrap_or_default(),
+        operations: user.operations.map(Into::into),
+        bytes: user.bytes.map(Into::into),
+    }
 }
 
 fn role_to_wire(role: &Role) -> v1::RoleGrant {

@@ -119,6 +119,9 @@ pub struct BenchArgs {
     /// The programs whose clusters to compare, round by round [default: this one]
     #[arg(long, value_name = "FILE", value_delimiter = ',', conflicts_with = "to")]
     pub binary: Vec<PathBuf>,
+    /// Compare with a second cluster of its own that speaks TLS, round by round
+    #[arg(long, conflicts_with_all = ["to", "idle_ranges", "wide_area"])]
+    pub with_tls: bool,
     /// How to print.
     #[command(flatten)]
     pub output: OutputArgs,

@@ -1,18 +1,45 @@
 //! The commands on users and roles.
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+use latitude_client::wire;
 use latitude_types::Level;
 
 use super::level;
+use super::limit::rate_or_none;
 
 pub(super) const USER_EXAMPLES: &str = "\
-A user is the name in a client's certificate. `root` may do everything and needs no roles.
+A client proves its user with a certificate, a password or a token. `root` may do everything, with its \
+certificate. Clients that prove nothing are the user `anonymous`, if you make one.
 
 Examples:
-  latitude certs client ada
   latitude admin role create app --allow read,write --keyspace orders --prefix eu/ --max-level causal
-  latitude admin user create ada --role app
+  latitude admin user create ada --role app --password
+  latitude admin user create shop --role app --token --rate 1000/s --bandwidth 10MiB/s
+  latitude admin user set shop --token --revoke-token 3fa94c07
   latitude admin user revoke ada app";
+
+/// How a user logs in, and its limits.
+#[derive(Args, Default, Debug)]
+pub struct UserSettings {
+    /// Give it a password: asked for on a terminal, else the first line of stdin
+    #[arg(long)]
+    pub password: bool,
+    /// Make a token for it, which is shown once
+    #[arg(long)]
+    pub token: bool,
+    /// The common name of its certificates; empty: the user's name
+    #[arg(long, value_name = "NAME")]
+    pub cert_subject: Option<String>,
+    /// The limit of its operations on all nodes together, like 1000/s, or none
+    #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
+    pub rate: Option<wire::Rate>,
+    /// The most operations that it saves up [default: the count of --rate]
+    #[arg(long, value_name = "COUNT", requires = "rate", value_parser = value_parser!(u64).range(1..))]
+    pub burst: Option<u64>,
+    /// The limit of the bytes that it writes and reads, like 10MiB/s, or none
+    #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
+    pub bandwidth: Option<wire::Rate>,
+}
 
 /// What an operator does with users.
 #[derive(Subcommand, Debug)]
@@ -20,18 +47,37 @@ pub enum UserCommand {
     /// Make a user
     #[command(after_help = USER_EXAMPLES)]
     Create {
-        /// The name, as in the user's certificate
+        /// The name
         #[arg(value_name = "USER")]
         name: String,
         /// Its roles, by comma or repeated
         #[arg(long, value_name = "ROLE", value_delimiter = ',')]
         role: Vec<String>,
+        /// How it logs in, and its limits.
+        #[command(flatten)]
+        settings: UserSettings,
+    },
+    /// Change a user's password, tokens or limits
+    #[command(after_help = USER_EXAMPLES)]
+    Set {
+        /// The user
+        #[arg(value_name = "USER")]
+        name: String,
+        /// What changes.
+        #[command(flatten)]
+        settings: UserSettings,
+        /// Remove its password
+        #[arg(long, conflicts_with = "password")]
+        no_password: bool,
+        /// Revoke tokens, by the ids that `user list` shows
+        #[arg(long, value_name = "ID", value_delimiter = ',')]
+        revoke_token: Vec<String>,
     },
     /// Give a user roles
     Grant(GrantArgs),
     /// Take roles away from a user
     Revoke(GrantArgs),
-    /// Remove a user: its certificate opens nothing any more
+    /// Remove a user: its certificates, password and tokens open nothing any more
     Drop {
         /// The user
         #[arg(value_name = "USER")]

@@ -82,7 +82,7 @@ pub(super) async fn run(
             return origins::set(&client, OriginState::Active, args, output).await;
         }
         AdminCommand::Keyspace(command) => run_keyspace(command, &admin, output).await?,
-        AdminCommand::User(command) => users::run_user(command, &admin, output).await?,
+        AdminCommand::User(command) => users::run_user(command, &admin, context, output).await?,
         AdminCommand::Role(command) => users::run_role(command, &admin, output).await?,
         AdminCommand::Moves => {
             let reply = admin.moves().await?;

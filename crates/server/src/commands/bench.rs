@@ -52,7 +52,12 @@ fn own_program() -> Result<PathBuf, Failure> {
 fn options(args: BenchArgs) -> Result<Options, Failure> {
     let target = if args.to.is_empty() {
         let binaries = if args.binary.is_empty() { vec![own_program()?] } else { args.binary };
-        Target::Own(Own { binaries, dir: args.dir, nodes: args.nodes as usize })
+        Target::Own(Own {
+            binaries,
+            dir: args.dir,
+            nodes: args.nodes as usize,
+            with_tls: args.with_tls,
+        })
     } else {
         Target::Running(args.to.iter().map(ToString::to_string).collect(), args.tls.client()?)
     };

@@ -72,7 +72,7 @@ impl Context {
     /// # Errors
     /// If its certificates cannot be used.
     pub fn client(&self, connect: &ConnectArgs) -> Result<Client, Failure> {
-        let ConnectArgs { to, region, timeout, tls } = connect;
+        let ConnectArgs { to, region, timeout, tls, .. } = connect;
         let (region, timeout) = (region.clone(), *timeout);
         let target = Target { to: to.clone(), region: region.clone(), timeout, tls: tls.clone() };
         let mut clients = self.clients.borrow_mut();

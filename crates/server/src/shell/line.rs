@@ -1,6 +1,7 @@
 //! A line: words as a Unix shell splits them, then the grammar of the command line.
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsStr;
+use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
@@ -8,7 +9,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches, Parser, Subcommand, Val
 use latitude_types::Level;
 
 use super::state::State;
-use crate::args::{Ask, ReceiptArg, join_receipt, with_tip};
+use crate::args::{Ask, ReceiptArg, join_receipt, parse_with_url, with_tip};
 use crate::failure::Failure;
 
 /// Stands for the keyspace's own level.
@@ -128,7 +129,7 @@ pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
         return Ok(Parsed::Nothing);
     }
     let words = join_receipt(words.into_iter().map(Into::into));
-    let matches = grammar(state).try_get_matches_from(&words);
+    let matches = parse_with_url(grammar(state), &words);
     match matches.and_then(|matches| Grammar::from_arg_matches(&matches)) {
         Ok(Grammar { line }) => Ok(Parsed::Line(Box::new(line))),
         Err(error) if !error.use_stderr() => Ok(Parsed::Help(error.render().to_string())),
@@ -170,10 +171,10 @@ fn as_typed_here(examples: &str) -> String {
     lines.join("\n").replace("  latitude ", "  ")
 }
 
-fn with_file(arg: Arg, file: Option<&Path>) -> Arg {
+fn with_value(arg: Arg, value: Option<impl AsRef<OsStr>>) -> Arg {
     let arg = arg.env(None::<&'static str>);
-    match file {
-        Some(file) => arg.default_value(file.as_os_str().to_owned()),
+    match value {
+        Some(value) => arg.default_value(value.as_ref().to_owned()),
         None => arg,
     }
 }
@@ -201,9 +202,12 @@ fn with_default(arg: Arg, state: &State, patient: bool) -> Arg {
             Some(region) => arg.env(no_env).default_value(region.as_str().to_string()),
             None => arg.env(no_env),
         },
-        "ca" => with_file(arg, state.tls.ca.as_deref()),
-        "cert" => with_file(arg, state.tls.cert.as_deref()),
-        "cert_key" => with_file(arg, state.tls.key.as_deref()),
+        "ca" => with_value(arg, state.tls.ca.as_deref()),
+        "cert" => with_value(arg, state.tls.cert.as_deref()),
+        "cert_key" => with_value(arg, state.tls.key.as_deref()),
+        "user" => with_value(arg, state.tls.user.as_deref()),
+        "login_password" => with_value(arg, state.tls.login_password.as_deref()),
+        "url" => arg.env(no_env),
         "timeout" if !patient => arg.default_value(format!("{}ms", state.timeout.as_millis())),
         _ => arg,
     }

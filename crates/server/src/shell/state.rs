@@ -5,7 +5,7 @@ use std::time::Duration;
 use latitude_types::Level;
 
 use crate::address::{Address, PlaceName};
-use crate::args::{ConnectArgs, KeyspaceArgs, OutputArgs, ReceiptArg, ShellArgs, TlsArgs};
+use crate::args::{ConnectArgs, KeyspaceArgs, OutputArgs, ReceiptArg, ShellArgs, TlsArgs, UrlArg};
 use crate::output::Format;
 
 /// The state of a shell: what the flags of its lines are, unless a line says otherwise.
@@ -29,14 +29,14 @@ impl State {
         let ShellArgs { receipt, at, output, connect, .. } = args;
         let KeyspaceArgs { keyspace, level } = at;
         let OutputArgs { output: format } = output;
-        let ConnectArgs { to, region, timeout, tls } = connect;
+        let ConnectArgs { to, region, timeout, tls, .. } = connect;
         Self { keyspace, level, receipt, format, timing: false, to, region, timeout, tls }
     }
 
     /// Where the shell's own requests go.
     pub(super) fn connect(&self) -> ConnectArgs {
         let Self { to, region, timeout, tls, .. } = self.clone();
-        ConnectArgs { to, region, timeout, tls }
+        ConnectArgs { to, url: UrlArg::default(), region, timeout, tls }
     }
 
     pub(super) fn prompt(&self) -> String {

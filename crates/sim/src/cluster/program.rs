@@ -69,6 +69,8 @@ impl Program {
                 self.pace.clone(),
             )),
             engine,
+            // Never called: simulated clusters have no users.
+            secrets: Arc::new(latitude_node::adapters::SystemSecrets),
             failpoints: Arc::clone(&self.crash_point) as Arc<dyn Failpoints>,
             seed,
         };

@@ -1,0 +1,86 @@
+//! Rate limits for applications.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_rpc::pb::v1;
+use latitude_types::{Allowance, Error, Kind, Rate, Reason, Result};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::client::IntoRead;
+use crate::keyspace::Keyspace;
+use crate::link::Link;
+use crate::race::race;
+use crate::run::{START_PATIENCE, patience};
+
+const ASK_EVERY: Duration = Duration::from_millis(50);
+
+impl Keyspace {
+    /// Takes tokens of a rate limit that all clients of the cluster share. Calls with the same key and rate share a
+    /// bucket; the value of the key is not touched.
+    ///
+    /// If a node fails during the call, another one is asked, and the tokens may be counted twice.
+    ///
+    /// ```no_run
+    /// # async fn example(keyspace: latitude_client::Keyspace) -> latitude_client::Result<()> {
+    /// let allowance = keyspace.take_tokens("api/ada", latitude_client::Rate::per_second(100, 20), 1).await?;
+    /// if let Some(wait) = allowance.retry_after {
+    ///     println!("too many requests: wait {wait:?}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn take_tokens(
+        &self,
+        key: impl AsRef<[u8]>,
+        rate: Rate,
+        tokens: u64,
+    ) -> Result<Allowance> {
+        if tokens == 0 {
+            return Err(Error::new(Reason::ArgumentInvalid, "take at least one token"));
+        }
+        let (keyspace, key) = (self.name().to_owned(), Bytes::copy_from_slice(key.as_ref()));
+        let request = v1::TakeRequest { keyspace, key, rate: Some(rate.into()), tokens };
+        let started = Instant::now();
+        let deadline = self.deadline(started);
+        let mut last = Error::new(Reason::DeadlineExceeded, "no node answered in time");
+        let mut failed = None;
+        while let Ok(taken) = timeout_at(deadline, self.try_take(&request, &mut failed)).await {
+            last = match taken {
+                Ok(reply) => return Ok(reply.into()),
+                Err(error) => error,
+            };
+            let is_hopeless =
+                started.elapsed() >= START_PATIENCE && self.client().inner.nothing_listens();
+            if last.kind() != Kind::Unavailable
+                || is_hopeless
+                || Instant::now() + ASK_EVERY >= deadline
+            {
+                break;
+            }
+            sleep(ASK_EVERY).await;
+        }
+        Err(last.into_read())
+    }
+
+    /// Asks the nearest node that answers, if possible not the one that was `asked` last.
+    async fn try_take(
+        &self,
+        request: &v1::TakeRequest,
+        asked: &mut Option<Arc<Link>>,
+    ) -> Result<v1::TakeReply> {
+        let mut links = self.client().inner.links_to_ask()?;
+        links.sort_by_key(|link| asked.as_ref().is_some_and(|asked| Arc::ptr_eq(asked, link)));
+        let mut link = &links[0];
+        if link.round_trip().is_none() {
+            let mut greetings = Vec::new();
+            for link in &links {
+                greetings.push(async move { link.hello(patience(link, 0)).await.map(|_| link) });
+            }
+            link = race(greetings).await.map_err(|mut failures| failures.remove(0))?;
+        }
+        *asked = Some(Arc::clone(link));
+        // The node may wait for the limit's home.
+        link.take(request.clone(), patience(link, 1)).await
+    }
+}

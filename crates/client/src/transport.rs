@@ -1,0 +1,64 @@
+//! The channels of a client: its network, and its credentials on every call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_rpc::Credentials;
+use latitude_rpc::net::{self, Net};
+use latitude_types::{Error, Reason, Result};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Status};
+
+/// A channel to one node.
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
+
+/// How a client reaches nodes.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+impl Transport {
+    /// A channel that connects when it is first used.
+    pub(crate) fn channel(&self, address: &str, connect_timeout: Duration) -> Result<Channel> {
+        let authorization = Authorization(self.header()?);
+        let channel = net::channel(Arc::clone(&self.net), address, connect_timeout);
+        let channel = channel.map_err(|error| {
+            invalid(format!("{address:?} is not an address (host:port): {error}"))
+        })?;
+        Ok(InterceptedService::new(channel, authorization))
+    }
+
+    fn header(&self) -> Result<Option<AsciiMetadataValue>> {
+        let Some(credentials) = &self.credentials else { return Ok(None) };
+        if !self.net.is_encrypted() {
+            let message = "passwords and tokens are sent only over TLS: name the certificate authority (--ca)";
+            return Err(invalid(message));
+        }
+        let header = AsciiMetadataValue::try_from(credentials.to_header());
+        let mut header =
+            header.map_err(|_| invalid("the token has characters that no token has"))?;
+        header.set_sensitive(true);
+        Ok(Some(header))
+    }
+}
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::new(Reason::ArgumentInvalid, message)
+}
+
+/// Adds the header `authorization`.
+#[derive(Clone)]
+pub(crate) struct Authorization(Option<AsciiMetadataValue>);
+
+impl Interceptor for Authorization {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(header) = &self.0 {
+            request.metadata_mut().insert("authorization", header.clone());
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,20 @@
+//! Rate limits that hold for a whole cluster.
+//!
+//! ```text
+//!   request ─▶ this node's share ── too small, or running low ──▶ the bucket, on the limit's home node
+//!                                                                  └─ not reached: 1/n of the rate, on this node
+//! ```
+//!
+//! Each limit is one token bucket in the memory of its [`home`]. Other nodes hold some of its tokens in [`Escrow`], so
+//! that most requests need no message. Every token leaves the bucket once. So in any time T the nodes together allow
+//! at most `burst + rate × T`, and what they held when T began: at most half a burst each.
+//!
+//! Pure: time is an argument, and messages are values.
+
+mod bucket;
+mod escrow;
+mod home;
+
+pub use bucket::Bucket;
+pub use escrow::{Escrow, Fetch, Grant, Step};
+pub use home::home;

@@ -1,0 +1,50 @@
+//! Reading passwords, without showing them.
+
+use std::io::{BufRead, IsTerminal, Read, stderr, stdin};
+
+use crate::commands::Context;
+use crate::failure::Failure;
+
+/// More than any password has.
+const LINE_MAX: u64 = 4096;
+
+/// Asks for the password of the user that logs in.
+pub(crate) fn of(user: &str) -> Result<String, Failure> {
+    if !stdin().is_terminal() && !stderr().is_terminal() {
+        return Err(Failure::Usage(format!(
+            "user {user:?} needs a password: set LATITUDE_PASSWORD"
+        )));
+    }
+    ask(&format!("Password of {user}: "))
+}
+
+/// A new password: asked for twice on a terminal, else the first line of stdin.
+pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
+    let password = if stdin().is_terminal() {
+        let password = ask(&format!("New password of {user}: "))?;
+        if password != ask("Once more: ")? {
+            return Err(Failure::Usage("the two passwords differ: nothing was changed".into()));
+        }
+        password
+    } else if context.is_of_shell() {
+        return Err(Failure::Usage(
+            "--password reads stdin, which has the commands of this shell".into(),
+        ));
+    } else {
+        let mut line = String::new();
+        stdin().lock().take(LINE_MAX).read_line(&mut line).map_err(unreadable)?;
+        line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
+    };
+    match password.is_empty() {
+        true => Err(Failure::Usage("the password is empty: type it, or pipe it to stdin".into())),
+        false => Ok(password),
+    }
+}
+
+fn ask(prompt: &str) -> Result<String, Failure> {
+    rpassword::prompt_password(prompt).map_err(unreadable)
+}
+
+fn unreadable(error: std::io::Error) -> Failure {
+    Failure::Usage(format!("the password cannot be read: {error}"))
+}

@@ -1,0 +1,117 @@
+//! How clients prove their users, and when a proof stops working.
+
+use anyhow::{Context, Result, ensure};
+use latitude_client::Reason::{ArgumentInvalid, NoQuorum, PermissionDenied, Unauthenticated};
+use latitude_client::{Client, Credentials, Rate, Url};
+use latitude_tests::eventually;
+
+use crate::{Secured, keyspace, refused};
+
+const PASSWORD: &str = "correct/horse";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Result<()> {
+    let it = Secured::start("logins", &[]).await?;
+    let token =
+        it.root("admin user create ada --role app --password --token", &format!("{PASSWORD}\r\n"))?;
+    let login = |user: &str, password: &str| Credentials::Password {
+        user: user.into(),
+        password: password.into(),
+    };
+    let by_password = keyspace(it.at(1, None)?.credentials(login("ada", PASSWORD)));
+    let (by_token, by_cert) = (it.with_token(2, &token)?, keyspace(it.at(0, Some("ada"))?));
+    for keyspace in [&by_password, &by_token, &by_cert] {
+        eventually("ada writes", async || Ok(keyspace.put("k", "v").await?)).await?;
+        refused(keyspace.get("other").await, PermissionDenied, "\"ada\" may not read")?;
+        refused(keyspace.client().admin().users().await, PermissionDenied, "`admin`")?;
+        let limit = keyspace.take_tokens("other", Rate::per_second(1, 1), 1).await;
+        refused(limit, PermissionDenied, "may not write")?;
+    }
+    for (user, password) in
+        [("ada", "wrong"), ("ada", ""), ("eve", PASSWORD), ("root", ""), ("node", "")]
+    {
+        let wrong = keyspace(it.at(0, None)?.credentials(login(user, password)));
+        refused(wrong.get("k").await, Unauthenticated, "the user or the password is wrong")?;
+    }
+    refused(it.with_token(0, "lat_00")?.get("k").await, Unauthenticated, "token is wrong")?;
+    let plain = Client::builder().seeds([it.address(0)]).credentials(login("ada", PASSWORD));
+    refused(keyspace(plain).get("k").await, ArgumentInvalid, "only over TLS")?;
+
+    let (address, ca) = (it.address(0), it.certs.authority());
+    let url = format!(
+        "latitude://ada:correct%2Fhorse@{address}/default?level=strict&ca={}",
+        ca.display()
+    );
+    url.parse::<Url>()?.open()?.put("k2", "v").await?;
+    for (line, env, stdin) in [
+        ("get k2", ("LATITUDE_TOKEN", token.as_str()), ""),
+        ("get k2 --user ada", ("LATITUDE_PASSWORD", PASSWORD), ""),
+        ("get k2", ("LATITUDE_URL", &url), ""),
+        ("shell", ("LATITUDE_URL", &url), "get k2\n"),
+    ] {
+        let (code, out, err) = it.run(line, &[env], stdin)?;
+        ensure!(code == 0 && out == "v", "{line} with {}: {out} {err}", env.0);
+    }
+
+    let listed: serde_json::Value =
+        serde_json::from_str(&it.root("admin user list --output json", "")?)?;
+    let id = listed["token_ids"][0].as_str().context("ada has a token")?;
+    let change = format!(
+        "admin user set ada --password --token --revoke-token {id} --cert-subject shop.example.com"
+    );
+    let by_new_token = it.with_token(2, &it.root(&change, "another one")?)?;
+    eventually("the old proofs open nothing", async || {
+        refused(by_password.get("k").await, Unauthenticated, "password")?;
+        refused(by_token.get("k").await, Unauthenticated, "revoked")?;
+        refused(by_cert.get("k").await, PermissionDenied, "belongs to no user")
+    })
+    .await?;
+    keyspace(it.at(0, Some("shop.example.com"))?).get("k").await?;
+    by_new_token.get("k").await?;
+
+    // A new user of the same name does not inherit the streams of the old one.
+    it.root("admin user drop ada", "")?;
+    eventually("ada is gone", async || refused(by_new_token.get("k").await, Unauthenticated, ""))
+        .await?;
+    it.root("admin user create ada --role app", "")?;
+    refused(by_new_token.get("k").await, Unauthenticated, "")?;
+
+    let log = std::fs::read_to_string(it.bed.cluster().node(0).log())?;
+    let has =
+        |words: [&str; 3]| log.lines().any(|line| words.iter().all(|word| line.contains(word)));
+    ensure!(
+        has(["root", "SetUserRequest", "shop.example.com"])
+            && has(["eve", "127.", "UNAUTHENTICATED"]),
+        "{log}"
+    );
+    ensure!(!log.contains(PASSWORD) && !log.contains(&token), "a secret is in the log");
+    it.bed.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_serves_users_for_a_limited_time_and_root_for_ever() -> Result<()> {
+    let it = Secured::start("expiry", &["--permissions-max-age", "10s"]).await?;
+    let ada =
+        it.with_token(2, &it.root("admin user create ada --role app --token --rate 1000/s", "")?)?;
+    let root = keyspace(it.at(2, Some("root"))?);
+    root.get("k").await?;
+    eventually("ada writes", async || Ok(ada.put("k", "before").await?)).await?;
+    let wan = it.bed.cluster().wan().context("the cluster has links")?;
+    wan.isolate(it.bed.cluster().node(2).region());
+    ada.put("k", "cut off").await?;
+    eventually("the permissions expire", async || {
+        refused(ada.client().status_of(&it.address(2)).await, NoQuorum, "--permissions-max-age")
+    })
+    .await?;
+    let brief = ada.clone().with_timeout(std::time::Duration::from_secs(1));
+    ensure!(brief.get("k").await.is_err(), "an open stream outlives its permissions");
+    root.get("k").await?;
+    wan.heal_all();
+    eventually("the node knows ada again", async || {
+        refused(ada.client().status_of(&it.address(2)).await, PermissionDenied, "`monitor`")
+    })
+    .await?;
+    it.bed.passed();
+    Ok(())
+}
