@@ -42,8 +42,8 @@ async fn a_node_says_whether_it_lives_and_is_ready_and_counts_what_dashboards_as
     let start = |name: &str, flags: &[&str]| {
         Single::start(&dir.path().join(name), Single::free_address()?, flags)
     };
-    let nobody = Single::free_address()?.to_string();
-    let outside = start("outside", &["--join", &nobody])?;
+    let unused = Single::free_address()?.to_string();
+    let outside = start("outside", &["--join", &unused])?;
     let node = start("store", &[])?;
     node.serves().await?;
     it_is_ready(&node).await?;

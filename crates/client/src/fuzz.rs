@@ -93,7 +93,7 @@ fn replies_to_operations() {
     });
 }
 
-/// Whatever a server answers, a scan goes on with keys that it has not read yet.
+/// After any answer, a scan goes on with keys that it has not read yet.
 #[test]
 fn continuations_of_scans() {
     let row = v1::Row { key: "d".into(), value: "v".into(), version: Some(version()), typed: None };

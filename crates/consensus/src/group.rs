@@ -240,12 +240,12 @@ impl Birth {
         let mut staged = Staged::new(engine);
         Range::create(&self.meta, &mut staged);
         batch.append(staged.into_batch());
-        let nobody = LeaderId { term: 0, node_id: ReplicaId::default() };
+        let no_leader = LeaderId { term: 0, node_id: ReplicaId::default() };
         let membership = Membership::new_with_defaults(
             vec![self.voters.iter().copied().collect()],
             self.voters.iter().chain(&self.learners).copied(),
         );
-        let entry = Entry::new_membership(LogId { leader_id: nobody, index: 0 }, membership);
+        let entry = Entry::new_membership(LogId { leader_id: no_leader, index: 0 }, membership);
         RangeLog::stage_birth(self.meta.id, replica.generation, &entry, batch);
     }
 }

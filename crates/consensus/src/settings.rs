@@ -93,7 +93,7 @@ impl Settings {
             enable_pre_vote: Some(true),
             enable_elect: may_campaign,
             // A restarted leader would forget a transfer that it had begun, and continue to lead: the marked
-            // votes of that transfer bypass all leases (pitfall 9, execution 3).
+            // votes of that transfer bypass all leases (pitfall 9).
             enable_leader_restore: Some(false),
             // Without this, two halves of a partial partition can wait for each other for ever (openraft issue 2080).
             quorum_loss_probe_interval: Some(2 * ms(self.election_timeout_max)),

@@ -116,7 +116,7 @@ async fn show_cost(
     }
     screen.text(
         "The age of an answer is what its receipt proves. A client in eu was writing the same keys\n\
-         meanwhile: no answer missed a write that was acknowledged longer ago. In a session no read is\n\
+         all the time: no answer missed a write that was acknowledged longer ago. In a session no read is\n\
          older than what the session has read elsewhere, so some wait for a leader's word.",
     )?;
     Ok(())
@@ -229,7 +229,7 @@ async fn kill_and_restart(
     }
     if let (Some(p50), Some(most)) = (others.percentile(50), others.percentile(100)) {
         screen.text(format!(
-            "meanwhile {} to the other ranges: half within {}, all within {}",
+            "in that time {} to the other ranges: half within {}, all within {}",
             count(others.count(), "write"),
             text(p50),
             text(most)

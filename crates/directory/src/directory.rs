@@ -219,7 +219,7 @@ impl Directory {
             Some(known) if known != keyspace.id => Err(Error::new(
                 Reason::KeyspaceChanged,
                 format!(
-                    "the keyspace {name:?} is now {}, not {known}: it was dropped and created anew",
+                    "the keyspace {name:?} is now {}, not {known}: it was dropped and created again",
                     keyspace.id
                 ),
             )),

@@ -361,7 +361,7 @@ pub(crate) async fn drop_keyspace(
         _ => {
             return Err(Error::new(
                 Reason::KeyspaceChanged,
-                "the keyspace was changed meanwhile: look again",
+                "the keyspace was changed concurrently: look again",
             ));
         }
     }

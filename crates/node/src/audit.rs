@@ -109,7 +109,7 @@ async fn answer_here(
         Some(AuditOutcome::Unreadable(why)) => Some(Outcome::Unreadable(why)),
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),
         None if applied_index >= index => Some(Outcome::NotMade(
-            "it was started meanwhile, or took a snapshot of what came later".into(),
+            "it was started during the audit, or took a snapshot of what came later".into(),
         )),
         Some(AuditOutcome::UnderWay) | None => None,
     };

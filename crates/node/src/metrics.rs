@@ -1,6 +1,6 @@
 //! What a node counts, for Prometheus. One registry per node: several nodes can live in one process.
 //!
-//! `docs/metrics.md` lists them all. A name that was released stays.
+//! `docs/monitoring.md` lists them all. A name that was released stays.
 
 mod readings;
 

@@ -68,7 +68,7 @@ fn every_script_gives_what_it_says() {
 }
 
 /// The client of operations without an id.
-const NOBODY: ClientId = ClientId([0xff; 16]);
+const NO_CLIENT: ClientId = ClientId([0xff; 16]);
 
 #[derive(Default)]
 struct Runner {
@@ -383,7 +383,7 @@ impl Script {
         let mut words = text.split_whitespace().peekable();
         let mut id = OperationId {
             birth: stamp.time,
-            client: NOBODY,
+            client: NO_CLIENT,
             sequence: 0,
             kind: OperationKind::Log,
         };
@@ -518,7 +518,7 @@ impl Script {
     fn ids(&self) -> Result<String> {
         let mut out = String::new();
         for (client, answered_below, sequences) in self.replica.range().ids().kept() {
-            if client != NOBODY {
+            if client != NO_CLIENT {
                 write!(out, "{} answered below {answered_below}; known:", show_client(client))?;
                 for sequence in sequences {
                     write!(out, " {sequence}")?;
@@ -632,7 +632,7 @@ fn show_operation(operation: &Operation) -> String {
         other => format!("{} {key}", other.name()),
     };
     match &operation.id {
-        id if id.client == NOBODY => what,
+        id if id.client == NO_CLIENT => what,
         id => format!("{}/{} {what}", show_client(id.client), id.sequence),
     }
 }

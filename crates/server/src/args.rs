@@ -115,7 +115,7 @@ pub enum Ask {
     /// Read keys
     #[command(after_help = data::GET_EXAMPLES)]
     Get(GetArgs),
-    /// Write a key, whatever it held
+    /// Write a key, in the place of any old value
     #[command(after_help = data::PUT_EXAMPLES)]
     Put(PutArgs),
     /// Remove keys, whether or not they exist

@@ -166,7 +166,7 @@ impl Failure {
             Reason::DeadlinePast | Reason::DeadlineExceeded => {
                 "it had no effect; see which nodes are alive with `latitude admin nodes`, or allow more time with --timeout"
             }
-            Reason::DiskFull => "make room on the node's disk; reads go on meanwhile",
+            Reason::DiskFull => "make room on the node's disk; reads go on",
             Reason::Internal => "this is a fault of Latitude: please report it with the node's log",
             _ => match error.kind() {
                 Kind::Redirect | Kind::Unavailable | Kind::Exhausted => match error.retry_after {

@@ -281,7 +281,7 @@ pub fn settle(
         }
         None if listen.value.is_wildcard() => {
             let message = format!(
-                "is {}, which nobody can dial: say with advertise how others reach this node",
+                "is {}, which no other machine can dial: say with advertise how others reach this node",
                 listen.value
             );
             return Err(listen.error(file, message));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Nothing listens on port 1 of a machine that runs tests.
-const NOBODY: &str = "127.0.0.1:1";
+const NO_NODE: &str = "127.0.0.1:1";
 
 /// Exit code, stdout, stderr.
 fn latitude(arguments: &[&str]) -> (i32, String, String) {
@@ -66,14 +66,14 @@ fn a_wrong_variable_of_the_environment_is_named() {
 
 #[test]
 fn a_write_that_reaches_nobody_exits_with_3_because_it_had_no_effect() {
-    let (code, out, err) = latitude(&["put", "k", "v", "--to", NOBODY, "--timeout", "200ms"]);
+    let (code, out, err) = latitude(&["put", "k", "v", "--to", NO_NODE, "--timeout", "200ms"]);
     assert_eq!((code, out.as_str()), (3, ""), "{err}");
     assert!(err.starts_with("error: ") && err.contains("\nhint: "), "{err}");
 }
 
 #[test]
 fn with_json_an_error_is_one_object_on_stderr() {
-    let arguments = ["get", "k", "--output", "json", "--to", NOBODY, "--timeout", "200ms"];
+    let arguments = ["get", "k", "--output", "json", "--to", NO_NODE, "--timeout", "200ms"];
     let (code, out, err) = latitude(&arguments);
     assert_eq!((code, out.as_str()), (3, ""), "{err}");
     let error: serde_json::Value = serde_json::from_str(&err).expect("stderr is one JSON object");
@@ -133,7 +133,7 @@ fn a_damaged_line_is_counted_with_its_number_and_reason() {
     let file = dir.path().join("rows.jsonl");
     std::fs::write(&file, "{\"key\":\"a\"}\n").expect("the file can be written");
     let file = file.to_str().expect("the path is UTF-8");
-    let (code, out, _) = latitude(&["import", file, "--to", NOBODY]);
+    let (code, out, _) = latitude(&["import", file, "--to", NO_NODE]);
     assert_eq!(code, 2);
     assert!(out.contains("LINE_FIELDS, first in line 1: write one of \"value\""), "{out}");
 }
@@ -144,7 +144,7 @@ fn an_import_that_reaches_nobody_exits_with_3() {
     let file = dir.path().join("rows.tsv");
     std::fs::write(&file, "a\t1\nb\t2\n").expect("the file can be written");
     let file = file.to_str().expect("the path is UTF-8");
-    let arguments = ["import", file, "--to", NOBODY, "--timeout", "200ms", "--output", "json"];
+    let arguments = ["import", file, "--to", NO_NODE, "--timeout", "200ms", "--output", "json"];
     let (code, out, err) = latitude(&arguments);
     assert_eq!((code, err.as_str()), (3, ""), "{out}");
     let report: serde_json::Value = serde_json::from_str(&out).expect("a report in JSON");
@@ -156,7 +156,7 @@ fn an_export_that_fails_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a directory can be made");
     let file = dir.path().join("rows.tsv");
     let file = file.to_str().expect("the path is UTF-8");
-    let (code, ..) = latitude(&["export", "--out", file, "--to", NOBODY, "--timeout", "200ms"]);
+    let (code, ..) = latitude(&["export", "--out", file, "--to", NO_NODE, "--timeout", "200ms"]);
     assert_eq!(code, 3);
     let left = std::fs::read_dir(dir.path()).expect("the directory is there").count();
     assert_eq!(left, 0);
@@ -184,7 +184,7 @@ fn a_session_or_a_demand_that_makes_no_sense_exits_with_2_and_asks_nobody() {
         (&["--level", "causal", "--accept", "sequential"], "not weaker than causal"),
         (&["--level", "sequential", "--accept", "causal,sequential"], "not weaker"),
     ] {
-        let (code, out, err) = latitude(&[&["get", "k", "--to", NOBODY], arguments].concat());
+        let (code, out, err) = latitude(&[&["get", "k", "--to", NO_NODE], arguments].concat());
         assert_eq!((code, out.as_str()), (2, ""), "{arguments:?}: {err}");
         assert!(err.contains(why), "{arguments:?}: {err}");
     }
@@ -198,7 +198,7 @@ fn a_session_whose_command_failed_is_as_it_was() {
     std::fs::write(&old, TOKEN).expect("the file can be written");
     for path in [&new, &old] {
         let path = path.to_str().expect("the path is UTF-8");
-        let arguments = ["put", "k", "v", "--session", path, "--to", NOBODY, "--timeout", "200ms"];
+        let arguments = ["put", "k", "v", "--session", path, "--to", NO_NODE, "--timeout", "200ms"];
         assert_eq!(latitude(&arguments).0, 3);
     }
     assert!(!new.exists());

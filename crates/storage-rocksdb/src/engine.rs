@@ -367,7 +367,7 @@ impl Status {
         match self.failure.get() {
             None => Ok(()),
             Some(first) => {
-                let message = format!("the store has failed and must be opened anew ({first})");
+                let message = format!("the store has failed and must be opened again ({first})");
                 Err(Error::new(Kind::Fatal, message))
             }
         }

@@ -8,7 +8,7 @@ pub(super) const EXAMPLES: &str = "\
 In the shell `help` lists the commands: those on data are the same as on the command line. What the \
 flags of this command say holds for every line, until `use`, `level` or `receipt` change it, or the \
 line says otherwise. All lines are one session: each takes into account what earlier ones have seen and \
-done, at whatever levels; `session save` and `session load` carry that to another shell, `session off` and \
+done, at any level; `session save` and `session load` carry that to another shell, `session off` and \
 --no-session do without. \
 Ctrl-C cancels the command that runs, Ctrl-D leaves.
 

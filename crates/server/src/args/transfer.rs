@@ -102,7 +102,7 @@ Every type of keyspace is exported, and `latitude import` makes of the file what
 bytes come back as they were, but CSV holds text only. Equal contents give equal files, byte by byte.
 
 The keyspace is read part by part, each at the level asked for, not at one moment: of what is written \
-meanwhile some may be in the export and some not.
+during it some may be in the export and some not.
 
 With --out the file appears under its name when it is whole, never before.
 

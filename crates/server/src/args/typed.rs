@@ -97,7 +97,7 @@ pub struct SetArgs {
 /// What is done with a field of a map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum MapAction {
-    /// Write it, whatever it held.
+    /// Write it, in the place of any old value.
     Put,
     /// Remove it, whether or not it exists.
     Remove,

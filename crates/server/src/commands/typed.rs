@@ -118,7 +118,7 @@ pub(super) async fn map(
             keyspace.map_put(&key, &args.field, value).await?
         }
         MapAction::Remove if args.value.is_some() => {
-            let message = "a field is removed whatever it holds: leave VALUE out".to_string();
+            let message = "a field is removed by its name alone: leave VALUE out".to_string();
             return Err(Failure::Usage(message));
         }
         MapAction::Remove => keyspace.map_remove(&key, &args.field).await?,
