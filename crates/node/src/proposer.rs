@@ -26,7 +26,7 @@ use latitude_types::{
     Error, KeyspaceId, LeaderHint, NodeId, RangeId, Reason, ReplicaId, Stamp, Timestamp,
 };
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::clock_keeper::Clock;
 use crate::metrics::Metrics;
@@ -53,18 +53,27 @@ pub(crate) struct Written {
 enum Proposal {
     Operation {
         operation: Box<Operation>,
-        /// The bug [`Plant::StampOutsideSection`]: a stamp taken before the section.
-        early: Option<Timestamp>,
         answer: oneshot::Sender<Result<Written, Error>>,
     },
     /// Deltas for the base; ahead of every operation that comes after.
-    Fold { segments: Vec<Segment>, answer: Done },
+    Fold {
+        segments: Vec<Segment>,
+        answer: Done,
+    },
     /// A node may take local writes, is to stop, or has: an entry of its own.
-    Origins { body: Body, answer: Done },
+    Origins {
+        body: Body,
+        answer: Done,
+    },
     /// What may go of some keys, goes: an entry of its own.
-    Sweep { sweep: Sweep, answer: Done },
+    Sweep {
+        sweep: Sweep,
+        answer: Done,
+    },
     /// Every replica makes the checksum of its base: an entry of its own.
-    Audit { answer: oneshot::Sender<Result<LogPosition, Error>> },
+    Audit {
+        answer: oneshot::Sender<Result<LogPosition, Error>>,
+    },
 }
 
 /// Told once the entry is applied here, or why it is not.
@@ -98,8 +107,6 @@ pub(crate) struct Proposer {
     queue: mpsc::UnboundedSender<Proposal>,
     sections: mpsc::UnboundedSender<Asking>,
     settled: watch::Receiver<Settled>,
-    /// Set for the bug [`Plant::StampOutsideSection`] alone.
-    clock: Option<Clock>,
 }
 
 impl Proposer {
@@ -114,10 +121,9 @@ impl Proposer {
         let (queue, waiting) = mpsc::unbounded_channel();
         let (sections, asking) = mpsc::unbounded_channel();
         let (settle, settled) = watch::channel(Settled::default());
-        let early = Plant::StampOutsideSection.is_on().then(|| clock.clone());
         let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, given: 0 };
         let run = run(stamper, metrics, waiting, asking, settle);
-        (Self { queue, sections, settled, clock: early }, run)
+        (Self { queue, sections, settled }, run)
     }
 
     /// A time of this leader's that separates what it has stamped from what it will stamp. An error if this
@@ -155,16 +161,8 @@ impl Proposer {
     /// Proposes an operation and waits for its answer.
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Written, Error> {
         let (answer, received) = oneshot::channel();
-        let early = match &self.clock {
-            Some(clock) => {
-                let time = clock.now().await?;
-                sleep(Duration::from_millis(time.ms() % 5)).await;
-                Some(time)
-            }
-            None => None,
-        };
         let operation = Box::new(operation);
-        self.queue(Proposal::Operation { operation, early, answer })?;
+        self.queue(Proposal::Operation { operation, answer })?;
         // Once queued it may have been appended, even if the queue is gone.
         received.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -294,11 +292,11 @@ async fn run(
             }
             continue;
         }
-        let Batch { body, early, answers } = gather(first, &mut held, &mut waiting);
+        let Batch { body, answers } = gather(first, &mut held, &mut waiting);
         if let Body::Write(write) = &body {
             metrics.observe_entry(write.operations.len());
         }
-        match stamper.append(body, early).await {
+        match stamper.append(body).await {
             Ok((stamp, done)) => {
                 let started = Instant::now();
                 let (entry, token) = (stamper.given, stamper.stamped_under);
@@ -331,7 +329,6 @@ async fn run(
 /// What one entry does, and who waits for it.
 struct Batch {
     body: Body,
-    early: Option<Timestamp>,
     answers: Answers,
 }
 
@@ -376,7 +373,7 @@ fn gather(
     waiting: &mut mpsc::UnboundedReceiver<Proposal>,
 ) -> Batch {
     let mut answers = Answers::default();
-    let (mut write, mut early) = (Write::default(), None);
+    let mut write = Write::default();
     let mut bytes = 0;
     let mut next = Some(first);
     while let Some(proposal) = next {
@@ -390,8 +387,7 @@ fn gather(
                 *held = Some(proposal);
                 break;
             }
-            Proposal::Operation { operation, early: stamp, answer } => {
-                early = stamp.or(early);
+            Proposal::Operation { operation, answer } => {
                 write.operations.push(*operation);
                 answers.operations.push(answer);
             }
@@ -401,16 +397,16 @@ fn gather(
             }
             Proposal::Origins { body, answer } if is_first => {
                 answers.others.push(answer);
-                return Batch { body, early: None, answers };
+                return Batch { body, answers };
             }
             Proposal::Sweep { sweep, answer } if is_first => {
                 answers.others.push(answer);
-                return Batch { body: Body::Sweep(sweep), early: None, answers };
+                return Batch { body: Body::Sweep(sweep), answers };
             }
             Proposal::Audit { answer } if is_first => {
                 answers.audit = Some(answer);
                 let body = Body::Audit(Audit { format: AUDIT_FORMAT });
-                return Batch { body, early: None, answers };
+                return Batch { body, answers };
             }
             alone
             @ (Proposal::Origins { .. } | Proposal::Sweep { .. } | Proposal::Audit { .. }) => {
@@ -420,7 +416,7 @@ fn gather(
         }
         next = waiting.try_recv().ok();
     }
-    Batch { body: Body::Write(write), early, answers }
+    Batch { body: Body::Write(write), answers }
 }
 
 impl Proposal {
@@ -472,7 +468,6 @@ impl Stamper {
     async fn append(
         &mut self,
         body: Body,
-        early: Option<Timestamp>,
     ) -> Result<(Stamp, impl Future<Output = Result<Appended, ProposeError>> + Send + use<>), Error>
     {
         let Self { group, keyspace, clock, node, stamped_under, .. } = self;
@@ -495,9 +490,14 @@ impl Stamper {
         }
         // The births, and the clocks of sessions, were merged when the requests came in, so the stamp is
         // above each.
-        let time = match early {
-            Some(time) => time,
-            None => clock.now().await?,
+        let time = match &body {
+            Body::Write(Write { operations, .. })
+                if Plant::StampOutsideSection.is_on() && !operations.is_empty() =>
+            {
+                let births = operations.iter().map(|operation| operation.id.birth);
+                births.fold(group.stamp_max().time, Timestamp::max).next()
+            }
+            _ => clock.now().await?,
         };
         let stamp = Stamp { time, node: *node };
         let entry =
@@ -557,7 +557,7 @@ mod tests {
     fn proposer() -> (Proposer, watch::Sender<Settled>) {
         let (settle, settled) = watch::channel(Settled::default());
         let (queue, sections) = (mpsc::unbounded_channel().0, mpsc::unbounded_channel().0);
-        (Proposer { queue, sections, settled, clock: None }, settle)
+        (Proposer { queue, sections, settled }, settle)
     }
 
     /// Entries 0 and 1 were stamped before it, under the leadership of term 3.
