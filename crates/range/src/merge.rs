@@ -84,6 +84,17 @@ impl Place {
         Ok(())
     }
 
+    /// Whether the new row does not depend on the old one: a log write to a register without a condition.
+    ///
+    /// It always wins. Earlier log writes have lower places (INV-3), and a folded write was born below its position,
+    /// which is below the stamp of its fold. The dependencies of the old value are dropped, because a reader of the new
+    /// one is above the entry. Other types still hold, or may show again, something of what was merged before.
+    fn overwrites(&self, write: &Write<'_>) -> bool {
+        self.value_type == ValueType::Register
+            && write.logged.is_some()
+            && matches!(write.op, Op::Put { .. } | Op::Delete)
+    }
+
     fn merge(
         &self,
         key: &Key,
@@ -92,7 +103,10 @@ impl Place {
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
-        let found = staged.get(&row_key)?.map(|row| ValueRow::decode(&row)).transpose()?;
+        let found = match self.overwrites(write) {
+            true => None,
+            false => staged.get(&row_key)?.map(|row| ValueRow::decode(&row)).transpose()?,
+        };
         // Moved, not cloned: a set may be large.
         let (mut state, found) = match found {
             None => (State::default(), None),
@@ -125,13 +139,7 @@ impl Place {
             elements.dedup_by(|a, b| folded(a) && folded(b) && a.name == b.name);
         }
         let mut followed = past.clone();
-        // If a log write blindly overwrites a register, the dependencies of the old value are dropped: a
-        // reader of the new one is above the entry. A conditional write has seen the old value. Other types
-        // still hold, or may show again, something of what was merged before.
-        let overwritten = self.value_type == ValueType::Register
-            && write.logged.is_some()
-            && !matches!(write.op, Op::CompareAndSet { .. });
-        if let Some(found) = found.filter(|_| !overwritten) {
+        if let Some(found) = found {
             followed.join(&found);
         }
         let row = ValueRow {

@@ -681,4 +681,16 @@ mod tests {
             assert_eq!(applied, Err(ApplyError::Unsupported(what)));
         }
     }
+
+    #[test]
+    fn a_put_or_a_delete_of_a_register_does_not_read_the_old_row() {
+        let view = one_range();
+        for op in [Op::Put { value: Bytes::from_static(b"v") }, Op::Delete] {
+            let mut range = Range::open(RangeId(4), &view).unwrap();
+            let entry = entry(5, vec![operation(1, b"bad", op)]);
+            let applied = range.apply(&entry, &mut Staged::new(&view)).unwrap();
+            let version = WriteTime::of_log_write(entry.stamp, 0);
+            assert_eq!(applied.replies[0].result, Ok(Done::Written { version }));
+        }
+    }
 }
