@@ -8,6 +8,7 @@ use std::io;
 
 use bytes::Bytes;
 use latitude_probe::Plant;
+use latitude_range::encode_between;
 use latitude_types::ReplicaId;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
@@ -177,7 +178,7 @@ pub(crate) enum TransferRefused {
 
 /// Encodes `value` after the version byte.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![VERSION]).expect("our structures serialize")
+    encode_between(&[VERSION], value, 0)
 }
 
 /// Decodes a value.
@@ -195,10 +196,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 
 /// A log entry as it is stored: its checksum, then the entry.
 pub(crate) fn encode_entry(entry: &types::Entry) -> Vec<u8> {
-    let body = encode(&Entry::from(entry));
-    let mut row = Vec::with_capacity(body.len() + 4);
-    row.extend_from_slice(&crc32c::crc32c(&body).to_le_bytes());
-    row.extend_from_slice(&body);
+    let mut row = encode_between(&[0, 0, 0, 0, VERSION], &Entry::from(entry), 0);
+    let (checksum, body) = row.split_at_mut(4);
+    checksum.copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
     row
 }
 

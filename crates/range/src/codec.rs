@@ -3,6 +3,7 @@
 //! postcard writes fields in order without names, so a layout never changes within a version: a changed one
 //! gets the next number, and the old number stays readable.
 
+use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -43,7 +44,18 @@ pub enum DecodeError {
 
 /// Encodes `value` after its version byte.
 pub(crate) fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    postcard::to_extend(value, vec![version]).expect("our structures serialize")
+    encode_between(&[version], value, 0)
+}
+
+/// Encodes `value` after `prefix`, and leaves room for `suffix_len` more bytes.
+///
+/// The length is counted first: a buffer that grows copies its values again, and ends up to twice as large.
+pub fn encode_between<T: Serialize>(prefix: &[u8], value: &T, suffix_len: usize) -> Vec<u8> {
+    let len: usize =
+        postcard::serialize_with_flavor(value, Size::default()).expect("our structures serialize");
+    let mut bytes = Vec::with_capacity(prefix.len() + len + suffix_len);
+    bytes.extend_from_slice(prefix);
+    postcard::to_io(value, bytes).expect("our structures serialize")
 }
 
 /// Decodes the value after the version byte `known`.
@@ -73,4 +85,17 @@ pub(crate) fn decode_to_end<T: DeserializeOwned>(
         return Err(damaged(format!("{} bytes follow it", rest.len())));
     }
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encoding_takes_exactly_the_memory_that_it_needs() {
+        let value = (u64::MAX, bytes::Bytes::from(vec![7; 1000]), Some(3u32));
+        let bytes = encode_between(&[1, 2], &value, 8);
+        assert_eq!(bytes, postcard::to_extend(&value, vec![1, 2]).unwrap());
+        assert_eq!(bytes.capacity(), bytes.len() + 8);
+    }
 }

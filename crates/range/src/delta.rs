@@ -67,7 +67,7 @@ impl Delta {
 
     /// Encodes the delta.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = codec::encode(VERSION, self);
+        let mut bytes = codec::encode_between(&[VERSION], self, CHECKSUM_LEN);
         let sum = xxh3_64(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
         bytes.into()

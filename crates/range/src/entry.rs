@@ -236,17 +236,15 @@ impl Entry {
             Body::Sweep(_) => EntryKind::Sweep,
             Body::Audit(_) => EntryKind::Audit,
         };
-        let mut bytes = codec::encode(VERSION, &(kind as u8));
-        bytes = postcard::to_extend(&header, bytes).expect("our structures serialize");
-        bytes = match &self.body {
-            Body::Write(write) => postcard::to_extend(write, bytes),
-            Body::Admit(node) => postcard::to_extend(node, bytes),
-            Body::AdmitAgain(of) | Body::Seal(of) => postcard::to_extend(of, bytes),
-            Body::Sealed(of, last) => postcard::to_extend(&(of, last), bytes),
-            Body::Sweep(sweep) => postcard::to_extend(sweep, bytes),
-            Body::Audit(audit) => postcard::to_extend(audit, bytes),
-        }
-        .expect("our structures serialize");
+        let head = (kind as u8, header);
+        let bytes = match &self.body {
+            Body::Write(write) => codec::encode(VERSION, &(head, write)),
+            Body::Admit(node) => codec::encode(VERSION, &(head, node)),
+            Body::AdmitAgain(of) | Body::Seal(of) => codec::encode(VERSION, &(head, of)),
+            Body::Sealed(of, last) => codec::encode(VERSION, &(head, of, last)),
+            Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
+            Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
+        };
         bytes.into()
     }
 

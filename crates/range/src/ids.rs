@@ -101,7 +101,11 @@ impl IdTable {
         window.answers.insert(id.sequence, Kept { birth: id.birth, answer });
         // Never past this operation itself, which is answered only now.
         window.answered_below = window.answered_below.max(answered_below.min(id.sequence));
-        window.answers = window.answers.split_off(&window.answered_below);
+        while let Some(first) = window.answers.first_entry()
+            && *first.key() < window.answered_below
+        {
+            first.remove();
+        }
         self.by_expiry.insert((window.expires_at(), id.client));
         self.dirty.insert(id.client);
     }

@@ -38,7 +38,7 @@ mod sweep;
 mod sweep_cursor;
 
 pub use audit::{AUDIT_FORMAT, Audit, Audited, Auditor, differing};
-pub use codec::DecodeError;
+pub use codec::{DecodeError, encode_between};
 pub use delta::Delta;
 pub use entry::{Admission, Body, Carried, Entry, EntryKind, Extension, Operation, Segment, Write};
 pub use fold::{FoldCursor, capped, has_folded};

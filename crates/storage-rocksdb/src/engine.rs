@@ -27,6 +27,9 @@ use crate::staging::StagingArea;
 /// The longest time until a sync is noted in the marker.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The most that RocksDB adds to a batch for each write, and for its header; bytes.
+const FRAMING_LEN: usize = 12;
+
 /// Runs an operation that may take long.
 pub type Wait = fn(&mut dyn FnMut());
 
@@ -80,7 +83,8 @@ impl RocksEngine {
     }
 
     fn convert_batch(&self, batch: &Batch) -> WriteBatch {
-        let mut writes = WriteBatch::default();
+        let framing = (batch.len() + 1) * FRAMING_LEN;
+        let mut writes = WriteBatch::with_capacity_bytes(batch.byte_size() + framing);
         for write in batch {
             match write {
                 Write::Put { column, key, value } => {
