@@ -1,5 +1,6 @@
 //! A replica as the rest of the node sees it: its Raft group, its proposer, its readers.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,13 @@ use crate::questions::Questions;
 
 /// One replica of this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct RangeHandle {
+pub(crate) struct RangeHandle(Arc<RangeParts>);
+
+// Each request clones a handle several times.
+const _: () = assert!(size_of::<RangeHandle>() == size_of::<usize>());
+
+/// What the handles of a replica share.
+pub(crate) struct RangeParts {
     /// As it was when the replica was opened: its replicas may be others by now.
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
@@ -38,7 +45,19 @@ pub(crate) struct RangeHandle {
     pub(crate) tasks: Arc<[AbortHandle]>,
 }
 
+impl Deref for RangeHandle {
+    type Target = RangeParts;
+
+    fn deref(&self) -> &RangeParts {
+        &self.0
+    }
+}
+
 impl RangeHandle {
+    pub(crate) fn new(parts: RangeParts) -> Self {
+        Self(Arc::new(parts))
+    }
+
     pub(crate) fn id(&self) -> RangeId {
         self.record.id
     }
@@ -158,7 +177,7 @@ impl RangeHandle {
     /// The time is taken first, between two entries of this leader's. The round that follows shows that a
     /// quorum has heard from this leadership when its clock was there, so that every later leader stamps
     /// above; and by the end everything this leader had stamped is applied here. An error if this replica
-    /// does not lead, or is not known to. [`RangeHandle::closes`] does it for many at once.
+    /// does not lead, or is not known to. [`RangeParts::closes`] does it for many at once.
     pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
         let section = self.proposer.section().await?;
         let round = async {

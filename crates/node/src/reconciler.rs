@@ -23,7 +23,7 @@ use crate::closing::{Closing, gone};
 use crate::local;
 use crate::proposer::Proposer;
 use crate::questions::Questions;
-use crate::range_handle::RangeHandle;
+use crate::range_handle::{RangeHandle, RangeParts};
 use crate::replicas::{Replicas, stage_replica};
 use crate::shared::{NO_PANIC, Shared};
 
@@ -277,7 +277,7 @@ async fn open(
         tokio::spawn(shared.metrics.count_elections(group.clone())),
     ];
     let tasks = tasks.iter().map(tokio::task::JoinHandle::abort_handle).collect();
-    let handle = RangeHandle {
+    let handle = RangeHandle::new(RangeParts {
         record: Arc::clone(record),
         group: group.clone(),
         proposer,
@@ -287,7 +287,7 @@ async fn open(
         leases: shared.leases.clone(),
         closing,
         tasks,
-    };
+    });
     // Before a request can read here: a range without an overlay knows of no origin, and would wait for none.
     handle.know_members(shared.local());
     let origins = Arc::clone(&group.origins().borrow());
