@@ -121,7 +121,7 @@ fn parse(
     keyspace: &KeyspaceRecord,
     now: Instant,
 ) -> Result<Request, Error> {
-    let cluster = shared.membership().ok_or_else(|| shared.not_joined())?.cluster;
+    let cluster = shared.cluster().ok_or_else(|| shared.not_joined())?;
     Request::parse(command, keyspace, cluster, now, shared.config.limits.default_timeout)
 }
 

@@ -97,8 +97,8 @@ impl Serving<'_> {
     fn session(&self) -> Option<Token> {
         let has_one = self.request.session.is_some() && !self.request.session_is_ours;
         let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
-        let membership = self.shared.membership().filter(|_| wanted)?;
-        Some(self.request.session.clone().unwrap_or_else(|| Token::new(membership.cluster)))
+        let cluster = self.shared.cluster().filter(|_| wanted)?;
+        Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
     /// What a write of the session follows, without what need not be said.

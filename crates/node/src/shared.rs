@@ -8,7 +8,8 @@ use latitude_consensus::{Committer, GroupContext, Registry, Snapshots};
 use latitude_rpc::net::Net;
 use latitude_storage::Engine;
 use latitude_types::{
-    ClientId, Error, NodeId, OperationId, OperationKind, RangeId, Reason, Timestamp,
+    ClientId, ClusterIdentity, Error, NodeId, OperationId, OperationKind, RangeId, Reason,
+    Timestamp,
 };
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -190,6 +191,11 @@ impl Shared {
     /// The node's place in a cluster.
     pub(crate) fn membership(&self) -> Option<Membership> {
         self.joined.borrow().clone()
+    }
+
+    /// The node's cluster, without a copy of its whole membership.
+    pub(crate) fn cluster(&self) -> Option<ClusterIdentity> {
+        self.joined.borrow().as_ref().map(|membership| membership.cluster)
     }
 
     /// The node's number; an error while it has none.

@@ -39,11 +39,11 @@ pub(crate) fn session_of_own_writes(
         return None;
     }
     let range = find_range(&shared.catalog.current(), keyspace, request.routing_key()).ok()?;
-    let (handle, membership) = (shared.range(range.id)?, shared.membership()?);
+    let handle = shared.range(range.id)?;
     let origins = Arc::clone(&handle.group.origins().borrow());
     let last = shared.local().own_beside(handle.id(), &origins, || request.span())?;
-    let mut session = Token::new(membership.cluster);
-    session.ask_folded(membership.node, last);
+    let mut session = Token::new(shared.cluster()?);
+    session.ask_folded(shared.node().ok()?, last);
     Some(session)
 }
 
