@@ -22,6 +22,7 @@ use rocksdb::{
 use crate::Options;
 use crate::directory::{Directory, io_error};
 use crate::marker::{Marker, Trail};
+use crate::options::is_transient;
 use crate::staging::StagingArea;
 
 /// The longest time until a sync is noted in the marker.
@@ -148,7 +149,9 @@ impl View for RocksEngine {
     }
 
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
-        let Some((bounds, mode)) = bounds(scan) else { return Box::new(std::iter::empty()) };
+        let Some((bounds, mode)) = bounds(column, scan) else {
+            return Box::new(std::iter::empty());
+        };
         Box::new(self.db.iterator_cf_opt(self.column(column), bounds, mode).map(row))
     }
 }
@@ -314,18 +317,21 @@ impl View for RocksSnapshot<'_> {
     }
 
     fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
-        let Some((bounds, mode)) = bounds(scan) else { return Box::new(std::iter::empty()) };
+        let Some((bounds, mode)) = bounds(column, scan) else {
+            return Box::new(std::iter::empty());
+        };
         Box::new(self.snapshot.iterator_cf_opt(self.engine.column(column), bounds, mode).map(row))
     }
 }
 
 /// Converts a scan for RocksDB; `None` if it is empty. RocksDB gets the bounds so that it need not skip
 /// deleted rows beyond them.
-fn bounds(scan: Scan) -> Option<(ReadOptions, IteratorMode<'static>)> {
+fn bounds(column: Column, scan: Scan) -> Option<(ReadOptions, IteratorMode<'static>)> {
     if scan.is_empty() {
         return None;
     }
     let mut options = ReadOptions::default();
+    options.fill_cache(!is_transient(column));
     if !scan.start.is_empty() {
         options.set_iterate_lower_bound(scan.start);
     }
@@ -529,5 +535,27 @@ mod tests {
             assert!(error.message.contains("first"), "{error}");
         }
         assert_eq!(engine.get(Column::Base, b"a"), Ok(None), "reads go on");
+    }
+
+    #[test]
+    fn logs_and_streams_are_neither_compressed_nor_cached() {
+        const LEN: u64 = 1 << 20;
+        let directory = tempfile::tempdir().unwrap();
+        let engine =
+            RocksEngine::open_or_create(directory.path(), StoreId([1; 16]), &Options::default())
+                .unwrap();
+        for column in [Column::Log, Column::Stream, Column::Base] {
+            let mut batch = Batch::new();
+            batch.put(column, "a", vec![0; LEN as usize]);
+            engine.write(batch).unwrap();
+            engine.begin_log_file(column);
+            assert_eq!(engine.scan(column, Scan::all()).count(), 1);
+            let of = |name| {
+                engine.db.property_int_value_cf(engine.column(column), name).unwrap().unwrap()
+            };
+            let is_base = column == Column::Base;
+            assert_eq!(of(properties::LIVE_SST_FILES_SIZE) < LEN, is_base, "{column:?}");
+            assert_eq!(of(properties::BLOCK_CACHE_USAGE) > LEN, is_base, "{column:?}");
+        }
     }
 }

@@ -113,10 +113,17 @@ impl Options {
 
         let mut options = rocksdb::Options::default();
         options.set_block_based_table_factory(&table);
-        options.set_compression_type(DBCompressionType::Lz4);
-        if column != Column::Log {
-            // Data at the lowest level stays long, except for log entries.
+        if is_transient(column) {
+            options.set_compression_type(DBCompressionType::None);
+        } else {
+            options.set_compression_type(DBCompressionType::Lz4);
+            // Data at the lowest level stays long.
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
+        }
+        if column == Column::Base {
+            // A lookup of a key that was not written lately skips the search in memory.
+            options.set_memtable_whole_key_filtering(true);
+            options.set_memtable_prefix_bloom_ratio(0.02);
         }
         options.set_write_buffer_size(match column {
             Column::Log | Column::Base => self.write_buffer_bytes,
@@ -127,4 +134,9 @@ impl Options {
         options.set_max_compaction_bytes(Self::COMPACTION_BYTES_MAX);
         options
     }
+}
+
+/// Whether the column's rows are read about once and deleted soon, so that it does not pay to compress or cache them.
+pub(crate) fn is_transient(column: Column) -> bool {
+    matches!(column, Column::Log | Column::Stream)
 }
