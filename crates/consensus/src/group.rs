@@ -10,7 +10,7 @@ use futures::FutureExt;
 use latitude_probe::Mark;
 use latitude_range::{Applied, Range, RangeMeta, Staged};
 use latitude_storage::{Batch, Engine, View};
-use latitude_types::{Epoch, NodeId, RangeId, ReplicaId, Stamp, Timestamp};
+use latitude_types::{Epoch, Key, NodeId, RangeId, ReplicaId, Stamp, Timestamp};
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{
@@ -24,6 +24,7 @@ use tokio::time::Instant as TokioInstant;
 
 use crate::acks::Acks;
 use crate::audit::{AuditOutcome, Audits};
+use crate::base::{Base, Published};
 use crate::committer::Committer;
 use crate::known_logs::KnownLogs;
 use crate::log::RangeLog;
@@ -218,6 +219,7 @@ pub struct Group {
     pub(crate) progress: watch::Receiver<Progress>,
     origins: watch::Receiver<Arc<Origins>>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
+    published: Published,
     pub(crate) made: Made,
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
@@ -284,13 +286,14 @@ impl Group {
         .map_err(fail)?;
         let closed_used = Arc::new(ClosedUsed::default());
         let audits = Audits::new(Arc::clone(&snapshots.pace));
-        let (machine, Watched { progress, origins, configuration }) = StateMachine::open(
-            place.clone(),
-            log.clone(),
-            Arc::clone(&closed_used),
-            audits.clone(),
-        )
-        .map_err(fail)?;
+        let (machine, Watched { progress, origins, configuration, published }) =
+            StateMachine::open(
+                place.clone(),
+                log.clone(),
+                Arc::clone(&closed_used),
+                audits.clone(),
+            )
+            .map_err(fail)?;
         log.check_complete(progress.borrow().index).map_err(fail)?;
         let network = Network {
             transport: Arc::clone(transport),
@@ -317,6 +320,7 @@ impl Group {
             progress,
             origins,
             configuration,
+            published,
             made: Made::default(),
             closed_used,
             audits,
@@ -542,6 +546,17 @@ impl Group {
     pub fn applied_position(&self) -> (LogPosition, Stamp) {
         let Progress { index, term, stamp, .. } = *self.progress.borrow();
         (LogPosition { term, index }, stamp)
+    }
+
+    /// The range's base as it is now. If a key is named, nothing else may be read from it; a register then mostly costs
+    /// one read of the store and no snapshot.
+    pub fn base(&self, key: Option<&Key>) -> Base<'_> {
+        self.published.base(&*self.network.place.engine, self.range, key)
+    }
+
+    /// The metadata that the base has now, without a read of the store. `None` while the base changes.
+    pub fn meta(&self) -> Option<Arc<RangeMeta>> {
+        self.published.meta()
     }
 
     /// The last entry whose effects `view` shows. Other rows read from `view` are from exactly this place in

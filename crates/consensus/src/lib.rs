@@ -29,6 +29,7 @@
 
 mod acks;
 mod audit;
+mod base;
 mod committer;
 #[cfg(test)]
 mod conformance;
@@ -53,6 +54,7 @@ mod types;
 mod wire;
 
 pub use audit::AuditOutcome;
+pub use base::Base;
 pub use committer::{CommitStats, Committer, Flush, FlushInline};
 pub use creation::Creation;
 pub use group::{

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
 use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Staged};
@@ -24,6 +25,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::watch;
 
 use crate::audit::Audits;
+use crate::base::Published;
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
@@ -77,6 +79,14 @@ pub(crate) struct StateMachine {
     configuration: watch::Sender<Arc<Configuration>>,
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
+    published: Published,
+}
+
+impl Drop for StateMachine {
+    fn drop(&mut self) {
+        // The rows of a replica that has stopped may be deleted.
+        self.published.withdraw();
+    }
 }
 
 /// The watchable state of a state machine.
@@ -87,6 +97,7 @@ pub(crate) struct Watched {
     pub(crate) origins: watch::Receiver<Arc<Origins>>,
     /// The range's members.
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(crate) published: Published,
 }
 
 impl StateMachine {
@@ -108,6 +119,7 @@ impl StateMachine {
             progress: progress.subscribe(),
             origins: origins.subscribe(),
             configuration: configuration.subscribe(),
+            published: Published::default(),
         };
         let machine = Self {
             engine,
@@ -122,8 +134,18 @@ impl StateMachine {
             configuration,
             closed_used,
             audits,
+            published: watched.published.clone(),
         };
+        machine.publish(machine.applied_row());
         Ok((machine, watched))
+    }
+
+    fn applied_row(&self) -> Bytes {
+        wire::encode(&wire::AppliedRow::new(self.applied.as_ref(), &self.membership)).into()
+    }
+
+    fn publish(&self, applied_row: Bytes) {
+        self.published.publish(self.range.meta().clone(), applied_row);
     }
 
     /// Publishes the position of the state machine, once it can be read in the base.
@@ -197,9 +219,11 @@ impl StateMachine {
             Mark::BatchApplied.hit();
         }
         let mut batch: Batch = staged.into_batch();
-        let row = wire::AppliedRow::new(self.applied.as_ref(), &self.membership);
-        batch.put(Column::Base, key::local::applied(self.id), wire::encode(&row));
+        let row = self.applied_row();
+        batch.put(Column::Base, key::local::applied(self.id), row.clone());
+        self.published.withdraw();
         self.engine.write(batch).map_err(io::Error::other)?;
+        self.publish(row);
         if let (Some(audit), Some(at)) = (audit, &self.applied) {
             self.audits.begin(&self.engine, self.id, at.index, audit);
         }
@@ -328,9 +352,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let set = set.take().filter(|_| meta.last_log_id == Some(header.last));
         let set = set.ok_or_else(|| io::Error::other("this is another snapshot's data"))?;
+        self.published.withdraw();
         install::install(&self.place, &header, set).await?;
         self.log.note_purged(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
+        self.publish(self.applied_row());
         self.log.raise_stamp_max(self.range.last_stamp());
         tracing::debug!(range = %self.id, upto = header.last.index, "a snapshot is installed");
         self.tell();

@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{Cluster, RANGE, written};
 use latitude_consensus::{LeaderToken, SnapshotSettings, Step};
+use latitude_range::Reader;
 use latitude_storage::{Column, Engine, Scan, View, key};
-use latitude_types::{Generation, NodeId};
+use latitude_types::{Generation, Key, NodeId};
 use tokio::time::Instant;
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -221,4 +222,31 @@ async fn a_crash_at_any_step_twice_in_a_row_loses_nothing_and_ends_equal() {
     for step in Step::ALL {
         crash_twice_at(step).await;
     }
+}
+
+/// Compares the read of one register with what the store has.
+fn assert_reads_as_stored(cluster: &Cluster, node: u32) {
+    let (group, key) = (cluster.group(node), Key::new(b"key7").expect("it is a key"));
+    let read = |reader: Reader<'_>| {
+        (reader.meta().clone(), reader.get(&key), group.applied_in(reader.view()).ok())
+    };
+    let stored = Reader::new(RANGE, &*cluster.node(node).engine);
+    assert_eq!(group.base(Some(&key)).reader().map(read), stored.map(read));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_register_is_read_as_it_is_stored_before_during_and_after_an_installation() {
+    let (cluster, token) = cluster().await;
+    behind(&cluster, token).await;
+    assert_reads_as_stored(&cluster, 1);
+    cluster.net.heal();
+    let last = cluster.group(1).status().applied_index;
+    let caught_up = || {
+        assert_reads_as_stored(&cluster, 3);
+        (cluster.group(3).status().applied_index >= last).then_some(())
+    };
+    cluster.wait("it has caught up", caught_up).await;
+    assert!(cluster.group(3).meta().is_some(), "reads need no snapshot");
+    cluster.group(3).stop().await;
+    assert_eq!(cluster.group(3).meta(), None, "its rows may be deleted now");
 }

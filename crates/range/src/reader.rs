@@ -1,5 +1,7 @@
 //! Reads a range's base from one snapshot.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Value, ValueType};
 use latitude_storage::{Column, Scan, View, key};
@@ -18,7 +20,7 @@ use crate::sweep::{self, Looked, Sweep};
 /// stamped [`RangeMeta::last_stamp`].
 pub struct Reader<'a> {
     view: &'a dyn View,
-    meta: RangeMeta,
+    meta: Arc<RangeMeta>,
     shown: Shown,
 }
 
@@ -81,7 +83,12 @@ impl<'a> Reader<'a> {
 
     /// Reads range `id` in `view`, which must be a snapshot for more than one read.
     pub fn new(id: RangeId, view: &'a dyn View) -> Result<Self, ApplyError> {
-        Ok(Self { view, meta: read_meta(id, view)?, shown: Shown::default() })
+        Ok(Self::with_meta(Arc::new(read_meta(id, view)?), view))
+    }
+
+    /// The same for a caller that knows the range's metadata in `view`.
+    pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
+        Self { view, meta, shown: Shown::default() }
     }
 
     /// Merges these deltas into what is read, unless the snapshot has folded them. They must have been looked
@@ -93,7 +100,7 @@ impl<'a> Reader<'a> {
     /// The bug `TwoSnapshots` of `latitude-probe`: takes the metadata of another snapshot.
     #[doc(hidden)]
     pub fn stand_where(&mut self, other: &dyn View) -> Result<(), ApplyError> {
-        self.meta = read_meta(self.meta.id, other)?;
+        self.meta = Arc::new(read_meta(self.meta.id, other)?);
         Ok(())
     }
 
@@ -290,7 +297,6 @@ fn size(content: &Content) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};

@@ -210,9 +210,8 @@ impl Serving<'_> {
         age: Option<Duration>,
         proven: Proven,
     ) -> Result<Answer, Error> {
-        let snapshot = self.shared.engine.snapshot();
-        let reader =
-            Reader::new(self.handle.id(), &*snapshot).map_err(internal)?.with_deltas(shown);
+        let base = self.base();
+        let reader = base.reader().map_err(internal)?.with_deltas(shown);
         let staleness_ms = age.map(|age| age.as_micros().div_ceil(1000) as u64);
         self.read_from(&reader, Proven { staleness_ms, ..proven })
     }

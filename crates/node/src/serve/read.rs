@@ -2,6 +2,7 @@
 //! strict reads.
 
 use bytes::Bytes;
+use latitude_consensus::Base;
 use latitude_consistency::{Token, answers_strict_reads};
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
@@ -63,12 +64,20 @@ impl Serving<'_> {
         if let Some(own) = self.request.session.as_ref().map(Token::own) {
             self.have_folded(own).await?;
         }
-        let snapshot = self.shared.engine.snapshot();
-        let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
+        let base = self.base();
+        let reader = base.reader().map_err(internal)?;
         if !answers_strict_reads(reader.meta().freeze) {
             return Err(self.handle.frozen());
         }
         self.read_from(&reader, Proven { staleness_ms: Some(0), ..Proven::in_log(proof) })
+    }
+
+    /// A snapshot of what the request reads of the base.
+    pub(super) fn base(&self) -> Base<'_> {
+        self.handle.group.base(match &self.request.operation {
+            Operation::Get { key } => Some(key),
+            _ => None,
+        })
     }
 
     /// The answer of a snapshot. The session then stands where the snapshot does, if it did not stand above.

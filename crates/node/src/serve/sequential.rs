@@ -113,8 +113,8 @@ impl Serving<'_> {
         if let Some(closed) = closed {
             self.handle.group.rely_on_closed(closed.time);
         }
-        let snapshot = self.shared.engine.snapshot();
-        let mut reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
+        let base = self.base();
+        let mut reader = base.reader().map_err(internal)?;
         if Plant::TwoSnapshots.is_on() {
             sleep(Duration::from_millis(5)).await;
             let later = self.shared.engine.snapshot();
