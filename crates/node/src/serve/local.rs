@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use latitude_probe::{Mark, Plant};
-use latitude_range::{Done, Op, Origin, OriginState, Reader, ValueType};
+use latitude_range::{Done, Op, Origin, OriginState, RangeMeta, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    Error, KeySpan, Level, OperationKind, Past, RangeId, Reason, Timestamp, WriteTime,
+    Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, Past, RangeId, Reason, Stamp,
+    Timestamp, WriteTime,
 };
 use tokio::time::Instant;
 
@@ -21,6 +22,36 @@ use crate::shared::{OwnId, Shared};
 
 /// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
 const NAMED_MAX: usize = 100_000;
+
+/// What a local write finds in the base and the overlay.
+struct Found {
+    epoch: Epoch,
+    /// The last stamp of the base.
+    base: Stamp,
+    /// A copy of the write is folded.
+    in_base: bool,
+    /// The version of a register, if it was read.
+    outweighed_by: Option<WriteTime>,
+    /// The ids that the write ends.
+    named: Vec<OperationId>,
+}
+
+impl Found {
+    /// A write of a register ends nothing and always has room. If it was born after the last stamp, no copy of it is
+    /// folded: a fold is stamped above the positions of its writes, and these are above their births.
+    fn without_reading(meta: &RangeMeta, key: &Key, birth: Timestamp) -> Option<Self> {
+        let is_new = meta.value_type == ValueType::Register
+            && birth > meta.last_stamp.time
+            && meta.span.contains(key.as_bytes());
+        is_new.then(|| Self {
+            epoch: meta.epoch,
+            base: meta.last_stamp,
+            in_base: false,
+            outweighed_by: None,
+            named: Vec::new(),
+        })
+    }
+}
 
 impl Serving<'_> {
     pub(super) async fn local_write(&self) -> Result<Answer, Error> {
@@ -55,53 +86,14 @@ impl Serving<'_> {
         if is_causal {
             // What it is to follow must be here, or reads of it here would wait (pitfall B12).
             self.causes_met().await?;
-        } else if self.ends_what_is_here(op, !context.is_empty())? {
+        } else if self.ends_what_is_here(op, !context.is_empty()) {
             // It follows nothing, but what its own session has done before, it is to end (docs/spec.md, session rule
             // 4).
             self.own_writes_met().await?;
         }
         let covers_session = is_causal || self.is_full() && self.is_met_here();
-        let span = KeySpan::of_key(key);
-        // It ends what a read of its level shows here.
-        let shown = match is_causal {
-            true => shared.local().causal_look(handle.id(), &span),
-            false => shared.local().eventual_look(handle.id(), &span),
-        };
-        // Before the look at the base: what is not here any more then is there.
-        let in_overlay = shared.local().holds(handle.id(), &id);
-        let snapshot = shared.engine.snapshot();
-        let reader = Reader::new(handle.id(), &*snapshot).map_err(internal)?;
-        let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
-        if !reader.meta().span.contains(key.as_bytes()) {
-            return Err(latitude_range::Refusal::Moved.into_error());
-        }
-        let base = reader.meta().last_stamp;
-        let in_base = reader.knows(key, &id).map_err(internal)?;
-        let reader = reader.with_deltas(shown);
-        let seen = reader.get(key).map_err(internal)?;
-        // What a put of siblings takes the place of is what its client has read; anything else ends what is seen here.
-        let outweighed_by = match value_type {
-            ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
-            _ => None,
-        };
-        let seen = seen.map(|row| row.state()).unwrap_or_default();
-        let named = match value_type {
-            ValueType::Siblings if !context.is_empty() => context.to_vec(),
-            _ => seen.named_by(&id, op),
-        };
-        // A copy of what was taken is answered like the first.
-        let is_known = in_base || in_overlay;
-        if !is_known && named.len() > NAMED_MAX {
-            let message = format!(
-                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: ask for \
-                 it at level strict, where it need not name them",
-                named.len()
-            );
-            return Err(Error::new(Reason::ValueTooLarge, message));
-        }
-        if !is_known && !seen.has_room_for(value_type, op, &named) {
-            return Err(latitude_range::Refusal::Full.into_error());
-        }
+        let Found { epoch, base, in_base, outweighed_by, named } =
+            self.find(key, op, context, &id)?;
         let draft = Draft {
             range: handle.id(),
             admitted: origin.admitted,
@@ -165,12 +157,74 @@ impl Serving<'_> {
         Ok(Answer { result, receipt, session })
     }
 
+    /// What the write finds of its key here.
+    ///
+    /// # Errors
+    /// The key is not in the range, or has no room for the write.
+    fn find(
+        &self,
+        key: &Key,
+        op: &Op,
+        context: &[OperationId],
+        id: &OperationId,
+    ) -> Result<Found, Error> {
+        let Self { shared, handle, request, .. } = *self;
+        // Only a full receipt tells whether another write wins.
+        if !self.is_full()
+            && let Some(meta) = handle.group.meta()
+            && let Some(found) = Found::without_reading(&meta, key, id.birth)
+        {
+            return Ok(found);
+        }
+        let span = KeySpan::of_key(key);
+        // It ends what a read of its level shows here.
+        let shown = match request.plan.level == Level::Causal {
+            true => shared.local().causal_look(handle.id(), &span),
+            false => shared.local().eventual_look(handle.id(), &span),
+        };
+        // Before the look at the base: what is not here any more then is there.
+        let in_overlay = shared.local().holds(handle.id(), id);
+        let snapshot = handle.group.base(Some(key));
+        let reader = snapshot.reader().map_err(internal)?;
+        let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
+        if !reader.meta().span.contains(key.as_bytes()) {
+            return Err(latitude_range::Refusal::Moved.into_error());
+        }
+        let base = reader.meta().last_stamp;
+        let in_base = reader.knows(key, id).map_err(internal)?;
+        let reader = reader.with_deltas(shown);
+        let seen = reader.get(key).map_err(internal)?;
+        // What a put of siblings takes the place of is what its client has read; anything else ends what is seen here.
+        let outweighed_by = match value_type {
+            ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
+            _ => None,
+        };
+        let seen = seen.map(|row| row.state()).unwrap_or_default();
+        let named = match value_type {
+            ValueType::Siblings if !context.is_empty() => context.to_vec(),
+            _ => seen.named_by(id, op),
+        };
+        // A copy of what was taken is answered like the first.
+        let is_known = in_base || in_overlay;
+        if !is_known && named.len() > NAMED_MAX {
+            let message = format!(
+                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: ask for \
+                 it at level strict, where it need not name them",
+                named.len()
+            );
+            return Err(Error::new(Reason::ValueTooLarge, message));
+        }
+        if !is_known && !seen.has_room_for(value_type, op, &named) {
+            return Err(latitude_range::Refusal::Full.into_error());
+        }
+        Ok(Found { epoch, base, in_base, outweighed_by, named })
+    }
+
     /// Whether the write ends what is seen here. One of siblings with a context ends what its client has read.
-    fn ends_what_is_here(&self, op: &Op, has_context: bool) -> Result<bool, Error> {
-        let reader = Reader::new(self.handle.id(), &*self.shared.engine).map_err(internal)?;
-        let value_type = reader.meta().value_type;
+    fn ends_what_is_here(&self, op: &Op, has_context: bool) -> bool {
+        let value_type = self.handle.record.value_type;
         let names_itself = value_type == ValueType::Siblings && has_context;
-        Ok(!names_itself && ends_what_it_saw(value_type, op))
+        !names_itself && ends_what_it_saw(value_type, op)
     }
 
     /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:
@@ -255,4 +309,26 @@ pub(super) fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn only_a_write_of_a_register_that_cannot_be_folded_yet_reads_nothing() {
+        let span = KeySpan::new(b"a", Some(b"m")).unwrap();
+        let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
+        meta.last_stamp.time = Timestamp::from_ms(9);
+        let reads = |meta: &RangeMeta, key: &[u8], birth| {
+            Found::without_reading(meta, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
+                .is_none()
+        };
+        assert!(!reads(&meta, b"k", 10));
+        assert!(reads(&meta, b"k", 8), "it may be a retry across a fold");
+        assert!(reads(&meta, b"z", 10), "the key is in another range");
+        assert!(reads(&RangeMeta { value_type: ValueType::Set, ..meta }, b"k", 10));
+    }
 }
