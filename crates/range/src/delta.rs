@@ -79,16 +79,21 @@ impl Delta {
     /// [`DecodeError`] for damage, and for anything that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let what = "delta";
-        let damaged = |message: &str| DecodeError::Damaged { what, message: message.into() };
-        let (body, sum) =
-            bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(|| damaged("it is cut short"))?;
-        if xxh3_64(body) != u64::from_le_bytes(*sum) {
-            return Err(damaged("its checksum is wrong"));
-        }
-        let delta: Self = codec::decode(what, VERSION, body)?;
+        let delta: Self = codec::decode(what, VERSION, checked(bytes)?)?;
         match delta.extensions.first() {
             None => Ok(delta),
             Some(extension) => Err(DecodeError::Extension { what, kind: extension.kind }),
+        }
+    }
+
+    /// The range of an encoded delta, without a copy of its key and value.
+    ///
+    /// # Errors
+    /// [`DecodeError`] for damage, and for an unknown version.
+    pub fn range_of(bytes: &[u8]) -> Result<RangeId, DecodeError> {
+        match postcard::from_bytes::<(u8, NodeId, Timestamp, RangeId)>(checked(bytes)?) {
+            Ok((VERSION, _origin, _position, range)) => Ok(range),
+            _ => Self::decode(bytes).map(|delta| delta.range),
         }
     }
 
@@ -102,6 +107,17 @@ impl Delta {
             + self.named.len() * size_of::<OperationId>()
             + past
     }
+}
+
+/// An encoded delta without its checksum, if that is right.
+fn checked(bytes: &[u8]) -> Result<&[u8], DecodeError> {
+    let damaged = |message: &str| DecodeError::Damaged { what: "delta", message: message.into() };
+    let (body, sum) =
+        bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(|| damaged("it is cut short"))?;
+    if xxh3_64(body) != u64::from_le_bytes(*sum) {
+        return Err(damaged("its checksum is wrong"));
+    }
+    Ok(body)
 }
 
 #[cfg(test)]
@@ -142,6 +158,7 @@ mod tests {
         let hex: String = delta().encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, include_str!("delta_v1.hex").trim());
         assert_eq!(Delta::decode(&delta().encode()), Ok(delta()));
+        assert_eq!(Delta::range_of(&delta().encode()), Ok(delta().range));
     }
 
     #[test]
@@ -159,6 +176,7 @@ mod tests {
             prop_assert!(Delta::decode(&bytes[..at]).is_err());
             bytes[at] ^= flip;
             prop_assert!(Delta::decode(&bytes).is_err());
+            prop_assert!(Delta::range_of(&bytes).is_err());
         }
     }
 }

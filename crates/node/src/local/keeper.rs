@@ -194,10 +194,10 @@ impl Local {
         for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
-            let delta = latitude_range::Delta::decode(&row).map_err(|error| error.to_string())?;
+            let range = latitude_range::Delta::range_of(&row).map_err(|error| error.to_string())?;
             (seen, *from) = (seen + 1, position.next());
-            if may_go.get(&delta.range).is_some_and(|may_go| position <= may_go.up_to) {
-                dropped.insert(delta.range, position);
+            if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
+                dropped.insert(range, position);
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }

@@ -262,8 +262,8 @@ impl Local {
                 stretch.to = position.0 - 1;
                 break;
             }
-            let delta = Delta::decode(&row).map_err(|error| error.to_string())?;
-            if subscriber.ranges.contains(&delta.range) {
+            let range = Delta::range_of(&row).map_err(|error| error.to_string())?;
+            if subscriber.ranges.contains(&range) {
                 if origin != self.inner.node {
                     Mark::StreamRelayed.hit();
                 }
