@@ -5,6 +5,10 @@ const _: () = assert!(
     "this program would hold somebody's data: it is not built with planted bugs in it"
 );
 
+/// Buffers are mostly freed by another thread than the one that filled them, which is slow with glibc's allocator.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> std::process::ExitCode {
     latitude_server::main()
 }
