@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use latitude_consistency::{Known, SequentialRead, Token, closed_up_to, staleness};
 use latitude_probe::{Mark, Plant};
-use latitude_range::Reader;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Stamp};
 use tokio::time::{Instant, sleep, timeout_at};
