@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::wire::NodeState;
 use latitude_client::{Client, Level, NodeId, RangeId};
+use latitude_testbed::ClusterBuilder;
 use latitude_tests::bed::{Kept, PATIENCE};
-use latitude_tests::eventually;
 use latitude_tests::single::Single;
+use latitude_tests::{Bed, eventually};
 use tokio::time::timeout;
 
 const FLAGS: [&str; 4] = ["--round-trip-max", "20ms", "--replace-after", "3s"];
@@ -140,5 +141,28 @@ async fn the_death_of_a_leader_is_noticed_at_once() -> Result<()> {
     let within = strict.with_timeout(Duration::from_secs(20));
     within.put("k", "w").await?;
     dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_replica_finds_the_leader_when_the_preferred_one_is_dead() -> Result<()> {
+    let four = |builder: ClusterBuilder| {
+        builder.nodes_in(&["eu"; 4]).without_wan().flags(["--rebalance", "false"])
+    };
+    let bed = Bed::start("way", four).await?;
+    bed.keyspace("way", 1).await?;
+    let range = bed.ranges("way").await?.pop().context("one range")?;
+    let voters: Vec<u32> = range.replicas.iter().map(|replica| replica.node).collect();
+    let outside =
+        (1..=4).find(|node| !voters.contains(node)).context("three of four nodes vote")?;
+    let node = |number: u32| bed.cluster().node(number as usize - 1);
+    node(voters[0]).kill9().await?;
+    let admin = client(&[node(outside).address()]).admin();
+    for to in [voters[2], voters[1]] {
+        let transfer =
+            async || Ok(admin.transfer_leader(RangeId(range.range_id), NodeId(to)).await?);
+        eventually("the leader hands over", transfer).await?;
+    }
+    bed.passed();
     Ok(())
 }

@@ -606,17 +606,16 @@ pub(crate) async fn transfer_leader(
                 .map_err(|error| Error::new(Reason::NoLeader, error.to_string()))?;
             Ok(v1::TransferLeaderReply {})
         }
-        (_, leader) => {
-            let target =
-                leader.map(|leader| leader.node).or_else(|| record.voters.first().map(|r| r.node));
-            let target = target.filter(|target| *target != own && !passed_on);
-            let target = target.ok_or_else(|| crate::proposer::not_leader(range, leader))?;
-            let mut admin = others::admin_of(shared, target)?;
-            let request = others::passed_on(request);
-            let reply = admin.transfer_leader(request).await;
-            reply
-                .map(tonic::Response::into_inner)
-                .map_err(|status| latitude_rpc::error_from_status(&status))
+        _ => {
+            let pass_on = |node| async move {
+                let reply = others::admin_of(shared, node)?
+                    .transfer_leader(others::passed_on(request))
+                    .await;
+                reply
+                    .map(tonic::Response::into_inner)
+                    .map_err(|status| latitude_rpc::error_from_status(&status))
+            };
+            others::at_leader(shared, record, passed_on, pass_on).await
         }
     }
 }

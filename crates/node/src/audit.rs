@@ -25,6 +25,7 @@ use latitude_types::{Error, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::admin::others::likely_leaders;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How long an audit may take unless the operator says.
@@ -134,10 +135,7 @@ async fn ask(
 async fn begin(shared: &Shared, record: &RangeRecord, deadline: Instant) -> Result<u64, Error> {
     let mut refusals = BTreeMap::new();
     loop {
-        let handle = shared.range(record.id);
-        let leader = handle.and_then(|handle| handle.group.leadership().leader);
-        let voters = record.voters.iter().map(|replica| replica.node);
-        for node in leader.map(|leader| leader.node).into_iter().chain(voters) {
+        for node in likely_leaders(shared, record) {
             let until = deadline.min(Instant::now() + SILENCE_MAX);
             let asked = timeout_at(until, ask(shared, node, record.id, None)).await;
             match asked.unwrap_or_else(|_| Err("no answer in time".into())) {

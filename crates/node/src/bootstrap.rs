@@ -435,7 +435,10 @@ pub(crate) async fn admit(
     request: &pb::JoinRequest,
 ) -> Result<pb::JoinReply, Error> {
     let membership = shared.membership().ok_or_else(|| shared.not_joined())?;
-    let who = request.who.as_ref().ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
+    let who = request
+        .who
+        .as_ref()
+        .ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
     let store = StoreId(sixteen(&who.store_id, "a store id")?);
     let deadline = Instant::now() + ADMISSION_PATIENCE;
     let directory = shared.catalog.current();

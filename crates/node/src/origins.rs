@@ -11,7 +11,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::others::{admin_of, passed_on};
+use crate::admin::others::{admin_of, at_leader, passed_on};
 use crate::liveness::is_live;
 use crate::proposer::not_leader;
 use crate::range_handle::RangeHandle;
@@ -99,13 +99,10 @@ pub(crate) async fn set(
         let attempt = match leading {
             Some(handle) => lead(shared, handle, NodeId(request.node), wanted, deadline).await,
             None => {
-                let leader = handle.as_ref().and_then(|handle| handle.group.leadership().leader);
-                let target = leader.or(record.voters.first().copied().filter(|_| handle.is_none()));
-                let target = target.map(|replica| replica.node).filter(|_| !passed_on);
-                match target.filter(|target| shared.node() != Ok(*target)) {
-                    Some(target) => pass_on(shared, target, request, deadline).await,
-                    None => Err(not_leader(range, leader)),
-                }
+                at_leader(shared, record, passed_on, |node| {
+                    pass_on(shared, node, request, deadline)
+                })
+                .await
             }
         };
         let error = match attempt {

@@ -511,7 +511,7 @@ impl Stamper {
 }
 
 fn stopped() -> Error {
-    Error::unknown(Reason::ShuttingDown, "the node stopped meanwhile")
+    Error::unknown(Reason::ShuttingDown, "the node stopped during the request")
 }
 
 pub(crate) fn not_leader(range: RangeId, leader: Option<ReplicaId>) -> Error {

@@ -237,5 +237,5 @@ impl Draft {
 }
 
 fn stopped() -> Error {
-    Error::unknown(Reason::ShuttingDown, "the node stopped meanwhile")
+    Error::unknown(Reason::ShuttingDown, "the node stopped during the request")
 }
