@@ -302,6 +302,29 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
+    /// Kills the last node and deletes its store. The next node that is added gets its name, and continues its log.
+    ///
+    /// # Errors
+    /// If there is no node, or its files cannot be deleted.
+    pub async fn remove_last_node(&mut self) -> Result<()> {
+        let node = self.nodes.pop().context("the cluster has no node")?;
+        node.kill9().await?;
+        self.builder.regions.pop();
+        if let Some(wan) = &mut self.wan {
+            wan.remove_last();
+        }
+        let store = node.store().to_owned();
+        if node.defects().is_some() {
+            fs::remove_file(store.with_extension("defects"))?;
+        }
+        if node.disk().is_some() {
+            fs::remove_file(store.with_extension("disk"))?;
+        }
+        // This unmounts its disk.
+        drop(node);
+        Ok(fs::remove_dir_all(store)?)
+    }
+
     /// Returns the node `index`, counted from 0; its name counts from 1. Panics if there is none.
     pub fn node(&self, index: usize) -> &Node {
         &self.nodes[index]

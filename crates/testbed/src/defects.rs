@@ -23,7 +23,8 @@ const SYNC_DELAY_MS: u64 = 1;
 const DRIFT_PPM: u64 = 2;
 const DRIFT_SINCE_NS: u64 = 3;
 const LOADED: u64 = 4;
-const NUMBERS: u64 = 5;
+const OFFSET_MS: u64 = 5;
+const NUMBERS: u64 = 6;
 
 /// What happens to the syncs of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -102,6 +103,14 @@ impl Defects {
         self.set(DRIFT_PPM, 0)?;
         self.set(DRIFT_SINCE_NS, now.as_nanos() as i64)?;
         self.set(DRIFT_PPM, ppm)
+    }
+
+    /// Sets the wall clock ahead of the true time by so many milliseconds, or behind it if negative.
+    ///
+    /// # Errors
+    /// The same as [`set_syncs`](Self::set_syncs).
+    pub fn set_clock_offset(&self, milliseconds: i64) -> Result<()> {
+        self.set(OFFSET_MS, milliseconds)
     }
 
     fn set(&self, place: u64, number: i64) -> Result<()> {

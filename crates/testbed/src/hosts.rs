@@ -184,6 +184,32 @@ impl Hosts {
         run("tc", &args, "").await
     }
 
+    /// Drops so many percent of the packets to and from a host, at random. `None` ends that.
+    ///
+    /// # Errors
+    /// If there is no such host, or the kernel cannot do it.
+    pub async fn lose(&self, host: &str, percent: Option<u8>) -> Result<()> {
+        // Packets are dropped where they arrive: a sender would be told of its own drops.
+        let lines = |device: &str| match percent {
+            Some(percent) => {
+                // Classic BPF, since small kernels lack netem: load a random number; below the bound drop, else pass.
+                let bound = u32::MAX / 100 * u32::from(percent.min(100));
+                let program = format!("4,32 0 0 4294963256,53 1 0 {bound},6 0 0 2,6 0 0 0");
+                let filter = format!("filter add dev {device} ingress bpf da bytecode '{program}'");
+                format!("qdisc add dev {device} clsact\n{filter}\n")
+            }
+            None => format!("qdisc delete dev {device} clsact\n"),
+        };
+        run("tc", &["-batch", "-"], &lines(&format!("v{}", self.number(host)?))).await?;
+        run("tc", &["-netns", host, "-batch", "-"], &lines("e0")).await
+    }
+
+    /// Tries on a host whether [`lose`](Self::lose) works, and drops nothing.
+    pub async fn can_lose(&self, host: &str) -> bool {
+        let tried = self.lose(host, Some(0)).await;
+        self.lose(host, None).await.and(tried).is_ok()
+    }
+
     /// The same program, on a host. It is killed when this program ends, however that happens.
     pub(crate) fn program_on(&self, host: &str, program: Binary) -> Binary {
         let namespace = format!("--net={NAMES}/{host}");

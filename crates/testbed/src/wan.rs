@@ -116,6 +116,12 @@ impl Wan {
         Ok(())
     }
 
+    /// Removes the last node, and the links to it.
+    pub(crate) fn remove_last(&mut self) {
+        self.nodes.pop();
+        self.links.retain(|(_, target), _| *target < self.nodes.len());
+    }
+
     /// The regions, sorted by name.
     pub fn regions(&self) -> Vec<&str> {
         let regions: BTreeSet<&str> = self.nodes.iter().map(|(region, _)| &region[..]).collect();

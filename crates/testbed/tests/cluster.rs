@@ -162,3 +162,16 @@ async fn a_store_that_exists_is_never_started_on_as_a_new_cluster() {
     let error = format!("{:#}", builder(dir.path()).start().await.unwrap_err());
     assert!(error.contains("n2"), "{error}");
 }
+
+#[tokio::test]
+async fn a_removed_node_leaves_no_store_and_no_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = builder(dir.path()).start().await.unwrap();
+    let store = cluster.node(2).store().to_owned();
+    cluster.remove_last_node().await.unwrap();
+    assert!(!store.exists());
+    let wan = cluster.wan().unwrap();
+    assert_eq!(wan.regions(), [EU, US]);
+    assert_eq!(wan.links_between(EU, US).len(), 2);
+    cluster.live_within(LONG).await.unwrap();
+}

@@ -1,4 +1,4 @@
-//! A wall clock that runs fast or slow. The monotonic clock stays right.
+//! A wall clock that jumps, or runs fast or slow. The monotonic clock stays right.
 
 use std::sync::atomic::Ordering;
 
@@ -26,11 +26,12 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
     }
     let Some(control) = control() else { return result };
     let ppm = control.drift_ppm.load(Ordering::Acquire);
-    if ppm != 0 {
+    let offset = control.offset_ms.load(Ordering::Relaxed) * 1_000_000;
+    if ppm != 0 || offset != 0 {
         // SAFETY: the kernel has just written there.
         let time = unsafe { &mut *time };
         let now = time.tv_sec * SECOND_NS + time.tv_nsec;
-        let shown = drifted(now, control.drift_since_ns.load(Ordering::Relaxed), ppm);
+        let shown = drifted(now, control.drift_since_ns.load(Ordering::Relaxed), ppm) + offset;
         (time.tv_sec, time.tv_nsec) = (shown.div_euclid(SECOND_NS), shown.rem_euclid(SECOND_NS));
     }
     result
@@ -56,6 +57,9 @@ mod tests {
             control.drift_since_ns.store(now - 1000 * SECOND_NS, Ordering::SeqCst);
             control.drift_ppm.store(50_000, Ordering::SeqCst);
             assert!(SystemTime::now().duration_since(wall).unwrap().as_secs() >= 50);
+            control.drift_ppm.store(0, Ordering::SeqCst);
+            control.offset_ms.store(-3_600_000, Ordering::SeqCst);
+            assert!(SystemTime::now() < wall);
             assert!(monotonic.elapsed().as_secs() < 50);
         });
     }

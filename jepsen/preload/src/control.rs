@@ -21,6 +21,8 @@ pub(crate) struct Control {
     pub drift_since_ns: AtomicI64,
     /// Set to 1 by this library, once it is loaded.
     pub loaded: AtomicI64,
+    /// The wall clock is ahead by so many milliseconds.
+    pub offset_ms: AtomicI64,
 }
 
 /// Null until the file is mapped.

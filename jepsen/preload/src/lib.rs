@@ -6,7 +6,7 @@
 //!   fault harness ── writes ─▶ control file, mapped into the process
 //! ```
 //!
-//! The variable `LATITUDE_PRELOAD` names the control file. It has five numbers of 64 bits ([`Control`]), and a
+//! The variable `LATITUDE_PRELOAD` names the control file. It has six numbers of 64 bits ([`Control`]), and a
 //! change counts from the next call on. The crate `latitude-testbed` writes it (`defects.rs`).
 //!
 //! This is the only crate with unsafe code: it takes the place of functions of the C library.
