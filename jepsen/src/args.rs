@@ -50,14 +50,19 @@ pub(crate) struct Args {
     /// The number of clients of each workload [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub clients: Option<u16>,
+    /// The time between two operations of each client that watches one level at one node, in seconds. These come on
+    /// top of --rate
+    #[arg(long, value_name = "SECONDS", default_value = "0.1", value_parser = seconds)]
+    pub watch_every: Duration,
     /// Decides the order of the faults, and what they affect [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
     /// Draw the workloads, the faults and the number of nodes from the seed
     #[arg(long, conflicts_with_all = ["workload", "nemesis", "nodes", "to", "judge"])]
     pub draw: bool,
-    /// After a fault, every level must be served at every node within this time, in seconds
-    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
+    /// After a fault, every level must be served at every node within this time, in seconds. The default is 5 s
+    /// and the longest election timeout of nodes with default settings
+    #[arg(long, value_name = "SECONDS", default_value = "9.2", value_parser = seconds)]
     pub served_within: Duration,
 
     /// The program `latitude` [default: the one beside this program]

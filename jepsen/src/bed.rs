@@ -8,11 +8,13 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use latitude_client::Client;
 use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, Hosts, RoundTrips, US};
 
+use crate::replies::Replies;
 use crate::target::Target;
 
 /// The regions, in the order in which nodes are assigned to them.
@@ -55,6 +57,10 @@ pub struct Bed {
     /// As in [`Shape`].
     pub skips_syncs: bool,
     upgrade: Option<Upgrade>,
+    /// The network of the clients that use the SDK.
+    pub(crate) replies: Replies,
+    /// Whether the kernel can drop a share of the packets.
+    pub(crate) can_lose: bool,
 }
 
 /// An upgrade that is still to be made. Nodes are started by a link to their program.
@@ -94,8 +100,21 @@ impl Bed {
             None => builder,
         };
         let cluster = builder.start().await?;
-        let target = target(&cluster, &regions);
-        Ok(Self { cluster, target, regions, skips_syncs: shape.skips_syncs, upgrade })
+        let replies = Replies::default();
+        let target = target(&cluster, &regions, &replies);
+        let can_lose = match cluster.hosts() {
+            Some(hosts) => hosts.can_lose(cluster.node(0).name()).await,
+            None => false,
+        };
+        Ok(Self {
+            cluster,
+            target,
+            regions,
+            skips_syncs: shape.skips_syncs,
+            upgrade,
+            replies,
+            can_lose,
+        })
     }
 
     /// Whether the nodes have an older release than the one under test.
@@ -133,6 +152,20 @@ impl Bed {
             panics.extend(lines.map(|line| format!("{}: {line}", node.name())));
         }
         Ok(panics)
+    }
+
+    /// Says which node does not run, with the end of its log. `None`: all run.
+    pub async fn stopped(&self) -> Option<String> {
+        for node in self.cluster.nodes() {
+            if node.pid().await.is_none() {
+                return Some(format!(
+                    "{} has stopped by itself:\n{}",
+                    node.name(),
+                    node.log_tail(20)
+                ));
+            }
+        }
+        None
     }
 
     /// The parts that the network can separate: nodes on hosts of their own, else the regions.
@@ -176,11 +209,12 @@ impl Bed {
     }
 }
 
-fn target(cluster: &Cluster, regions: &[&str]) -> Target {
+fn target(cluster: &Cluster, regions: &[&str], replies: &Replies) -> Target {
     let client = |region: &&str| {
         let seeds = cluster.client_addresses(region);
         let seeds = seeds.into_iter().map(|address| address.to_string());
-        ((*region).to_owned(), Client::builder().seeds(seeds).region(*region).build())
+        let builder = Client::builder().net(Arc::new(replies.clone()));
+        ((*region).to_owned(), builder.seeds(seeds).region(*region).build())
     };
     let nodes = cluster.nodes().iter();
     let nodes = nodes.map(|node| (node.name().to_owned(), node.address().to_string()));

@@ -29,6 +29,7 @@ use latitude_checker::sequential::{self, Method, Report};
 use latitude_checker::{causal, convergence, counter, durability, mixed, promise, sessions, set};
 use latitude_client::Level;
 
+use crate::bank;
 use crate::load::Workload;
 
 /// The level of an operation that names none.
@@ -92,7 +93,14 @@ pub fn worst<'a>(checks: impl IntoIterator<Item = &'a Check>) -> &'a Finding {
 pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let operations = history.operations();
     let mut checks = match workload {
-        Workload::Register | Workload::Append => return of_the_log(operations),
+        Workload::Register | Workload::Append | Workload::LongFork => {
+            return of_the_log(operations);
+        }
+        Workload::Bank => return [vec![total(&operations)], of_the_log(operations)].concat(),
+        Workload::Deletes | Workload::Durability => vec![
+            promised("sessions", sessions::check_operations(&operations, UNNAMED)),
+            promised("durability", durability::check_operations(&operations, UNNAMED)),
+        ],
         Workload::Mixed | Workload::Causal => of_registers(&operations, workload),
         Workload::Counter | Workload::Bounded => {
             vec![promised("counters", counter::check_operations(&operations, UNNAMED))]
@@ -103,6 +111,19 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
     };
     checks.push(promised("convergence", convergence::check_operations(&operations)));
     checks
+}
+
+/// Checks that every read of a bank finds all its money.
+fn total(operations: &[Operation]) -> Check {
+    let wrong = operations.iter().find_map(|operation| {
+        let MicroOp::Read { key, value: Value::Integer(value) } = &operation.micro_ops[0] else {
+            return None;
+        };
+        let (line, total) = (operation.return_line?, bank::total(*value));
+        (total != bank::TOTAL)
+            .then(|| format!("line {line}: the bank {key} holds {total}, not {}", bank::TOTAL))
+    });
+    Check { name: "total", finding: wrong.map_or(Finding::Holds, Finding::Broken) }
 }
 
 /// Checks a history of log operations only.
@@ -258,6 +279,55 @@ mod tests {
 
     fn verdict(recorder: &Recorder<std::io::Sink>) -> sequential::Verdict {
         in_one_order(recorder.history().operations()).unwrap().verdict
+    }
+
+    fn broken(recorder: &Recorder<std::io::Sink>, workload: Workload) -> Vec<&'static str> {
+        let checks = judge(&recorder.history(), workload).into_iter();
+        checks.filter(|of| matches!(of.finding, Finding::Broken(_))).map(|of| of.name).collect()
+    }
+
+    #[test]
+    fn money_that_is_spent_twice_or_vanishes_is_found() {
+        let recorder = Recorder::new(std::io::sink());
+        let swap = |from, to| MicroOp::CompareAndSet { key: "k".to_owned(), from, to };
+        ok(&recorder, 0, swap(None, 1_000_099), Some(1));
+        ok(&recorder, 0, swap(Some(1_000_099), 2_009_900), Some(2));
+        ok(&recorder, 0, read("k", Value::Integer(2_009_900)), Some(2));
+        assert!(broken(&recorder, Workload::Bank).is_empty());
+        ok(&recorder, 1, swap(Some(1_000_099), 3_990_000), Some(3));
+        assert_eq!(broken(&recorder, Workload::Bank), ["linearizable", "sequential"]);
+        ok(&recorder, 1, read("k", Value::Integer(3_980_000)), Some(3));
+        assert!(broken(&recorder, Workload::Bank).contains(&"total"));
+    }
+
+    #[test]
+    fn readers_that_see_two_writes_in_opposite_orders_are_found() {
+        let recorder = Recorder::new(std::io::sink());
+        for (at, key, other) in [(1, "x", "y"), (2, "y", "x")] {
+            assert!(broken(&recorder, Workload::LongFork).is_empty());
+            ok(&recorder, at, MicroOp::Write { key: key.to_owned(), value: 1 }, Some(at));
+            ok(&recorder, 10 + at, read(key, Value::Integer(1)), Some(at));
+            ok(&recorder, 10 + at, read(other, Value::Absent), None);
+        }
+        assert!(broken(&recorder, Workload::LongFork).contains(&"sequential"));
+    }
+
+    #[test]
+    fn a_lost_write_and_a_deleted_value_that_returns_are_found() {
+        for workload in [Workload::Durability, Workload::Deletes] {
+            for last in [Value::Absent, Value::Integer(1)] {
+                let recorder = Recorder::new(std::io::sink());
+                ok(&recorder, 0, MicroOp::Write { key: "k".to_owned(), value: 1 }, Some(1));
+                if workload == Workload::Deletes {
+                    ok(&recorder, 0, MicroOp::Delete { key: "k".to_owned() }, Some(2));
+                }
+                let is_wrong = (workload == Workload::Deletes) != (last == Value::Absent);
+                let extras = Extras { is_final: true, ..Extras::default() };
+                recorder.invoke(1, 0, vec![read("k", Value::Absent)], extras).unwrap();
+                recorder.ok(1, 0, vec![read("k", last)], Extras::default()).unwrap();
+                assert_eq!(broken(&recorder, workload).contains(&"durability"), is_wrong);
+            }
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@
 //! It uses the database only as its users do: through the SDK, gRPC and signals. The black-box tests in
 //! `/tests` use the same load.
 
+mod bank;
 pub mod bed;
 pub mod edn;
 pub mod judge;
@@ -19,6 +20,7 @@ mod kept;
 pub mod load;
 pub mod nemesis;
 pub mod raw;
+mod replies;
 pub mod report;
 pub mod run;
 pub mod target;

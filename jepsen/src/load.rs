@@ -15,6 +15,7 @@
 mod door;
 mod keys;
 mod node;
+mod probe;
 mod process;
 mod sdk;
 mod values;
@@ -39,6 +40,7 @@ use crate::raw::Raw;
 use crate::target::Target;
 use door::{Door, Seen, read};
 use keys::Keys;
+pub use probe::unserved;
 use process::{Role, Way};
 use workload::Habit;
 pub use workload::Workload;
@@ -51,8 +53,8 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit of a reader of one node: longer than the node is paused, so that its reads wait there.
 const QUEUED_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time from one operation to the next of a process that watches a node.
-const WATCH_PAUSE: Duration = Duration::from_millis(100);
+/// The number of processes that read the keys back at the same time.
+const FINAL_READERS: usize = 16;
 
 /// The phases of a test with one fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,6 +78,8 @@ struct Shared {
     ok: [AtomicU64; 3],
     /// Reads that a replica answered by its closed timestamp, without asking the leader.
     by_closed_time: AtomicU64,
+    /// Writes whose retry was answered with the result of an earlier attempt.
+    repeated: AtomicU64,
     /// Local writes that were acknowledged during the fault, by region.
     taken_during: BTreeMap<String, AtomicU64>,
     stop: AtomicBool,
@@ -134,6 +138,7 @@ impl Load {
             phase: AtomicUsize::new(0),
             ok: Default::default(),
             by_closed_time: AtomicU64::new(0),
+            repeated: AtomicU64::new(0),
             taken_during: target.regions().map(taken).collect(),
             stop: AtomicBool::new(false),
             handed_on: AtomicU64::new(0),
@@ -158,10 +163,11 @@ impl Load {
     }
 
     /// Adds clients that each use one node at one level, by plain gRPC. They show what a node serves, and when.
+    /// `pause` is the time from one of their operations to the next.
     ///
     /// # Errors
     /// If an address is invalid.
-    pub fn watch_nodes(&mut self, target: &Target) -> Result<()> {
+    pub fn watch_nodes(&mut self, target: &Target, pause: Duration) -> Result<()> {
         let workload = self.shared.workload;
         for (name, address) in target.nodes() {
             let raw = Raw::to(address)?;
@@ -172,7 +178,7 @@ impl Load {
                     habit: Habit::Stays,
                     level: Some(level),
                     only_reads: false,
-                    pause: WATCH_PAUSE,
+                    pause,
                 };
                 let seed = 10_000 + self.processes.len() as u64;
                 self.processes.spawn(Arc::clone(&self.shared).process(role, seed));
@@ -237,6 +243,11 @@ impl Load {
     /// The number of reads that a replica answered by its closed timestamp.
     pub fn by_closed_time(&self) -> u64 {
         self.shared.by_closed_time.load(Ordering::SeqCst)
+    }
+
+    /// The number of writes whose retry was answered with the result of an earlier attempt.
+    pub fn repeated(&self) -> u64 {
+        self.shared.repeated.load(Ordering::SeqCst)
     }
 
     /// The number of local writes that were acknowledged in a region during the fault.
@@ -305,16 +316,26 @@ impl Load {
         if !workload.is_log() {
             target.replicas_equal(workload.name(), most).await?;
         }
+        let keys = self.shared.keys.all();
         for region in target.regions() {
             let keyspace = recorded(target.client(region), workload).with_timeout(most);
             let door = Door::Sdk(keyspace);
             for &level in levels {
-                let way = Way { door: &door, place: region, level, is_final: true };
-                let mut caller = self.shared.new_caller();
-                for key in self.shared.keys.all() {
-                    let read = read(&key, Value::Absent);
-                    self.shared.run(way, &mut caller, read, &mut Seen::default()).await?;
+                let mut readers = JoinSet::new();
+                for keys in keys.chunks(keys.len().div_ceil(FINAL_READERS)) {
+                    let (shared, door) = (Arc::clone(&self.shared), door.clone());
+                    let (keys, place) = (keys.to_vec(), region.to_owned());
+                    readers.spawn(async move {
+                        let way = Way { door: &door, place: &place, level, is_final: true };
+                        let mut caller = shared.new_caller();
+                        for key in keys {
+                            let read = read(&key, Value::Absent);
+                            shared.run(way, &mut caller, read, &mut Seen::default()).await?;
+                        }
+                        anyhow::Ok(())
+                    });
                 }
+                readers.join_all().await.into_iter().collect::<Result<()>>()?;
             }
         }
         Ok(())

@@ -83,6 +83,8 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         time: args.time,
         fault_time: args.fault_time,
         quiet_time: args.quiet_time,
+        served_within: args.served_within,
+        watch_every: args.watch_every,
         rate: f64::from(args.rate),
         clients: args.clients.map(usize::from),
         seed: args.seed.unwrap_or_default(),

@@ -7,6 +7,7 @@
 mod cluster;
 mod copies;
 mod defects;
+mod members;
 mod network;
 mod processes;
 mod stores;
@@ -30,20 +31,34 @@ pub enum Fault {
     Pause,
     /// Separate a minority of nodes from the others: packets are dropped, connections stay open
     Partition,
+    /// The same for 15 times as long as other faults: two minutes
+    LongPartition,
     /// Separate two halves that only one node still connects
     Bridge,
+    /// Let each node reach only its neighbours in a ring, so that each sees another majority
+    Ring,
     /// Drop what one node sends, or what it is sent
     OneWay,
     /// Make the network of a node slow
     Slow,
+    /// Drop a tenth of the packets to and from a node
+    Lossy,
+    /// Lose replies to the SDK, which then sends writes again that were applied
+    LostReplies,
     /// Start a node with a clock that is wrong, by up to half a minute
     Clock,
+    /// Make the clock of a running node jump by up to half a minute, and back later
+    Jump,
     /// Make a node's clock run fast or slow, by up to five percent
     Drift,
     /// Transfer the leadership of ranges twice a second
     Leaders,
     /// Move replicas from node to node
     Move,
+    /// Add a node at a new address; later it leaves
+    Join,
+    /// Decommission a node; once it has left, it joins again with an empty store
+    Decommission,
     /// Restart one node after the other, as for an upgrade
     Rolling,
     /// Replace the older release of `--old` by the present one, node by node
@@ -60,24 +75,33 @@ pub enum Fault {
     SlowDisk,
     /// Flip bits in a file of a store; later the store is replaced by an empty one
     Flip,
+    /// Cut off the end of a file of a store; later the store is replaced by an empty one
+    Truncate,
     /// Copy a node's store, and put the old copy back later
     OldCopy,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 28] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
         Self::Partition,
+        Self::LongPartition,
         Self::Bridge,
+        Self::Ring,
         Self::OneWay,
         Self::Slow,
+        Self::Lossy,
+        Self::LostReplies,
         Self::Clock,
+        Self::Jump,
         Self::Drift,
         Self::Leaders,
         Self::Move,
+        Self::Join,
+        Self::Decommission,
         Self::Rolling,
         Self::Upgrade,
         Self::Wipe,
@@ -86,6 +110,7 @@ impl Fault {
         Self::Sync,
         Self::SlowDisk,
         Self::Flip,
+        Self::Truncate,
         Self::OldCopy,
     ];
 
@@ -96,7 +121,20 @@ impl Fault {
 
     /// Whether the nodes must load the library of `latitude-preload` for it.
     pub fn needs_library(self) -> bool {
-        matches!(self, Self::Sync | Self::SlowDisk | Self::Drift)
+        matches!(self, Self::Sync | Self::SlowDisk | Self::Drift | Self::Jump)
+    }
+
+    /// Whether it separates nodes from each other.
+    pub fn is_partition(self) -> bool {
+        matches!(
+            self,
+            Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay
+        )
+    }
+
+    /// How long it lasts, if most faults last for the `usual` time.
+    pub fn time(self, usual: Duration) -> Duration {
+        if self == Self::LongPartition { usual * 15 } else { usual }
     }
 
     /// Why this fault cannot be made here. `None`: it can.
@@ -110,8 +148,19 @@ impl Fault {
                 Some("it needs the library latitude-preload")
             }
             Self::Upgrade if !bed.is_old() => Some("it needs an older release: --old"),
-            Self::Move if bed.cluster.nodes().len() < 4 => Some("it needs at least 4 nodes"),
+            Self::Lossy if !bed.can_lose => {
+                Some("it needs network namespaces, and a kernel with the tc filter bpf")
+            }
+            Self::Ring if bed.parts().len() < 4 => {
+                Some("it needs network namespaces and at least 4 nodes")
+            }
+            Self::Move | Self::Decommission if bed.cluster.nodes().len() < 4 => {
+                Some("it needs at least 4 nodes")
+            }
             _ if bed.cluster.nodes().len() < 3 => Some("it needs at least 3 nodes"),
+            _ if self.is_partition() && bed.parts().len() < 3 => {
+                Some("on loopback it needs 3 regions")
+            }
             _ => None,
         }
     }
@@ -125,10 +174,19 @@ impl Fault {
             Self::Kill => processes::kill(bed, random).await,
             Self::KillAll => processes::kill_all(bed).await,
             Self::Pause => processes::pause(bed, random).await,
-            Self::Partition => network::partition(bed, random).await,
+            Self::Partition | Self::LongPartition => network::partition(bed, random).await,
             Self::Bridge => network::bridge(bed, random).await,
             Self::OneWay => network::one_way(bed, random).await,
             Self::Slow => network::slow(bed, random).await,
+            Self::Ring => network::ring(bed, random).await,
+            Self::Lossy => network::lose_packets(bed, random).await,
+            Self::LostReplies => {
+                bed.replies.lose_every(Some(network::REPLIES_PER_LOSS));
+                Ok(all(bed))
+            }
+            Self::Join => members::join(bed, random).await,
+            Self::Decommission => members::decommission(bed, random).await,
+            Self::Jump => defects::jump(bed, random),
             Self::Clock => processes::set_clock(bed, random).await,
             Self::Drift => defects::drift(bed, random),
             Self::Leaders | Self::Move | Self::Rolling => Ok(all(bed)),
@@ -141,7 +199,8 @@ impl Fault {
             Self::Full => stores::fill(bed, random),
             Self::Sync => defects::fail_syncs(bed, random),
             Self::SlowDisk => defects::slow_syncs(bed, random),
-            Self::Flip => stores::flip(bed, random).await,
+            Self::Flip => stores::damage(bed, random, stores::flip).await,
+            Self::Truncate => stores::damage(bed, random, stores::truncate).await,
             Self::OldCopy => copies::copy(bed, random).await,
         }
     }
@@ -175,19 +234,28 @@ impl Fault {
     ///
     /// # Errors
     /// If a node does not start again.
-    pub async fn end(self, bed: &Bed, nodes: &[String]) -> Result<()> {
+    pub async fn end(self, bed: &mut Bed, nodes: &[String]) -> Result<()> {
         match self {
             Self::Kill | Self::KillAll | Self::Clock | Self::Power => {
                 processes::restart(bed, nodes).await
             }
             Self::Pause => processes::resume(bed, nodes).await,
-            Self::Partition | Self::Bridge | Self::OneWay => bed.heal().await,
+            Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay => {
+                bed.heal().await
+            }
+            Self::Lossy => network::keep_packets(bed, nodes).await,
+            Self::LostReplies => {
+                bed.replies.lose_every(None);
+                Ok(())
+            }
+            Self::Join => members::remove_joined(bed).await,
+            Self::Decommission => members::join_again(bed, nodes).await,
             Self::Slow => network::quicken(bed, nodes).await,
-            Self::Drift => defects::set_right(bed, nodes),
+            Self::Drift | Self::Jump => defects::set_right(bed, nodes),
             Self::Full => stores::free(bed, nodes).await,
             Self::Sync => defects::replace_disks(bed, nodes).await,
             Self::SlowDisk => defects::quicken_syncs(bed, nodes),
-            Self::Flip => stores::replace_all(bed, nodes).await,
+            Self::Flip | Self::Truncate => stores::replace_all(bed, nodes).await,
             Self::OldCopy => copies::replace_refused(bed, nodes).await,
             Self::Leaders | Self::Move | Self::Rolling | Self::Upgrade | Self::Wipe => Ok(()),
         }

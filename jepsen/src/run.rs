@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::bed::Bed;
 use crate::judge::{Check, Finding, judge};
-use crate::load::{Extent, Finished, Load, RANGES, Workload};
+use crate::load::{Extent, Finished, Load, RANGES, Workload, unserved};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
@@ -42,6 +42,10 @@ pub struct Plan {
     pub fault_time: Duration,
     /// The time without faults before, between and after them.
     pub quiet_time: Duration,
+    /// After a partition, every node must serve every operation within this time.
+    pub served_within: Duration,
+    /// The time between two operations of a client that watches one level at one node.
+    pub watch_every: Duration,
     /// The most operations per second of each workload.
     pub rate: f64,
     /// The number of clients of each workload. `None`: its own.
@@ -81,7 +85,7 @@ pub struct Judged {
 /// If the cluster refuses the keyspaces, or a fault cannot be made or undone.
 pub async fn run(
     target: &Target,
-    bed: Option<&mut Bed>,
+    mut bed: Option<&mut Bed>,
     plan: &Plan,
     say: &mut dyn FnMut(String),
 ) -> Result<Ran> {
@@ -97,12 +101,12 @@ pub async fn run(
         };
         let file = plan.dir.join(format!("{workload}.jsonl"));
         let mut load = Load::start(target, workload, extent, started, &file)?;
-        load.watch_nodes(target)?;
+        load.watch_nodes(target, plan.watch_every)?;
         loads.push(load);
     }
     let until = started + plan.time;
     let faults = async {
-        match bed {
+        match bed.as_deref_mut() {
             Some(bed) if !plan.faults.is_empty() => {
                 disturb(bed, plan, &mut loads, until, started, say).await
             }
@@ -112,7 +116,13 @@ pub async fn run(
             }
         }
     };
-    let recovered = faults.await?;
+    let mut recovered = faults.await?;
+    if let Some(bed) = bed
+        && !matches!(recovered, Finding::Broken(_))
+        && let Some(stopped) = bed.stopped().await
+    {
+        recovered = Finding::Broken(stopped);
+    }
     say(format!("{:>4} s  the load ends; reading everything back", started.elapsed().as_secs()));
     loads.iter().for_each(Load::stop);
     let mut judged = Vec::new();
@@ -135,13 +145,21 @@ async fn disturb(
     let mut random = SmallRng::seed_from_u64(plan.seed);
     let (mut left, mut made): (Vec<Fault>, Vec<Fault>) = (Vec::new(), Vec::new());
     let mut recovered = Finding::Unknown("there was no time for a fault".to_owned());
+    let mut late = Vec::new();
     let now = || format!("{:>4} s", started.elapsed().as_secs());
     sleep(plan.quiet_time).await;
     while Instant::now() + plan.fault_time + plan.quiet_time <= until {
+        // The next fault might start it again.
+        if let Some(stopped) = bed.stopped().await {
+            return Ok(Finding::Broken(stopped));
+        }
+        let fits =
+            |fault: &Fault| Instant::now() + fault.time(plan.fault_time) + plan.quiet_time <= until;
+        left.retain(fits);
         if left.is_empty() {
             left.clone_from(&plan.faults);
             // An upgrade is made once.
-            left.retain(|fault| fault.obstacle(bed).is_none());
+            left.retain(|fault| fault.obstacle(bed).is_none() && fits(fault));
             left.shuffle(&mut random);
         }
         let Some(fault) = left.pop() else { break };
@@ -151,11 +169,30 @@ async fn disturb(
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot {name}"))?;
         say(format!("{}  {name}: {}", now(), nodes.join(", ")));
         note(loads, &name, "start", &nodes)?;
+        let repeated: u64 = loads.iter().map(Load::repeated).sum();
         let ended = async {
-            fault.last(bed, &nodes, plan.fault_time, &mut random).await?;
+            fault.last(bed, &nodes, fault.time(plan.fault_time), &mut random).await?;
             fault.end(bed, &nodes).await?;
             note(loads, &name, "end", &nodes)?;
             let end = Instant::now();
+            if fault == Fault::LostReplies {
+                let count = loads.iter().map(Load::repeated).sum::<u64>() - repeated;
+                say(format!("{}  {name}: {count} retries found their write applied", now()));
+            }
+            let widest = plan.workloads.iter().max_by_key(|workload| workload.levels().len());
+            if let Some(&workload) = widest.filter(|_| fault.is_partition()) {
+                let missing =
+                    unserved(bed.target(), workload, made.len(), plan.served_within).await?;
+                let missing = Vec::from_iter(missing).join(", ");
+                let after = format!("{}  {name}: {:.1?} after its end", now(), end.elapsed());
+                if missing.is_empty() {
+                    say(format!("{after}, every node has served every range"));
+                } else {
+                    let line = format!("{after}, not served: {missing}");
+                    say(line.clone());
+                    late.push(line);
+                }
+            }
             bed.cluster.live_within(HEALED_MAX).await?;
             loads.iter_mut().try_for_each(Load::ensure_running)?;
             anyhow::Ok(end.elapsed())
@@ -176,7 +213,7 @@ async fn disturb(
         say(format!("{}  not made, there was no time left: {}", now(), missing.join(", ")));
     }
     sleep_until(until).await;
-    Ok(recovered)
+    Ok(if late.is_empty() { recovered } else { Finding::Broken(late.join("\n")) })
 }
 
 fn note(loads: &[Load], fault: &str, at: &str, nodes: &[String]) -> Result<()> {

@@ -109,7 +109,7 @@ impl Verdict {
         };
         for (about, checks) in &self.checks {
             for check in checks {
-                _ = writeln!(text, "  {about:<10}{:<22}{}", check.name, check.finding);
+                _ = writeln!(text, "  {about:<12}{:<22}{}", check.name, check.finding);
             }
         }
         text

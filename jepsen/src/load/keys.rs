@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// First letters in different ranges.
-const LETTERS: &[u8] = b"059BGLQVaeimrw";
+pub(super) const LETTERS: &[u8] = b"059BGLQVaeimrw";
 
 /// The keys. A key that is full is replaced by a new one at the same place.
 pub(super) struct Keys(Vec<Place>);

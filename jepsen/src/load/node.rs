@@ -75,7 +75,7 @@ fn operation(workload: Workload, micro_op: &MicroOp, seen: &Seen) -> Result<Oper
             let (expected, list) = appended(&seen.value, *value);
             swap(expected, list)
         }
-        MicroOp::Add { amount, .. } if workload == Workload::Counter => {
+        MicroOp::Add { amount, .. } if workload.value_type() == v1::ValueType::Counter => {
             Operation::CounterAdd(v1::CounterAdd { key, amount: *amount, least: None, most: None })
         }
         MicroOp::BoundedAdd { amount, low, high, .. } => Operation::CounterAdd(v1::CounterAdd {

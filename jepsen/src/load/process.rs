@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use latitude_checker::history::{Extras, MicroOp, Value};
-use latitude_client::{Level, Proof, Session};
+use latitude_client::{Duplicate, Level, Proof, Session};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -89,8 +89,9 @@ impl Shared {
                 _ => level,
             };
             let way = Way { door, place, level, is_final: false };
+            let is_delete = matches!(micro_op, MicroOp::Delete { .. });
             let is_answered = self.run(way, &mut caller, micro_op, seen).await?;
-            if self.workload.fills(&seen.value, &mut random) {
+            if self.workload.fills(&seen.value, is_delete && is_answered, &mut random) {
                 self.keys.replace(at, key);
             }
             if !is_answered && matches!(door, Door::Node(..)) {
@@ -157,6 +158,9 @@ impl Shared {
                 let proof = receipt.as_ref().and_then(|receipt| receipt.proof);
                 if proof == Some(Proof::ClosedTime) {
                     self.by_closed_time.fetch_add(1, Ordering::SeqCst);
+                }
+                if receipt.as_ref().and_then(|receipt| receipt.duplicate) == Some(Duplicate::Yes) {
+                    self.repeated.fetch_add(1, Ordering::SeqCst);
                 }
                 let receipt = receipt.map(|receipt| receipt.to_string().into());
                 let extras = Extras { version, receipt, ..Extras::default() };

@@ -7,6 +7,8 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
+use crate::bank;
+
 /// What the clients do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Workload {
@@ -30,6 +32,14 @@ pub enum Workload {
     Flag,
     /// Write siblings in the place of those that were read, at all four levels
     Siblings,
+    /// Transfer money between the accounts in a key by compare and set: strict and sequential
+    Bank,
+    /// Many readers of a few keys, who must agree on the order of writes: strict and sequential
+    LongFork,
+    /// Write keys and delete them for good, at all four levels
+    Deletes,
+    /// Write ever new keys at all four levels, so that no later write hides a lost one
+    Durability,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
@@ -67,13 +77,24 @@ impl Workload {
             Self::Map => "map",
             Self::Flag => "flag",
             Self::Siblings => "siblings",
+            Self::Bank => "bank",
+            Self::LongFork => "long-fork",
+            Self::Deletes => "deletes",
+            Self::Durability => "durability",
         }
     }
 
     /// The keyspace's type.
     pub fn value_type(self) -> wire::ValueType {
         match self {
-            Self::Register | Self::Append | Self::Mixed | Self::Causal => wire::ValueType::Register,
+            Self::Register
+            | Self::Append
+            | Self::Bank
+            | Self::LongFork
+            | Self::Deletes
+            | Self::Durability
+            | Self::Mixed
+            | Self::Causal => wire::ValueType::Register,
             Self::Counter | Self::Bounded => wire::ValueType::Counter,
             Self::Set => wire::ValueType::Set,
             Self::Map => wire::ValueType::Map,
@@ -84,13 +105,13 @@ impl Workload {
 
     /// Whether every operation goes through the log.
     pub fn is_log(self) -> bool {
-        matches!(self, Self::Register | Self::Append)
+        matches!(self, Self::Register | Self::Append | Self::Bank | Self::LongFork)
     }
 
     /// The levels of its operations.
     pub fn levels(self) -> &'static [Level] {
         match self {
-            Self::Register | Self::Append => &[Level::Strict, Level::Sequential],
+            _ if self.is_log() => &[Level::Strict, Level::Sequential],
             Self::Causal => &[Level::Causal],
             _ => &[Level::Strict, Level::Sequential, Level::Causal, Level::Eventual],
         }
@@ -99,6 +120,7 @@ impl Workload {
     /// The number of keys.
     pub(super) fn keys(self) -> usize {
         match self.value_type() {
+            _ if matches!(self, Self::Bank | Self::LongFork) => 5,
             wire::ValueType::Register => 40,
             _ => 4,
         }
@@ -115,7 +137,8 @@ impl Workload {
     /// The behaviour of a process. Processes are assigned to regions in turn, so each region has all behaviours.
     pub(super) fn habit(self, process: usize) -> Habit {
         match (self, process % 12) {
-            (Self::Register | Self::Append | Self::Causal, _) | (_, 3..9) => Habit::Roams,
+            _ if self.is_log() => Habit::Roams,
+            (Self::Causal, _) | (_, 3..9) => Habit::Roams,
             (_, 0..3) => Habit::Stays,
             (_, 9..) => Habit::ReadsAlone,
         }
@@ -131,8 +154,10 @@ impl Workload {
     }
 
     /// Whether a key is full after an operation, and replaced by another one. `seen` is its value.
-    pub(super) fn fills(self, seen: &Value, random: &mut impl Rng) -> bool {
+    pub(super) fn fills(self, seen: &Value, is_deleted: bool, random: &mut impl Rng) -> bool {
         match (self, seen) {
+            (Self::Deletes, _) => is_deleted,
+            (Self::Durability, Value::Integer(_)) => true,
             // With fewer operations on a key it is more certain what its last state must be.
             (Self::Flag, _) => random.random_ratio(1, OPERATIONS_OF_A_FLAG),
             (_, Value::List(list)) => list.len() >= LIST_MAX,
@@ -154,6 +179,19 @@ impl Workload {
         let is_log = matches!(level, Level::Strict | Level::Sequential);
         match (self, random.random_range(0..100), seen) {
             (_, 0..45, _) => MicroOp::Read { key: key(), value: Value::Absent },
+            (Self::Bank, _, Value::Integer(from)) => MicroOp::CompareAndSet {
+                key: key(),
+                from: Some(*from),
+                to: bank::transfer(*from, number, random),
+            },
+            (Self::Bank, 90.., _) => MicroOp::PutIfAbsent { key: key(), value: bank::open(number) },
+            (Self::Deletes, 70.., Value::Integer(_)) => MicroOp::Delete { key: key() },
+            (Self::LongFork | Self::Deletes | Self::Durability, 85.., _) => {
+                MicroOp::Write { key: key(), value: number }
+            }
+            (Self::Bank | Self::LongFork | Self::Deletes | Self::Durability, ..) => {
+                MicroOp::Read { key: key(), value: Value::Absent }
+            }
             // Its condition hardly holds if the process does not know the list.
             (Self::Append, 45..80, Value::Absent) => {
                 MicroOp::Read { key: key(), value: Value::Absent }
@@ -185,7 +223,7 @@ impl Workload {
                 MicroOp::CompareAndSet { key: key(), from: Some(*from), to: number }
             }
             (_, 66..95, _) if is_log => MicroOp::PutIfAbsent { key: key(), value: number },
-            // Only `Register` has deletes: an answer does not say which delete it shows, too vague beside local writes.
+            // An answer does not say which delete it shows: too vague for the checks of `Mixed` and `Causal`.
             (Self::Register, ..) => MicroOp::Delete { key: key() },
             (Self::Mixed | Self::Causal, ..) => MicroOp::Write { key: key(), value: number },
         }

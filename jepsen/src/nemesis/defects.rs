@@ -7,7 +7,7 @@ use latitude_testbed::{Defects, Node, Syncs};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use super::processes::{any, named, restart};
+use super::processes::{SKEW_MS_MAX, any, named, restart};
 use crate::bed::Bed;
 
 /// The time that each sync of a slow disk takes.
@@ -64,7 +64,17 @@ pub(super) fn drift(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     Ok(vec![node.name().to_owned()])
 }
 
-/// Ends [`drift`]: the clock is right again, at once.
+pub(super) fn jump(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let node = any(bed, random);
+    defects(node)?.set_clock_offset(random.random_range(-SKEW_MS_MAX..=SKEW_MS_MAX))?;
+    Ok(vec![node.name().to_owned()])
+}
+
+/// Ends [`drift`] and [`jump`]: the clock is right again, at once.
 pub(super) fn set_right(bed: &Bed, nodes: &[String]) -> Result<()> {
-    nodes.iter().try_for_each(|name| defects(named(bed, name)?)?.set_drift(0))
+    nodes.iter().try_for_each(|name| {
+        let defects = defects(named(bed, name)?)?;
+        defects.set_clock_offset(0)?;
+        defects.set_drift(0)
+    })
 }

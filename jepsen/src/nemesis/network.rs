@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use latitude_testbed::RoundTrips;
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -15,6 +15,10 @@ use crate::bed::Bed;
 const SLOW_KILOBITS: u32 = 300;
 /// The round trip of a slow link.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(800);
+/// The share of packets that a lossy link drops, in each direction.
+const LOST_PERCENT: u8 = 10;
+/// One in so many replies is lost: enough arrive to open new connections.
+pub(super) const REPLIES_PER_LOSS: u64 = 10;
 
 /// The parts of the network in random order.
 fn shuffled(bed: &Bed, random: &mut SmallRng) -> Vec<String> {
@@ -49,6 +53,33 @@ pub(super) async fn bridge(bed: &Bed, random: &mut SmallRng) -> Result<Vec<Strin
     let (these, those) = (&parts[..half], &parts[half + 1..]);
     bed.cut(&between(these, those)).await?;
     Ok(nodes_in(bed, &[these, those].concat()))
+}
+
+pub(super) async fn ring(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let parts = shuffled(bed, random);
+    let named = |(from, to): (usize, usize)| (parts[from].clone(), parts[to].clone());
+    bed.cut(&across_ring(parts.len()).map(named).collect::<Vec<_>>()).await?;
+    Ok(nodes_in(bed, &parts))
+}
+
+/// The pairs of places in a ring that are further apart than a majority needs.
+fn across_ring(count: usize) -> impl Iterator<Item = (usize, usize)> {
+    let reach = (count / 2).div_ceil(2);
+    (0..count).flat_map(move |at| (reach + 1..count - reach).map(move |by| (at, (at + by) % count)))
+}
+
+pub(super) async fn lose_packets(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let name = any(bed, random).name();
+    bed.cluster.hosts().context("there are no hosts")?.lose(name, Some(LOST_PERCENT)).await?;
+    Ok(vec![name.to_owned()])
+}
+
+/// Ends [`lose_packets`].
+pub(super) async fn keep_packets(bed: &Bed, nodes: &[String]) -> Result<()> {
+    for name in nodes {
+        bed.cluster.hosts().context("there are no hosts")?.lose(name, None).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn one_way(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
@@ -95,6 +126,18 @@ pub(super) async fn quicken(bed: &Bed, nodes: &[String]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn in_a_ring_each_node_reaches_a_majority_and_none_reaches_all() {
+        for count in 4..=30 {
+            let cut: Vec<_> = across_ring(count).collect();
+            assert!(cut.iter().all(|&(from, to)| cut.contains(&(to, from))));
+            for at in 0..count {
+                let reached = count - cut.iter().filter(|(from, _)| *from == at).count();
+                assert!(count / 2 < reached && reached < count, "{reached} of {count}");
+            }
+        }
+    }
 
     #[test]
     fn parts_are_separated_in_both_directions() {

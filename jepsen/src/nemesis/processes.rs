@@ -15,7 +15,7 @@ use crate::bed::Bed;
 pub(super) const START_MAX: Duration = Duration::from_secs(60);
 
 /// The largest error of a clock.
-const SKEW_MS_MAX: i64 = 30_000;
+pub(super) const SKEW_MS_MAX: i64 = 30_000;
 
 pub(super) fn any<'a>(bed: &'a Bed, random: &mut SmallRng) -> &'a Node {
     bed.cluster.node(random.random_range(0..bed.cluster.nodes().len()))

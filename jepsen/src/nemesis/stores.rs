@@ -1,6 +1,7 @@
 //! Faults of disks and of the files on them.
 
-use std::fs::{self, OpenOptions};
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(super) fn clear(store: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Ends [`flip`]: an operator would not keep a damaged store either.
+/// Ends [`damage`]: an operator would not keep a damaged store either.
 pub(super) async fn replace_all(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
         replace(bed, name).await?;
@@ -90,21 +91,43 @@ pub(super) async fn free(bed: &Bed, nodes: &[String]) -> Result<()> {
 }
 
 /// Damages a file of a node that is down for a moment. The node may refuse to start.
-pub(super) async fn flip(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+pub(super) async fn damage(
+    bed: &Bed,
+    random: &mut SmallRng,
+    how: fn(&File, u64, &mut SmallRng) -> Result<()>,
+) -> Result<Vec<String>> {
     let node = any(bed, random);
     let _held = bed.target().hold_local_writes().await;
     node.kill9().await?;
-    let files = files_in(node.store())?;
-    let (path, len) = files.choose(random).context("the store has no files")?;
-    let at = random.random_range(0..*len);
+    let (path, len) = any_file(node.store(), random)?;
+    how(&OpenOptions::new().read(true).write(true).open(path)?, len, random)?;
+    node.start().await?;
+    Ok(vec![node.name().to_owned()])
+}
+
+pub(super) fn flip(file: &File, len: u64, random: &mut SmallRng) -> Result<()> {
+    let at = random.random_range(0..len);
     let count = random.random_range(1..=DAMAGED_MAX).min(len - at);
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut bytes = vec![0; count as usize];
     file.read_exact_at(&mut bytes, at)?;
     bytes.iter_mut().for_each(|byte| *byte ^= random.random_range(1..=u8::MAX));
-    file.write_all_at(&bytes, at)?;
-    node.start().await?;
-    Ok(vec![node.name().to_owned()])
+    Ok(file.write_all_at(&bytes, at)?)
+}
+
+pub(super) fn truncate(file: &File, len: u64, random: &mut SmallRng) -> Result<()> {
+    Ok(file.set_len(random.random_range(0..len))?)
+}
+
+/// A file and its length. Each kind is equally likely: names of one kind differ only in their digits.
+fn any_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
+    let mut kinds: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for file in files_in(store)? {
+        let kind = file.0.to_string_lossy().replace(char::is_numeric, "");
+        kinds.entry(kind).or_default().push(file);
+    }
+    let kinds: Vec<_> = kinds.into_values().collect();
+    let file = kinds.choose(random).and_then(|files| files.choose(random));
+    file.cloned().context("the store has no files")
 }
 
 /// The files below a directory that are not empty, with their lengths, in a fixed order.
@@ -120,4 +143,21 @@ fn files_in(dir: &Path) -> Result<Vec<(PathBuf, u64)>> {
     }
     files.sort();
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn the_only_file_of_its_kind_is_drawn_as_often_as_all_tables() {
+        let (dir, mut random) = (tempfile::tempdir().unwrap(), SmallRng::seed_from_u64(1));
+        for name in (0..30).map(|at| format!("{at}.sst")).chain(["7.log".to_owned()]) {
+            fs::write(dir.path().join(name), "data").unwrap();
+        }
+        let drawn = (0..100).map(|_| any_file(dir.path(), &mut random).unwrap().0);
+        assert!((30..70).contains(&drawn.filter(|path| path.ends_with("7.log")).count()));
+    }
 }

@@ -1,0 +1,70 @@
+//! Asks every node for a read and a write of every range at every level.
+//!
+//! One success of a level at a node says little: the node may serve the ranges that it leads, and fail to pass
+//! anything on.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use latitude_checker::history::{MicroOp, Value};
+use latitude_client::{Session, wire};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Workload;
+use super::door::{Door, Ended, Seen, read};
+use super::keys::LETTERS;
+use crate::raw::Raw;
+use crate::target::Target;
+
+/// The time limit of one attempt.
+const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+/// The time between two attempts.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// What has not been served `within` this time in a workload's keyspace, such as `strict writes at n2`. It uses keys
+/// that end with `tag`, and that are in no history.
+///
+/// # Errors
+/// If an address is invalid, or an answer is one that no correct database gives.
+pub async fn unserved(
+    target: &Target,
+    workload: Workload,
+    tag: usize,
+    within: Duration,
+) -> Result<BTreeSet<String>> {
+    let deadline = Instant::now() + within;
+    let mut probes = JoinSet::new();
+    for (name, address) in target.nodes() {
+        let door = Door::Node(Raw::to(address)?, ATTEMPT_MAX);
+        for &level in workload.levels() {
+            for (kind, op) in LETTERS.iter().flat_map(|first| operations(workload, *first, tag)) {
+                let (door, what) = (door.clone(), format!("{} {kind} at {name}", level.name()));
+                let served = async move {
+                    let (mut session, seen) = (Session::new(), Seen::default());
+                    while let Ended::Failed(_) =
+                        door.ask(workload, level, &mut session, &op, &seen).await?
+                    {
+                        sleep(PAUSE).await;
+                    }
+                    anyhow::Ok(None)
+                };
+                let served = timeout_at(deadline, Box::pin(served));
+                probes.spawn(async move { served.await.unwrap_or(Ok(Some(what))) });
+            }
+        }
+    }
+    probes.join_all().await.into_iter().filter_map(Result::transpose).collect()
+}
+
+fn operations(workload: Workload, first: u8, tag: usize) -> [(&'static str, MicroOp); 2] {
+    let key = format!("{}-probe-{tag}", char::from(first));
+    let read = read(&key, Value::Absent);
+    let write = match workload.value_type() {
+        wire::ValueType::Register => MicroOp::Write { key, value: 1 },
+        wire::ValueType::Flag => MicroOp::Enable { key },
+        _ => MicroOp::Add { key, amount: 1 },
+    };
+    [("reads", read), ("writes", write)]
+}

@@ -1,0 +1,76 @@
+//! Nodes that join and leave. After each fault the cluster has as many nodes as before, at the same addresses.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use latitude_client::NodeId;
+use latitude_client::wire::{NodeState, NodeStatus};
+use latitude_testbed::Node;
+use rand::rngs::SmallRng;
+
+use super::processes::{START_MAX, any, named, restart};
+use super::stores::clear;
+use crate::bed::Bed;
+use crate::target::eventually;
+
+/// The time limit for all replicas of a node to move.
+const LEAVE_MAX: Duration = Duration::from_secs(600);
+
+pub(super) async fn join(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let region = any(bed, random).region().to_owned();
+    let at = bed.cluster.add_node(&region).await?;
+    Ok(vec![bed.cluster.node(at).name().to_owned()])
+}
+
+/// Ends [`join`].
+pub(super) async fn remove_joined(bed: &mut Bed) -> Result<()> {
+    let node = bed.cluster.node(bed.cluster.nodes().len() - 1);
+    ask_to_leave(bed, node).await?;
+    stop_once_gone(bed, node).await?;
+    // Its log is not looked at later.
+    let panics = bed.panics()?;
+    ensure!(panics.is_empty(), "{}", panics.join("\n"));
+    bed.cluster.remove_last_node().await
+}
+
+pub(super) async fn decommission(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
+    let node = any(bed, random);
+    ask_to_leave(bed, node).await?;
+    Ok(vec![node.name().to_owned()])
+}
+
+/// Ends [`decommission`]. Local writes go on all the time: a node that has left must have passed on all of its own.
+pub(super) async fn join_again(bed: &Bed, nodes: &[String]) -> Result<()> {
+    for name in nodes {
+        let node = named(bed, name)?;
+        stop_once_gone(bed, node).await?;
+        clear(node.store())?;
+    }
+    restart(bed, nodes).await
+}
+
+async fn ask_to_leave(bed: &Bed, node: &Node) -> Result<()> {
+    eventually("the node is told to leave", START_MAX, async || {
+        let member = member(bed, node).await?.context("it is not a member")?;
+        bed.target().any().admin().set_node(NodeId(member.node), NodeState::Leaving).await?;
+        Ok(())
+    })
+    .await
+}
+
+async fn stop_once_gone(bed: &Bed, node: &Node) -> Result<()> {
+    eventually("the node has left", LEAVE_MAX, async || match member(bed, node).await? {
+        Some(member) => bail!("{} holds {} replicas", node.name(), member.replicas),
+        None => Ok(()),
+    })
+    .await?;
+    node.kill9().await
+}
+
+/// The newest member at a node's address. With each empty store the node gets a new number.
+async fn member(bed: &Bed, node: &Node) -> Result<Option<NodeStatus>> {
+    let address = node.address().to_string();
+    let members = bed.target().client(node.region()).admin().nodes().await?.into_iter();
+    let members = members.filter(|of| of.address == address && of.state() != NodeState::Gone);
+    Ok(members.max_by_key(|of| of.node))
+}

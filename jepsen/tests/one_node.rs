@@ -1,0 +1,89 @@
+//! Checks that need only one real node.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use latitude_client::{Client, wire};
+use latitude_jepsen::load::{RANGES, unserved};
+use latitude_jepsen::target::eventually;
+use latitude_jepsen::{Target, Workload};
+use latitude_testbed::{Cluster, ClusterBuilder, EU};
+
+const LONG: Duration = Duration::from_secs(120);
+
+/// `None` if the database has not been built.
+async fn start(dir: &Path) -> Result<Option<(Cluster, Client)>> {
+    let latitude = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).with_file_name("latitude");
+    if !latitude.is_file() {
+        eprintln!("skipped: it needs {}", latitude.display());
+        return Ok(None);
+    }
+    let builder = ClusterBuilder::new(latitude, dir).nodes_in(&[EU]).without_wan();
+    let cluster = builder.flags(["--round-trip-max", "10ms"]).start().await?;
+    let seeds = [cluster.node(0).address().to_string()];
+    Ok(Some((cluster, Client::builder().seeds(seeds).timeout(LONG).build())))
+}
+
+#[tokio::test]
+async fn the_probe_names_what_a_node_refuses_and_nothing_once_it_serves() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let Some((cluster, client)) = start(dir.path()).await? else { return Ok(()) };
+    let nodes = vec![("n1".to_owned(), cluster.node(0).address().to_string())];
+    let target = Target::new(vec![(EU.to_owned(), client.clone())], nodes);
+    let missing = unserved(&target, Workload::Causal, 0, Duration::from_millis(500)).await?;
+    assert_eq!(Vec::from_iter(missing), ["causal reads at n1", "causal writes at n1"]);
+    for workload in [Workload::Causal, Workload::Bounded, Workload::Flag, Workload::Siblings] {
+        let request = wire::CreateKeyspaceRequest {
+            name: workload.name().to_owned(),
+            ranges: RANGES,
+            r#type: workload.value_type() as i32,
+            ..wire::CreateKeyspaceRequest::default()
+        };
+        client.admin().create_keyspace(request).await?;
+        assert_eq!(unserved(&target, workload, 0, LONG).await?, [].into());
+    }
+    Ok(())
+}
+
+/// Cuts an acknowledged write off the end of a store's log. Returns whether the node then answers without it.
+async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
+    let dir = tempfile::tempdir()?;
+    let Some((cluster, client)) = start(dir.path()).await? else { return Ok(None) };
+    let (node, keyspace) = (cluster.node(0), client.keyspace("default"));
+    keyspace.put("kept", "1").await?;
+    node.pause().await?;
+    let marker = node.store().join("SYNCED");
+    let old_marker = fs::read(&marker)?;
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(node.store().join("db"))? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|end| end == "log") {
+            logs.push((entry.path(), entry.metadata()?.len()));
+        }
+    }
+    node.resume().await?;
+    keyspace.put("lost", "2").await?;
+    node.kill9().await?;
+    for (log, len) in logs {
+        File::options().write(true).open(log)?.set_len(len)?;
+    }
+    if !writes_marker {
+        fs::write(marker, old_marker)?;
+    }
+    node.start().await?;
+    let keyspace = keyspace.with_timeout(Duration::from_millis(500));
+    let is_lost = eventually("the node is in quarantine or answers", LONG, async || {
+        let status = client.status_of(&node.address().to_string()).await?;
+        Ok(status.quarantine.is_empty() && keyspace.get("lost").await?.value.is_none())
+    });
+    is_lost.await.map(Some)
+}
+
+#[tokio::test]
+async fn a_log_that_is_cut_is_noticed_unless_the_marker_is_not_written() -> Result<()> {
+    assert_ne!(loses_silently(true).await?, Some(true), "an acknowledged write is gone");
+    assert_ne!(loses_silently(false).await?, Some(false), "the injected bug was not found");
+    Ok(())
+}
