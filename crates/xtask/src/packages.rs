@@ -1,4 +1,4 @@
-//! The required system packages: a C++ compiler, and libclang, which reads RocksDB's header to create the
+//! The required system packages: a C++ compiler, make, and libclang, which reads RocksDB's header to create the
 //! bindings. On Debian and its derivatives this module installs them; elsewhere it reports what is missing.
 
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use crate::archive::Compiler;
 use crate::cargo::{output, run};
 
-/// Ensures that both are installed.
+/// Ensures that all are installed.
 pub(crate) fn ensure() -> Result<()> {
     let missing = missing();
     if missing.is_empty() {
@@ -19,7 +19,7 @@ pub(crate) fn ensure() -> Result<()> {
     let packages = missing.join(" ");
     if !(is_on_path("apt-get") && is_root()) {
         bail!(
-            "RocksDB needs a C++ compiler and libclang; run\n\n  \
+            "The build needs a C++ compiler, make and libclang; run\n\n  \
              sudo apt-get update && sudo apt-get install -y {packages}\n\n\
              (or what installs them on this system) and try again"
         );
@@ -39,7 +39,9 @@ fn missing() -> Vec<&'static str> {
     let compiler = Compiler::find().is_err().then_some("g++");
     let libclang =
         (!libclang_dirs().iter().any(|dir| holds_libclang(dir))).then_some("libclang-dev");
-    compiler.into_iter().chain(libclang).collect()
+    // It builds jemalloc.
+    let make = (!is_on_path("make")).then_some("make");
+    compiler.into_iter().chain(libclang).chain(make).collect()
 }
 
 fn apt_get(args: &[&str]) -> Command {

@@ -25,9 +25,10 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
     become_program(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
 }
 
-/// The standard run of the harness: every fault that this machine allows, in ten minutes.
-const STANDARD: &str = "--workload append,counter,mixed,register,set --nemesis all --time 600 --rate 100 \
-                        --report target/jepsen.html";
+/// The standard run of the harness: the faults that fit into ten minutes.
+const STANDARD: &str = "--workload append,counter,mixed,register,set --time 600 --rate 40 --watch-every 0.5 \
+    --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
+    leaders,move,wipe,sync,slow-disk,power,full --report target/jepsen.html";
 
 /// How long drawn runs of the harness begin.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
