@@ -237,7 +237,9 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
     let first = client();
     match first.admin().create_keyspace(request).await {
         Ok(_) => {}
-        Err(error) if error.reason == Reason::KeyspaceExists => {}
+        // A user that may not make keyspaces can use one that exists.
+        Err(error) if matches!(error.reason, Reason::KeyspaceExists | Reason::PermissionDenied) => {
+        }
         Err(error) => return Err(anyhow!("the keyspace cannot be made: {error}")),
     }
     let clients = std::iter::once(first).chain(std::iter::repeat_with(client));

@@ -145,7 +145,9 @@ pub(crate) async fn prepare(client: &Client, name: &str, shape: Shape, ranges: u
     };
     match client.admin().create_keyspace(request).await {
         Ok(_) => return Ok(()),
-        Err(error) if error.reason == Reason::KeyspaceExists => {}
+        // A user that may not make keyspaces can use one that exists.
+        Err(error) if matches!(error.reason, Reason::KeyspaceExists | Reason::PermissionDenied) => {
+        }
         Err(error) => return Err(anyhow!("the keyspace cannot be made: {error}")),
     }
     let keyspaces = client.admin().keyspaces().await.map_err(|error| anyhow!("{error}"))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
-use latitude_types::{Allowance, Error, Kind, Rate, Reason, Result};
+use latitude_types::{Allowance, Error, Rate, Reason, Result};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::IntoRead;
@@ -52,13 +52,11 @@ impl Keyspace {
             };
             let is_hopeless =
                 started.elapsed() >= START_PATIENCE && self.client().inner.nothing_listens();
-            if last.kind() != Kind::Unavailable
-                || is_hopeless
-                || Instant::now() + ASK_EVERY >= deadline
-            {
+            let wait = last.retry_after.unwrap_or(ASK_EVERY);
+            if !last.is_retryable() || is_hopeless || Instant::now() + wait >= deadline {
                 break;
             }
-            sleep(ASK_EVERY).await;
+            sleep(wait).await;
         }
         Err(last.into_read())
     }

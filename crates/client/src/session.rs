@@ -166,6 +166,10 @@ impl Session {
     /// # Errors
     /// [`Reason::TokenInvalid`], with what is wrong with it.
     pub fn from_token(text: &str) -> Result<Self> {
+        if text.trim().starts_with("lat_") {
+            let message = "this token logs a user in, and is no session: give it in LATITUDE_TOKEN";
+            return Err(Error::new(Reason::ArgumentInvalid, message));
+        }
         let bytes = BASE64.decode(text.trim()).map_err(|error| {
             let message = format!(
                 "the session token is not in base64: {error}. Give it as it was handed out"

@@ -117,8 +117,13 @@ pub(crate) async fn check(
         check_door(&asker, door, &shared.catalog.current())
     }
     .await;
-    access_log::call(&asker, path, door == Door::Admin, &allowed);
-    allowed.map(|()| asker)
+    allowed.inspect_err(|error| access_log::call(shared, &asker, path, Some(error)))?;
+    Ok(asker)
+}
+
+/// Whether a call needs the right to administer.
+pub(crate) fn is_administration(path: &str) -> bool {
+    Door::of(path) == Door::Admin
 }
 
 fn check_door(asker: &Asker, door: Door, directory: &Directory) -> Result<(), Error> {
@@ -175,9 +180,17 @@ pub(crate) fn check_command(
     match rights.iter().find(lacks) {
         None => Ok(()),
         Some(right) => {
-            let right = right.name();
-            let what =
-                format!("may not {right} these keys of keyspace {keyspace:?} at level {level}");
+            let may = |level: &Level| {
+                users.allows(
+                    name,
+                    Intent::Data { right: *right, keyspace, span: &span, level: *level },
+                )
+            };
+            let why = match Level::ALL.into_iter().find(may) {
+                Some(most) => format!(" at level {level}, only up to {most}"),
+                None => ": its roles lack the right, or are for other prefixes".to_owned(),
+            };
+            let what = format!("may not {} these keys of keyspace {keyspace:?}{why}", right.name());
             Err(denied(name, &what))
         }
     }

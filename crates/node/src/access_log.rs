@@ -1,31 +1,36 @@
-//! Who did what: one log line for each call that changes the cluster, and for each call that a user was refused. With
-//! `latitude_access=debug` in the log level, for every command on data too. Lines have no values.
+//! Who did what: the arguments and the outcome of each call that changes the cluster, and refusals. With
+//! `latitude_access=debug` in the log level, every command on data too. Lines have no values.
 
 use std::fmt::Debug;
 
 use latitude_types::{Error, Reason};
 
-use crate::access::Asker;
+use crate::access::{self, Asker};
 use crate::request::Request;
+use crate::shared::Shared;
 
 /// The part of the log. It begins like the others, so that levels count for it.
 const TARGET: &str = "latitude_access";
 
-/// Notes a call. Other nodes only pass on what was noted where it came in.
-pub(crate) fn call(asker: &Asker, path: &str, changes: bool, allowed: &Result<(), Error>) {
+/// Notes the end of a call. Other nodes only pass on what was noted where it came in.
+pub(crate) fn call(shared: &Shared, asker: &Asker, call: &str, error: Option<&Error>) {
     let (user, from) = (asker.name(), asker.from());
-    match allowed {
-        // Any client could fill the log with these.
-        Err(error) if error.reason != Reason::PermissionDenied || asker.is_anonymous() => {
-            tracing::debug!(target: TARGET, user, from, call = path, allowed = false, reason = %error.reason);
-        }
-        Err(error) => {
-            tracing::info!(target: TARGET, user, from, call = path, allowed = false, reason = %error.reason);
-        }
-        Ok(()) if changes && !asker.is_node() => {
-            tracing::info!(target: TARGET, user, from, call = path, allowed = true);
-        }
-        Ok(()) => {}
+    let reason = error.map(|error| error.reason);
+    let allowed = !matches!(
+        reason,
+        Some(Reason::PermissionDenied | Reason::Unauthenticated | Reason::RateLimited)
+    );
+    let outcome = reason.map_or("OK", Reason::name);
+    // Any client could fill the log with other refusals, so those are noted once a minute for each user and reason.
+    let is_always = access::is_administration(call)
+        && !asker.is_node()
+        && !asker.is_anonymous()
+        && reason != Some(Reason::RateLimited);
+    let why = error.map(|error| error.message.as_str());
+    if is_always || !allowed && shared.refusals.is_news((user.to_owned(), outcome)) {
+        tracing::info!(target: TARGET, user, from, call, allowed, outcome, why);
+    } else if !allowed {
+        tracing::debug!(target: TARGET, user, from, call, allowed, outcome, why);
     }
 }
 
@@ -40,7 +45,7 @@ pub(crate) fn change(asker: &Asker, request: &impl Debug) {
 pub(crate) fn wrong_password(asker: &Asker) {
     // The name is the client's choice.
     let user = &asker.name()[..asker.name().floor_char_boundary(64)];
-    tracing::info!(target: TARGET, user, from = asker.from(), allowed = false, reason = %Reason::Unauthenticated);
+    tracing::info!(target: TARGET, user, from = asker.from(), allowed = false, outcome = Reason::Unauthenticated.name());
 }
 
 /// Notes a command on data.
@@ -57,5 +62,5 @@ pub(crate) fn command(
     let (operation, level, allowed) =
         (request.operation.name(), request.plan.level, allowed.is_ok());
     let start = span.start().escape_ascii();
-    tracing::debug!(target: TARGET, user, from, keyspace, operation, %start, %level, allowed);
+    tracing::debug!(target: TARGET, user, from, keyspace, operation, %start, consistency = %level, allowed);
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use crate::liveness::is_live;
 use crate::shared::{NO_PANIC, Shared};
 
-/// With so many limits in use a node takes no new ones of applications.
+/// The most limits of applications in one keyspace. Those of users are as many as operators make.
 const LIMITS_MAX: usize = 100_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
 /// How long a home may take beyond two round trips.
@@ -42,6 +42,11 @@ impl Limit {
     pub(crate) fn new(of: Of, name: &[u8], rate: Rate) -> Self {
         Self { name: [of as u8].iter().chain(name).copied().collect(), rate }
     }
+
+    /// The keyspace, with which the name of an application's limit begins.
+    fn keyspace(&self) -> Option<[u8; 4]> {
+        self.name.strip_prefix(&[Of::Application as u8])?.first_chunk().copied()
+    }
 }
 
 /// This node's parts of all limits.
@@ -55,6 +60,8 @@ pub(crate) struct Limiter {
 #[derive(Default)]
 struct Table {
     escrows: BTreeMap<Limit, Escrow>,
+    /// How many of them each keyspace has.
+    counts: BTreeMap<[u8; 4], usize>,
     swept: Duration,
 }
 
@@ -62,17 +69,23 @@ impl Table {
     fn escrow(&mut self, limit: &Limit, now: Duration) -> Result<&mut Escrow, Error> {
         if now >= self.swept + SWEEP_EVERY {
             self.escrows.retain(|_, escrow| !escrow.is_idle(now));
+            self.counts.clear();
+            for keyspace in self.escrows.keys().filter_map(Limit::keyspace) {
+                *self.counts.entry(keyspace).or_default() += 1;
+            }
             self.swept = now;
         }
-        // The limits of users are as many as operators make, and applications cannot crowd them out.
-        let is_of_application = limit.name.first() == Some(&(Of::Application as u8));
-        if self.escrows.len() >= LIMITS_MAX
-            && is_of_application
+        if let Some(keyspace) = limit.keyspace()
             && !self.escrows.contains_key(limit)
         {
-            let message =
-                format!("the node has {LIMITS_MAX} rate limits in use, as many as it takes");
-            return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_EVERY));
+            let count = self.counts.entry(keyspace).or_default();
+            if *count >= LIMITS_MAX {
+                let message = format!(
+                    "the keyspace has {LIMITS_MAX} rate limits in use, as many as a node takes"
+                );
+                return Err(Error::new(Reason::TooManyRequests, message).retry_after(SWEEP_EVERY));
+            }
+            *count += 1;
         }
         Ok(self.escrows.entry(limit.clone()).or_insert_with(|| Escrow::new(limit.rate)))
     }
@@ -190,7 +203,11 @@ pub(crate) fn answer(shared: &Shared, body: Bytes) -> Result<pb::TokenGrant, Err
     if home(shared, &limit) != Some(shared.node()?) {
         return Err(Error::new(Reason::Unreachable, "this node is not the home of the limit"));
     }
-    let grant = with(shared, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }))?;
+    let grant = with(shared, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }));
+    // A home without room refuses: after a failure the other node would answer in its place.
+    let allowance =
+        Allowance { retry_after: Some(SWEEP_EVERY), remaining: 0, reset_after: SWEEP_EVERY };
+    let grant = grant.unwrap_or(Grant { allowance, share: 0 });
     let allowance = v1::TakeReply::from(grant.allowance).encode_to_vec().into();
     Ok(pb::TokenGrant { allowance, share: grant.share })
 }
@@ -200,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn applications_fill_the_table_only_for_themselves_and_only_until_their_buckets_are_full() {
+    fn applications_fill_the_table_only_for_their_keyspace_and_only_until_their_buckets_are_full() {
         let (mut table, now) = (Table::default(), Duration::ZERO);
         let limit = |of, n: usize| Limit::new(of, &n.to_be_bytes(), Rate::per_second(1, 8));
         for n in 0..LIMITS_MAX {
@@ -211,6 +228,10 @@ mod tests {
         assert!(table.escrow(&new, SWEEP_EVERY).is_err());
         assert!(table.escrow(&limit(Of::Application, 0), SWEEP_EVERY).is_ok());
         assert!(table.escrow(&limit(Of::Operations, 0), SWEEP_EVERY).is_ok());
+        assert!(
+            table.escrow(&limit(Of::Application, 1 << 32), SWEEP_EVERY).is_ok(),
+            "another keyspace"
+        );
         assert!(table.escrow(&new, 2 * SWEEP_EVERY).is_ok());
         assert_eq!(table.escrows.len(), 1);
     }

@@ -35,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::peers::{Peers, PeersConfig, region_addresses};
 use crate::planner;
 use crate::ports::Ports;
+use crate::repeated::Repeated;
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
 use crate::{
     access, balancer, bootstrap, closing, disk_watch, liveness, lives, local, narrator, reconciler,
@@ -135,7 +136,8 @@ impl Node {
             admission: Arc::new(Semaphore::new(config.limits.requests_in_flight_max)),
             logins: Logins::new(secrets),
             limiter: Limiter::default(),
-            permissions_confirmed: Mutex::new(Instant::now()),
+            permissions_confirmed: Mutex::default(),
+            refusals: Repeated::default(),
             address,
             listens_on: listens_on.clone(),
             engine,

@@ -51,11 +51,10 @@ impl Quota {
 
     /// Counts a call that is no command.
     pub(crate) async fn admit_call(&self, shared: &Arc<Shared>) -> Result<(), Error> {
-        let limit = self.operations.as_ref().map(|Limit { rate, .. }| {
-            let is_higher = rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
-            Limit::new(Of::Calls, self.user.as_bytes(), if is_higher { *rate } else { CALLS_MIN })
-        });
-        self.take(shared, limit.as_ref(), 1, "calls").await
+        let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
+        let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
+        let limit = Limit::new(Of::Calls, self.user.as_bytes(), rate.unwrap_or(CALLS_MIN));
+        self.take(shared, Some(&limit), 1, "calls").await
     }
 
     /// Counts the bytes of a result.

@@ -34,7 +34,7 @@ use crate::quota::Quota;
 use crate::range_handle::RangeHandle;
 use crate::request::{Request, RoutingKey, WriteId};
 use crate::serve::{Answer, give_up_at, serve, session_of_own_writes};
-use crate::shared::{Beginning, OwnId, Shared};
+use crate::shared::{Beginning, NO_PANIC, OwnId, Shared};
 
 /// How long a request waits for the end of an election at a node that does not lead.
 const ELECTED_WITHIN: Duration = Duration::from_millis(500);
@@ -50,13 +50,15 @@ pub(crate) async fn execute(
     let started = Instant::now();
     let tag = command.tag;
     let mut asked = Asked::of(&command);
-    let mut reply = match metered(shared, asker, command, started, &mut asked).await {
-        Ok(reply) => reply,
-        Err(error) => v1::Reply {
-            result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-            ..v1::Reply::default()
-        },
-    };
+    let result = metered(shared, asker, command, started, &mut asked).await;
+    let mut reply =
+        match result.inspect_err(|error| access_log::call(shared, asker, "command", Some(error))) {
+            Ok(reply) => reply,
+            Err(error) => v1::Reply {
+                result: Some(v1::reply::Result::Error(error_to_pb(&error))),
+                ..v1::Reply::default()
+            },
+        };
     reply.tag = tag;
     // Until it has settled the clock stands at its durable bound, seconds ahead, and clients name writes by it.
     if shared.clock.is_settled() {
@@ -230,6 +232,9 @@ pub(crate) async fn find_keyspace(
     catalog::refresh(shared).await;
     let directory = shared.catalog.current();
     if directory.version() == 0 {
+        if let Some(why) = shared.identity.lock().expect(NO_PANIC).quarantine.clone() {
+            return Err(Error::new(Reason::ReplicaQuarantined, why));
+        }
         let message =
             "this node has not heard yet which keyspaces there are: too few others answer it";
         return Err(Error::new(Reason::Unreachable, message));

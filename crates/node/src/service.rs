@@ -20,7 +20,8 @@ use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
 use latitude_rpc::pb::v1::limiter_server::LimiterServer;
 use latitude_rpc::{
-    COMMANDS_MAX, FILE_DESCRIPTOR_SET, FromWire, MESSAGE_LEN_MAX, status_from_error,
+    COMMANDS_MAX, FILE_DESCRIPTOR_SET, FromWire, MESSAGE_LEN_MAX, error_from_status,
+    status_from_error,
 };
 use latitude_types::{Error, Reason, Timestamp};
 use prost::Message as _;
@@ -35,7 +36,7 @@ use crate::frames::{fitting, fitting_batch, refused};
 use crate::quota::Quota;
 use crate::shared::Shared;
 use crate::unsent::{Held, HeldBody, Unsent};
-use crate::{admin, health, http, router};
+use crate::{access_log, admin, health, http, router};
 
 /// The most bytes of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -109,8 +110,12 @@ async fn on_its_connection(
         return status(error).into_http();
     }
     let quota = Quota::of(shared, &asker);
-    request.extensions_mut().insert(asker);
+    request.extensions_mut().insert(asker.clone());
+    let uri = request.uri().clone();
     let mut response = next.run(request).await;
+    let failed = Status::from_header_map(response.headers())
+        .filter(|status| status.code() != tonic::Code::Ok);
+    access_log::call(shared, &asker, uri.path(), failed.as_ref().map(error_from_status).as_ref());
     if let Some(quota) = quota {
         quota.tell(shared, response.headers_mut());
     }

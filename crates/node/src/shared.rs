@@ -17,6 +17,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::access::expiry;
 use crate::catalog::Catalog;
 use crate::clock_keeper::Clock;
 use crate::config::NodeConfig;
@@ -30,6 +31,7 @@ use crate::login::Logins;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::range_handle::RangeHandle;
+use crate::repeated::Repeated;
 use crate::request::WriteId;
 use crate::wall_clock;
 
@@ -76,7 +78,9 @@ pub(crate) struct Shared {
     pub(crate) logins: Logins,
     pub(crate) limiter: Limiter,
     /// When the meta range last confirmed the users and roles that this node knows.
-    pub(crate) permissions_confirmed: Mutex<Instant>,
+    pub(crate) permissions_confirmed: Mutex<Option<Instant>>,
+    /// The users and reasons of refusals that were logged lately.
+    pub(crate) refusals: Repeated<(String, &'static str)>,
     /// Requests in hand.
     pub(crate) admission: Arc<Semaphore>,
     /// Too little space is left for writes.
@@ -245,7 +249,9 @@ impl Shared {
 
     /// What an operator should know about the safety of the node.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.net.warnings(&self.listens_on)
+        let mut warnings = self.net.warnings(&self.listens_on);
+        warnings.extend(expiry::warning(self));
+        warnings
     }
 
     /// Why the node does not serve yet, or gives no times; `None`: all is well, or a person must make a cluster.

@@ -2,7 +2,7 @@
 
 const _: () = assert!(
     !latitude_probe::PLANTED,
-    "this program would hold somebody's data: it is not built with planted bugs in it"
+    "this program holds real data: it is not built with injected bugs"
 );
 
 /// Buffers are mostly freed by another thread than the one that filled them, which is slow with glibc's allocator.

@@ -31,8 +31,12 @@ pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
             "--password reads stdin, which has the commands of this shell".into(),
         ));
     } else {
-        let mut line = String::new();
-        stdin().lock().take(LINE_MAX).read_line(&mut line).map_err(unreadable)?;
+        let mut line = Vec::new();
+        stdin().lock().take(LINE_MAX).read_until(b'\n', &mut line).map_err(unreadable)?;
+        let line = String::from_utf8(line).ok().filter(|line| !line.contains('\0'));
+        let line = line.ok_or_else(|| {
+            Failure::Usage("the password is not UTF-8: save its file as UTF-8".into())
+        })?;
         line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
     };
     match password.is_empty() {

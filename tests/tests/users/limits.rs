@@ -74,6 +74,7 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
     it.root("admin user set anonymous --rate 50/s --burst 1 --bandwidth none", "")?;
     for _ in 0..10 {
         anonymous.put("k", "v").await?;
+        anonymous.take_tokens("k", Rate::per_second(1, 1), 1).await?;
     }
     it.bed.passed();
     Ok(())

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{ArgumentInvalid, NoQuorum, PermissionDenied, Unauthenticated};
 use latitude_client::{Client, Credentials, Rate, Url};
+use latitude_tests::bed::PATIENCE;
 use latitude_tests::eventually;
 
 use crate::{Secured, keyspace, refused};
@@ -76,12 +77,18 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
     it.root("admin user create ada --role app", "")?;
     refused(by_new_token.get("k").await, Unauthenticated, "")?;
 
+    ensure!(it.root("admin user revoke ada ap", "").is_err(), "a mistyped role is revoked");
+
     let log = std::fs::read_to_string(it.bed.cluster().node(0).log())?;
     let has =
         |words: [&str; 3]| log.lines().any(|line| words.iter().all(|word| line.contains(word)));
     ensure!(
         has(["root", "SetUserRequest", "shop.example.com"])
             && has(["eve", "127.", "UNAUTHENTICATED"]),
+        "{log}"
+    );
+    ensure!(
+        has(["root", "SetUser", "ARGUMENT_INVALID"]) && has(["ada", "may not read", "DENIED"]),
         "{log}"
     );
     ensure!(!log.contains(PASSWORD) && !log.contains(&token), "a secret is in the log");
@@ -110,6 +117,24 @@ async fn a_node_that_is_cut_off_serves_users_for_a_limited_time_and_root_for_eve
     wan.heal_all();
     eventually("the node knows ada again", async || {
         refused(ada.client().status_of(&it.address(2)).await, PermissionDenied, "`monitor`")
+    })
+    .await?;
+    it.bed.passed();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_user_stays_dropped_on_a_node_that_is_killed_and_cut_off() -> Result<()> {
+    let it = Secured::start("dropped", &[]).await?;
+    let token = it.root("admin user create ada --role app --token", "")?;
+    it.root(&format!("admin user drop ada --to {}", it.address(2)), "")?;
+    let node = it.bed.cluster().node(2);
+    node.kill9().await?;
+    it.bed.cluster().wan().context("the cluster has links")?.isolate(node.region());
+    node.restart(PATIENCE).await?;
+    let ada = it.with_token(2, &token)?;
+    eventually("the node refuses ada", async || {
+        refused(ada.client().status_of(&it.address(2)).await, Unauthenticated, "revoked")
     })
     .await?;
     it.bed.passed();

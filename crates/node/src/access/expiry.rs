@@ -6,38 +6,61 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{Error, Reason};
+use latitude_types::{Error, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::catalog;
 use crate::shared::{NO_PANIC, Shared};
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// Confirms the directory with a quorum of the meta range, for as long as the node runs.
 pub(crate) async fn keep_confirmed(shared: Arc<Shared>) {
     let every = CONFIRM_EVERY.min(shared.config.limits.permissions_age_max / 8);
     let confirm = async {
+        let mut was_expired = false;
         loop {
             let asked = Instant::now();
-            if catalog::refresh(&shared).await {
-                *shared.permissions_confirmed.lock().expect(NO_PANIC) = asked;
+            let is_confirmed = catalog::refresh(&shared).await;
+            if is_confirmed {
+                *shared.permissions_confirmed.lock().expect(NO_PANIC) = Some(asked);
             }
-            sleep(every).await;
+            let warning = warning(&shared);
+            match (&warning, was_expired) {
+                (Some(warning), false) => tracing::warn!("{warning}"),
+                (None, true) => tracing::info!("users and roles are confirmed again"),
+                _ => {}
+            }
+            was_expired = warning.is_some();
+            sleep(if is_confirmed { every } else { RETRY_AFTER }).await;
         }
     };
     shared.stop.run_until_cancelled(confirm).await;
 }
 
-/// Fails if the users and roles were not confirmed for too long.
-pub(super) fn check(shared: &Shared) -> Result<(), Error> {
+/// What to tell an operator, if the users and roles were not confirmed for too long.
+pub(crate) fn warning(shared: &Shared) -> Option<String> {
     let most = shared.config.limits.permissions_age_max;
-    if shared.permissions_confirmed.lock().expect(NO_PANIC).elapsed() <= most {
-        return Ok(());
+    let confirmed = shared.permissions_confirmed.lock().expect(NO_PANIC).unwrap_or(shared.started);
+    (shared.net.is_encrypted() && confirmed.elapsed() > most).then(|| {
+        format!(
+            "the node serves only root: it reaches no quorum of the meta range, and could not confirm its users and \
+             roles for {most:?} (--permissions-max-age)"
+        )
+    })
+}
+
+/// Fails unless the users and roles can be trusted.
+pub(super) fn check(shared: &Shared) -> Result<(), Error> {
+    if let Some(warning) = warning(shared) {
+        return Err(Error::new(Reason::NoQuorum, warning));
     }
-    let message = format!(
-        "the node could not confirm its users and roles for {most:?} (--permissions-max-age), because it reaches no \
-         quorum of the meta range: ask another node"
-    );
-    Err(Error::new(Reason::NoQuorum, message))
+    // The directory of another node may be older than the one that this node enforced before its restart.
+    let is_confirmed = shared.permissions_confirmed.lock().expect(NO_PANIC).is_some();
+    if is_confirmed || shared.range(RangeId::META).is_some() {
+        Ok(())
+    } else {
+        Err(super::not_known())
+    }
 }

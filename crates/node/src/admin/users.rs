@@ -78,7 +78,9 @@ pub(crate) async fn set_user(
     }
     for role in request.roles {
         if change == Change::Revoke {
-            user.roles.remove(&role);
+            if !user.roles.remove(&role) {
+                return Err(invalid(format!("user {name:?} does not have the role {role:?}")));
+            }
         } else if directory.users().role(&role).is_some() {
             user.roles.insert(role);
         } else {
@@ -152,7 +154,15 @@ async fn set_credentials(
 async fn spread(shared: &Shared) {
     let others =
         ask_all(shared, |mut admin| async move { admin.list_users(v1::ListUsersRequest {}).await });
-    futures::join!(catalog::refresh(shared), others);
+    futures::join!(learn(shared), others);
+}
+
+/// Learns the newest users, durably: entries are applied without a sync, and a node that restarts while it is cut off
+/// would not know that they were committed.
+async fn learn(shared: &Shared) {
+    catalog::refresh(shared).await;
+    // A failed sync stops the node.
+    let _ = shared.committer.durable().await;
 }
 
 /// Makes or removes a role.
@@ -211,7 +221,7 @@ async fn write_user(shared: &Arc<Shared>, known: Option<&User>, user: &User) -> 
 /// Every user and every role: the newest, if the meta range answers.
 pub(crate) async fn list(shared: &Shared) -> Result<v1::ListUsersReply, Error> {
     shared.node()?;
-    catalog::refresh(shared).await;
+    learn(shared).await;
     let directory = shared.catalog.current();
     let users = directory.users();
     Ok(v1::ListUsersReply {

@@ -62,7 +62,11 @@ impl TlsArgs {
     /// If a file cannot be used, or a file or the password is missing.
     pub fn client(&self) -> Result<Builder, Failure> {
         let builder = self.encrypted()?;
-        let given = |text: Option<String>| text.filter(|text| !text.is_empty());
+        let given = |text: Option<String>| {
+            // `$(cat FILE)` leaves the carriage return of a Windows line.
+            text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
+                .filter(|text| !text.is_empty())
+        };
         let credentials = match (given(self.user.clone()), given(env::var("LATITUDE_TOKEN").ok())) {
             (None, None) => return Ok(builder),
             _ if self.ca.is_none() => {

@@ -21,7 +21,7 @@ Examples:
 /// How a user logs in, and its limits.
 #[derive(Args, Default, Debug)]
 pub struct UserSettings {
-    /// Give it a password: asked for on a terminal, else the first line of stdin
+    /// Give it a password of at least 8 characters: asked for on a terminal, else the first line of stdin
     #[arg(long)]
     pub password: bool,
     /// Make a token for it, which is shown once

@@ -79,7 +79,9 @@ impl Terminal {
             Err(ReadlineError::Eof) => return Ok(Read::End),
             Err(error) => return Err(broken(error)),
         };
-        let added = self.editor.add_history_entry(line.as_str()).map_err(broken)?;
+        // A URL with a user may have its password too.
+        let is_secret = line.contains("latitude://") && line.contains('@');
+        let added = !is_secret && self.editor.add_history_entry(line.as_str()).map_err(broken)?;
         if let Some(path) = self.history.as_deref().filter(|_| added) {
             // At once, so that it is there however the shell ends. A full disk does not stop the
             // work.
