@@ -108,6 +108,11 @@ impl RocksEngine {
 
     fn open_in(directory: Directory, options: &Options) -> Result<Self> {
         let (db, incomplete) = open_database(&directory, options)?;
+        // Blocks of files that were compacted away leave the cache, which would else fill up even with little data.
+        // The crate has no setter for this option.
+        let base = db.cf_handle(Column::Base.name()).expect("it was opened with the database");
+        // After a failure, on a full disk say, the store only uses more of its cache.
+        let _ = db.set_options_cf(base, &[("uncache_aggressiveness", "300")]);
         let (marker, synced) = Marker::open(directory.path()).map_err(|error| {
             let path = directory.path().display();
             Error::new(Kind::Io, format!("{path}: the marker cannot be read: {error}"))
@@ -557,5 +562,28 @@ mod tests {
             assert_eq!(of(properties::LIVE_SST_FILES_SIZE) < LEN, is_base, "{column:?}");
             assert_eq!(of(properties::BLOCK_CACHE_USAGE) > LEN, is_base, "{column:?}");
         }
+    }
+
+    #[test]
+    fn blocks_of_a_file_that_is_compacted_away_leave_the_cache() {
+        const LEN: u64 = 1 << 20;
+        let directory = tempfile::tempdir().unwrap();
+        let engine =
+            RocksEngine::open_or_create(directory.path(), StoreId([1; 16]), &Options::default())
+                .unwrap();
+        let base = engine.column(Column::Base);
+        let cached = || engine.db.property_int_value_cf(base, properties::BLOCK_CACHE_USAGE);
+        // RocksDB compacts at the fourth file.
+        for len in [LEN, 1, 1, 1, 1] {
+            let mut batch = Batch::new();
+            batch.put(Column::Base, "a", vec![0; len as usize]);
+            batch.put(Column::Base, "b", "makes the files overlap");
+            engine.write(batch).unwrap();
+            engine.begin_log_file(Column::Base);
+            engine.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+            engine.get(Column::Base, b"a").unwrap();
+            assert!(cached().unwrap() > Some(len));
+        }
+        assert!(cached().unwrap() < Some(LEN));
     }
 }

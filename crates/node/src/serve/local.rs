@@ -208,8 +208,8 @@ impl Serving<'_> {
         let is_known = in_base || in_overlay;
         if !is_known && named.len() > NAMED_MAX {
             let message = format!(
-                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: ask for \
-                 it at level strict, where it need not name them",
+                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: \
+                 ask for it at level strict, where it need not name them",
                 named.len()
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
