@@ -31,7 +31,7 @@ impl Reading {
         // Read these last: an overloaded node answers slowly, and its resource usage is read without it.
         let mut counts = Vec::new();
         for address in &subject.addresses {
-            counts.push(Counts::of(address).await?);
+            counts.extend(Counts::of(address).await?);
         }
         Ok(Self { at, own, nodes, machine, counts })
     }

@@ -8,6 +8,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(10);
+/// What a node with certificates answers to plain HTTP.
+const SPEAKS_TLS: &str = "This node speaks TLS";
 
 /// A node's counters since it started.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -24,16 +26,21 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Reads the counters of the node at `address` (`host:port`).
+    /// Reads the counters of the node at `address` (`host:port`); `None` if it speaks TLS.
     ///
     /// # Errors
     /// If the answer is not that of a node.
-    pub(crate) async fn of(address: &str) -> Result<Self> {
+    pub(crate) async fn of(address: &str) -> Result<Option<Self>> {
         timeout(PATIENCE, ask(address))
             .await
             .map_err(|_| anyhow!("no answer in time"))
             .and_then(|answer| answer)
-            .and_then(|answer| parse(&answer).context("it counts other things than a node does"))
+            .and_then(|answer| match answer.contains(SPEAKS_TLS) {
+                true => Ok(None),
+                false => {
+                    parse(&answer).map(Some).context("it counts other things than a node does")
+                }
+            })
             .with_context(|| format!("http://{address}/metrics"))
     }
 
@@ -57,7 +64,10 @@ async fn ask(address: &str) -> Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let status = answer.lines().next().unwrap_or_default();
-    ensure!(status.split(' ').nth(1) == Some("200"), "it answers {status:?}");
+    ensure!(
+        status.split(' ').nth(1) == Some("200") || answer.contains(SPEAKS_TLS),
+        "it answers {status:?}"
+    );
     Ok(answer)
 }
 

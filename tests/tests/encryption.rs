@@ -134,3 +134,12 @@ async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<(
     })
     .await
 }
+
+#[test]
+fn the_benchmark_measures_a_cluster_with_tls_beside_one_without() -> Result<()> {
+    let line = "bench --with-tls --nodes 1 --workload get --clients 1 --keys 10 --rounds 1 --seconds 1 --warm-up 10ms";
+    let ran = std::process::Command::new(binary()?).args(line.split(' ')).output()?;
+    let table = String::from_utf8_lossy(&ran.stdout);
+    ensure!(ran.status.success() && table.contains("plain") && table.contains("TLS"), "{ran:?}");
+    Ok(())
+}
