@@ -160,6 +160,20 @@ impl Admin {
         reply.await.map(drop)
     }
 
+    /// Splits the range that holds a key, so that a range begins at this key. Safe to repeat. Ranges never merge.
+    pub async fn split_range(
+        &self,
+        keyspace: &str,
+        key: impl AsRef<[u8]>,
+    ) -> Result<v1::SplitRangeReply> {
+        let request =
+            v1::SplitRangeRequest { keyspace: keyspace.into(), key: key.as_ref().to_vec().into() };
+        let reply = self.change(Repeat::Safe, request, |mut admin, request| {
+            Box::pin(async move { admin.split_range(request).await })
+        });
+        reply.await
+    }
+
     /// What the rebalancer would do now, or if nodes came or left. Changes nothing.
     pub async fn plan(&self, request: v1::PlanRequest) -> Result<v1::PlanReply> {
         self.read(request, |mut admin, request| Box::pin(async move { admin.plan(request).await }))

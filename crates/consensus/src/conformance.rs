@@ -298,8 +298,9 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
         let log = RangeLog::open(engine, committer, range, Generation(1), u64::MAX);
         let log = log.expect("an empty log is whole");
         let audits = Audits::new(Arc::clone(&place.snapshots.pace));
-        let (machine, _) = StateMachine::open(place, log.clone(), Arc::default(), audits)
-            .expect("the base was just written");
+        let (machine, _) =
+            StateMachine::open(place, ReplicaId::default(), log.clone(), Arc::default(), audits)
+                .expect("the base was just written");
         Ok(((), Log(log), Machine(machine)))
     }
 }

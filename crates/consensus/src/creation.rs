@@ -16,6 +16,7 @@ use latitude_storage::{Batch, Column, key};
 use latitude_types::{RangeId, ReplicaId};
 use tokio::sync::Mutex;
 
+use crate::bases;
 use crate::group::GroupContext;
 use crate::snapshot::install::{self, Place};
 use crate::snapshot::receive::Receiver;
@@ -121,6 +122,16 @@ impl Creation {
         })
     }
 
+    /// Refuses a snapshot whose keys another base of the store still has (INV-10). The sender tries again.
+    pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
+        match bases::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
+            Some(other) => {
+                Err(io::Error::other(format!("the replica of {other} here still has its keys")))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Creates the replica from a complete snapshot.
     pub(crate) async fn install(
         &self,
@@ -135,10 +146,16 @@ impl Creation {
             State::Made => return Ok(()),
             State::GivenUp => return Err(io::Error::other("the replica is not wanted any more")),
         }
+        let _changing = place.snapshots.bases().lock().await;
+        self.check_keys(header)?;
         let mut batch = Batch::new();
         note(&mut batch);
-        let vote_key = key::log::vote(place.range, place.generation);
-        batch.put(Column::Log, vote_key, wire::encode(&wire::Vote::from(&vote)));
+        bases::stage_filled(&*place.engine, &header.meta, &mut batch)?;
+        // In term 0 a child has had no leader yet.
+        if vote.leader_id.term > 0 {
+            let vote_key = key::log::vote(place.range, place.generation);
+            batch.put(Column::Log, vote_key, wire::encode(&wire::Vote::from(&vote)));
+        }
         let set = set.take().ok_or_else(|| io::Error::other("the snapshot is gone"))?;
         install::install_with(place, header, set, batch).await?;
         *state = State::Made;

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use latitude_probe::Mark;
 use latitude_range::{Applied, Range, RangeMeta, Staged};
 use latitude_storage::{Batch, Engine, View};
-use latitude_types::{Epoch, Key, NodeId, RangeId, ReplicaId, Stamp, Timestamp};
+use latitude_types::{Epoch, Key, KeySpan, NodeId, RangeId, ReplicaId, Stamp, Timestamp};
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{
@@ -212,7 +212,6 @@ pub struct OpenError {
 #[derive(Clone)]
 pub struct Group {
     range: RangeId,
-    epoch: Epoch,
     replica: ReplicaId,
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) log: RangeLog,
@@ -289,6 +288,7 @@ impl Group {
         let (machine, Watched { progress, origins, configuration, published }) =
             StateMachine::open(
                 place.clone(),
+                replica,
                 log.clone(),
                 Arc::clone(&closed_used),
                 audits.clone(),
@@ -313,7 +313,6 @@ impl Group {
             .map_err(|error| fail(io::Error::other(error)))?;
         Ok(Self {
             range,
-            epoch: Epoch(1),
             replica,
             raft,
             log,
@@ -341,7 +340,12 @@ impl Group {
 
     /// The range's epoch.
     pub fn epoch(&self) -> Epoch {
-        self.epoch
+        self.origins.borrow().epoch
+    }
+
+    /// The keys of the range. The base may have applied a later split already.
+    pub fn span(&self) -> KeySpan {
+        self.origins.borrow().span.clone()
     }
 
     /// The range's origins, and how far each is folded in what is applied here. Updated once it can be read.
@@ -567,11 +571,6 @@ impl Group {
     pub fn applied_in(&self, view: &dyn View) -> io::Result<LogPosition> {
         let (applied, _) = machine::read_applied(view, self.range)?;
         Ok(applied.map(LogPosition::of).unwrap_or_default())
-    }
-
-    /// The time up to which the range may be closed at all: set while it is frozen for a merge.
-    pub fn freeze(&self) -> Option<Timestamp> {
-        self.progress.borrow().freeze
     }
 
     /// Notes that a read relied on everything up to `time` being applied here. A later entry at or below it

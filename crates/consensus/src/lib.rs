@@ -30,6 +30,8 @@
 mod acks;
 mod audit;
 mod base;
+mod bases;
+mod child;
 mod committer;
 #[cfg(test)]
 mod conformance;
@@ -55,6 +57,8 @@ mod wire;
 
 pub use audit::AuditOutcome;
 pub use base::Base;
+pub use bases::Bases;
+pub use child::CHILD_GENERATION;
 pub use committer::{CommitStats, Committer, Flush, FlushInline};
 pub use creation::Creation;
 pub use group::{

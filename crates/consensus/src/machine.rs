@@ -18,7 +18,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
 use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Staged};
 use latitude_storage::{Batch, Column, Engine, View, key};
-use latitude_types::{RangeId, Stamp, Timestamp};
+use latitude_types::{RangeId, ReplicaId, Stamp, Timestamp};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -31,7 +31,7 @@ use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
 use crate::snapshot::install::{self, Place};
 use crate::types::{LogId, Proposal, StoredMembership, TypeConfig};
-use crate::wire;
+use crate::{bases, child, wire};
 
 /// The largest batch of entries that are applied together, by count and by the bytes they write.
 const BATCH_ENTRIES_MAX: usize = 256;
@@ -46,8 +46,6 @@ pub(crate) struct Progress {
     pub(crate) term: u64,
     /// The last stamp applied.
     pub(crate) stamp: Stamp,
-    /// Set while the range is frozen for a merge: nothing above this is closed.
-    pub(crate) freeze: Option<Timestamp>,
 }
 
 /// The largest closed time that reads of a replica have relied on: every later entry must be above it.
@@ -72,6 +70,7 @@ pub(crate) struct StateMachine {
     log: RangeLog,
     range: Range,
     id: RangeId,
+    replica: ReplicaId,
     applied: Option<LogId>,
     membership: StoredMembership,
     progress: watch::Sender<Progress>,
@@ -104,6 +103,7 @@ impl StateMachine {
     /// Opens the state machine from the store. Also returns the means to watch it.
     pub(crate) fn open(
         place: Place,
+        replica: ReplicaId,
         log: RangeLog,
         closed_used: Arc<ClosedUsed>,
         audits: Audits,
@@ -127,6 +127,7 @@ impl StateMachine {
             log,
             range,
             id,
+            replica,
             applied,
             membership,
             progress,
@@ -159,8 +160,9 @@ impl StateMachine {
             }
             changed
         });
+        let meta = self.range.meta();
         self.origins.send_if_modified(|origins| {
-            let changed = origins.list != self.range.meta().origins;
+            let changed = origins.list != meta.origins || origins.epoch != meta.epoch;
             if changed {
                 *origins = Arc::new(origins_of(self.applied.as_ref(), &self.range));
             }
@@ -180,10 +182,10 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
-    /// Applies entries as one batch and answers their proposers. An audit entry is the last of its batch.
+    /// Applies entries as one batch and answers their proposers. An audit or a split is the last of its batch.
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut staged = Staged::new(&*self.engine);
-        let mut audit = None;
+        let (mut audit, mut child) = (None, None);
         let mut answers = Vec::with_capacity(entries.len());
         let answers_many = entries.len() > 1;
         for (entry, responder) in entries {
@@ -196,12 +198,13 @@ impl StateMachine {
                     format!("entry {index} of range {id} cannot be applied after entry {before}"),
                 ));
             }
-            let applied = match &entry.payload {
+            let mut applied = match &entry.payload {
                 EntryPayload::Blank => Applied::default(),
                 EntryPayload::Normal(proposal) => {
                     audit = audit_of(proposal)?;
                     let entry = RangeEntry::decode(&proposal.0).map_err(io::Error::other)?;
                     self.check_closed(&entry)?;
+                    let entry = entry.under(self.membership.log_id().map_or(0, |id| id.index));
                     self.range.apply(&entry, &mut staged).map_err(io::Error::other)?
                 }
                 EntryPayload::Membership(membership) => {
@@ -213,6 +216,7 @@ impl StateMachine {
                 }
             };
             self.applied = Some(entry.log_id);
+            child = applied.child.take();
             answers.extend(responder.map(|responder| (responder, applied)));
         }
         if answers_many {
@@ -221,6 +225,10 @@ impl StateMachine {
         let mut batch: Batch = staged.into_batch();
         let row = self.applied_row();
         batch.put(Column::Base, key::local::applied(self.id), row.clone());
+        let is_divided = child.is_some();
+        if let Some(child) = child {
+            self.stage_child(*child, &mut batch);
+        }
         self.published.withdraw();
         self.engine.write(batch).map_err(io::Error::other)?;
         self.publish(row);
@@ -228,6 +236,9 @@ impl StateMachine {
             self.audits.begin(&self.engine, self.id, at.index, audit);
         }
         self.tell();
+        if is_divided {
+            self.place.snapshots.bases().divided.notify_one();
+        }
         for (responder, applied) in answers {
             responder.send(applied);
         }
@@ -236,6 +247,17 @@ impl StateMachine {
 }
 
 impl StateMachine {
+    /// Adds the rows of a child to the batch that applies its split.
+    fn stage_child(&self, child: Range, batch: &mut Batch) {
+        Mark::SplitApplied.hit();
+        let parent = Configuration::of(&self.membership);
+        match parent.members().contains(&self.replica) {
+            true => child::stage(child, &parent, &*self.engine, batch),
+            // This replica joins the parent by a later entry.
+            false => bases::stage_gaps(child.meta(), &self.range.meta().span, batch),
+        }
+    }
+
     /// Asserts INV-4: no entry comes at or below a time that was taken as closed here. A read has relied on
     /// that time without the entry's changes, so this replica must not go on as if nothing had happened.
     fn check_closed(&self, entry: &RangeEntry) -> io::Result<()> {
@@ -260,7 +282,9 @@ fn audit_of(proposal: &Proposal) -> io::Result<Option<Audit>> {
 /// Whether the entry must be the last of its batch, because the state right after it is needed.
 fn ends_batch(entry: &EntryResponder<TypeConfig>) -> io::Result<bool> {
     match &entry.0.payload {
-        EntryPayload::Normal(proposal) => Ok(audit_of(proposal)?.is_some()),
+        EntryPayload::Normal(proposal) => {
+            Ok(RangeEntry::is_split(&proposal.0) || audit_of(proposal)?.is_some())
+        }
         EntryPayload::Blank | EntryPayload::Membership(_) => Ok(false),
     }
 }
@@ -289,6 +313,9 @@ fn origins_of(applied: Option<&LogId>, range: &Range) -> Origins {
     Origins {
         at: applied.map_or(0, |id| id.index),
         stamp: range.last_stamp(),
+        keyspace: range.meta().keyspace,
+        span: range.meta().span.clone(),
+        epoch: range.meta().epoch,
         list: range.meta().origins.clone(),
     }
 }
@@ -298,7 +325,6 @@ fn progress(applied: Option<&LogId>, range: &Range) -> Progress {
         index: applied.map_or(0, |id| id.index),
         term: applied.map_or(0, |id| id.leader_id.term),
         stamp: range.last_stamp(),
-        freeze: range.meta().freeze,
     }
 }
 

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use latitude_range::Origin;
-use latitude_types::{ReplicaId, Stamp};
+use latitude_types::{Epoch, KeySpan, KeyspaceId, ReplicaId, Stamp};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{EntryPayload, Precondition};
@@ -61,13 +61,19 @@ impl Configuration {
     }
 }
 
-/// The origins of a range, and how far each is folded, after an entry of its log.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// The origins of a range, and how far each is folded for which keys, after an entry of its log.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origins {
     /// The index of the entry; a larger one is newer.
     pub at: u64,
     /// The last stamp at that time.
     pub stamp: Stamp,
+    /// The range's keyspace.
+    pub keyspace: KeyspaceId,
+    /// Its keys at that time.
+    pub span: KeySpan,
+    /// Its epoch at that time.
+    pub epoch: Epoch,
     /// The origins.
     pub list: Vec<Origin>,
 }

@@ -2,13 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use latitude_types::{Generation, RangeId};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
+use crate::child;
 use crate::creation::Creation;
 use crate::group::Group;
+
+/// How long the request for a child's first vote waits for the replica.
+const OPENED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The replicas of a node, by range. Cheap to clone; clones share the registry.
 #[derive(Clone, Default)]
@@ -16,6 +23,7 @@ pub struct Registry {
     groups: Arc<RwLock<BTreeMap<RangeId, Group>>>,
     /// Replicas that snapshots are to create here.
     expected: Arc<RwLock<BTreeMap<RangeId, Creation>>>,
+    inserted: Arc<Notify>,
 }
 
 /// Why a message reached no replica.
@@ -32,7 +40,20 @@ pub enum DispatchError {
 impl Registry {
     /// Adds a replica; returns the previous one of its range, if there is one.
     pub fn insert(&self, group: Group) -> Option<Group> {
-        self.write().insert(group.range(), group)
+        let before = self.write().insert(group.range(), group);
+        self.inserted.notify_waiters();
+        before
+    }
+
+    /// Calls `find` now and after each new replica, until it finds something.
+    pub async fn wait_for<T>(&self, find: impl Fn() -> Option<T>) -> T {
+        loop {
+            let inserted = self.inserted.notified();
+            match find() {
+                Some(found) => return found,
+                None => inserted.await,
+            }
+        }
     }
 
     /// Removes a replica.
@@ -91,6 +112,16 @@ impl Registry {
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let answer = match group {
             Some(group) => group.handle(body).map_err(failed)?.boxed(),
+            None if child::asks_first_vote(generation, body) => {
+                let (registry, body) = (self.clone(), body.to_vec());
+                async move {
+                    let find = || {
+                        registry.get(range).filter(|group| group.replica().generation == generation)
+                    };
+                    timeout(OPENED_WITHIN, registry.wait_for(find)).await?.handle(&body)?.await
+                }
+                .boxed()
+            }
             None => {
                 let expected = self.expected.read().expect("nothing panics while it holds this");
                 let made =

@@ -40,6 +40,7 @@ pub(crate) use header::Header;
 pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
+use crate::bases::Bases;
 use crate::wire;
 
 /// The size of a chunk, unless a single row is larger: an eighth of a second's worth, within these limits.
@@ -140,6 +141,7 @@ pub struct Snapshots {
     /// Held by the one running transfer from this node.
     pub(crate) outgoing: Arc<Semaphore>,
     pub(crate) pace: Arc<Pace>,
+    bases: Bases,
     /// Numbers sets and transfers.
     next: Arc<AtomicU64>,
 }
@@ -169,11 +171,17 @@ impl Snapshots {
         Ok(Self {
             settings,
             stats: Arc::default(),
+            bases: Bases::default(),
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })
+    }
+
+    /// The bases that snapshots create and replace.
+    pub fn bases(&self) -> &Bases {
+        &self.bases
     }
 
     /// The counts.

@@ -105,6 +105,12 @@ pub(crate) struct VoteBody {
     leadership_transfer: bool,
 }
 
+impl VoteBody {
+    pub(crate) fn term(&self) -> u64 {
+        self.vote.term
+    }
+}
+
 impl From<types::LeaderToken> for Vote {
     /// The vote of a replica that has won the election.
     fn from(leadership: types::LeaderToken) -> Self {

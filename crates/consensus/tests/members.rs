@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::{Cluster, Expecting, RANGE, replica, written};
-use latitude_consensus::{LeaderToken, SnapshotSettings, Step};
-use latitude_storage::{Column, Engine, View, key};
-use latitude_types::{Generation, NodeId, ReplicaId};
+use latitude_consensus::{Bases, LeaderToken, SnapshotSettings, Step};
+use latitude_storage::{Batch, Column, Engine, View, key};
+use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
 
 const WAIT: Duration = Duration::from_secs(10);
 const SMALL: SnapshotSettings =
@@ -110,6 +110,25 @@ async fn a_new_replica_survives_the_loss_of_power_at_every_step() {
             cluster.applied_everywhere(read).await;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn m30_a_replica_is_not_made_while_another_base_has_its_keys() {
+    let (mut cluster, token) = cluster().await;
+    fill(&cluster, 1, token, "key", 5).await;
+    let expecting = cluster.expect(NEW);
+    let (mut parent, _) = Bases::read(&*cluster.node(1).engine, RANGE).expect("it is there");
+    parent.id = RangeId(2);
+    let mut batch = Batch::new();
+    batch.put(Column::Node, key::node::replica(parent.id), vec![0, 0, 0, 1]);
+    batch.put(Column::Base, key::local::meta(parent.id), parent.encode());
+    expecting.powered.engine.write(batch).expect("there is room");
+    let refused = cluster.group(1).make_replica(token, NEW).await.expect_err("INV-10");
+    assert!(refused.to_string().contains("r2 here still has its keys"), "{refused}");
+    let mut batch = Batch::new();
+    batch.delete(Column::Node, key::node::replica(parent.id));
+    expecting.powered.engine.write(batch).expect("there is room");
+    make(&mut cluster, token, expecting).await;
 }
 
 #[tokio::test(start_paused = true)]

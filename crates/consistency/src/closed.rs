@@ -5,8 +5,8 @@
 //!   any replica:          applied ≥ L  ⇒  every entry stamped ≤ c is in what it has applied
 //! ```
 //!
-//! INV-4: (L, c) is published only if c is below every commit timestamp that was given and is not in the log at L, the
-//! range is not frozen below c, and a quorum of the effective configuration answered, without a higher vote,
+//! INV-4: (L, c) is published only if c is below every commit timestamp that was given and is not in the log at L,
+//! and a quorum of the effective configuration answered, without a higher vote,
 //! messages of the leader's vote that were sent when its clock was at c. Quorums intersect and clocks only
 //! rise, so every later leader timestamps above c: this assumes nothing about clock skew. An applied commit timestamp
 //! is closed by itself, because commit timestamps rise in a log (INV-3).
@@ -97,11 +97,6 @@ pub fn closed_up_to(last_stamp: Stamp, closed: Option<Closed>) -> Stamp {
     // Every commit timestamp with this time, of any node, is below the commit timestamps of later leaders.
     let end = closed.map(|closed| Stamp { time: closed.time, node: NodeId(u32::MAX) });
     last_stamp.max(end.unwrap_or(Stamp::ZERO))
-}
-
-/// Whether a leader may close up to `time` in a range frozen at `freeze` (pitfall 14).
-pub fn may_close(time: Timestamp, freeze: Option<Timestamp>) -> bool {
-    freeze.is_none_or(|freeze| time <= freeze)
 }
 
 /// The largest possible staleness of an answer.
@@ -202,13 +197,6 @@ mod tests {
         assert!(closed_up_to(stamp(9), Some(closed(1, 8, 0))) == stamp(9));
         let up_to = closed_up_to(stamp(9), Some(closed(1, 12, 0)));
         assert!(up_to >= stamp(12) && up_to < stamp(13));
-    }
-
-    /// Pitfall 14.
-    #[test]
-    fn a_frozen_range_closes_nothing_above_its_freeze() {
-        assert!(may_close(Timestamp(9), None) && may_close(Timestamp(9), Some(Timestamp(9))));
-        assert!(!may_close(Timestamp(10), Some(Timestamp(9))));
     }
 
     /// Pitfall 28.

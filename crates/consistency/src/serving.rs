@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use latitude_types::{Stamp, Timestamp};
+use latitude_types::Stamp;
 
 use crate::closed::{Closed, closed_up_to};
 
@@ -62,16 +62,12 @@ impl Known {
     }
 }
 
-/// Whether a range answers strict reads: not after its replica has applied that it is frozen for a merge,
-/// because its left neighbour may have taken it over and accepted writes since (pitfall B10).
-pub fn answers_strict_reads(freeze: Option<Timestamp>) -> bool {
-    freeze.is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use latitude_types::NodeId;
     use proptest::prelude::*;
+
+    use latitude_types::Timestamp;
 
     use super::*;
     use crate::closed::{ClosedTimes, LogPlace};
@@ -147,12 +143,5 @@ mod tests {
             SequentialRead::Stale
         );
         assert_eq!(known(Some(ms(10))).sequential_read(stamp(3), Some(ms(10))), answer);
-    }
-
-    /// Pitfall B10.
-    #[test]
-    fn b10_a_frozen_range_answers_no_strict_read() {
-        assert!(answers_strict_reads(None));
-        assert!(!answers_strict_reads(Some(Timestamp(9))));
     }
 }

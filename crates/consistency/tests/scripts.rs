@@ -10,7 +10,7 @@ use std::time::Duration;
 use latitude_consistency::{
     Closed, ClosedTimes, KeyspaceLevels, Known, LogPlace, NextRound, Operation, Origin,
     OriginStatus, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds, SequentialRead, check_id_age,
-    local_id_may_be_dropped, log_id_may_be_dropped, may_close, plan, staleness,
+    local_id_may_be_dropped, log_id_may_be_dropped, plan, staleness,
 };
 use latitude_types::{Level, NodeId, Stamp, Timestamp};
 
@@ -53,12 +53,7 @@ enum Command {
         #[arg(key, optional)]
         asked: u64,
     },
-    /// Whether a leader may close a time in a range frozen at another.
-    Close {
-        time: u64,
-        #[arg(key)]
-        freeze: Option<u64>,
-    },
+
     /// A sequential read of a session that stands at a time, on the monotonic clock `now`.
     Serve {
         #[arg(key, optional)]
@@ -189,10 +184,7 @@ impl goldenscript::Runner for Runner {
                 time: ms(*closed),
                 asked: Duration::from_millis(*asked),
             }),
-            Command::Close { time, freeze } => {
-                let may = may_close(ms(*time), freeze.map(ms));
-                writeln!(out, "{}", if may { "closed" } else { "not closed" })?;
-            }
+
             Command::Serve { stood, now, max_staleness } => {
                 let closed = self.times.reached(self.applied);
                 let last_stamp = self.last_stamp;

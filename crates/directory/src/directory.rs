@@ -1,6 +1,7 @@
 //! All records together, and questions to them.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use latitude_types::{Epoch, Error, Key, KeySpan, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
@@ -21,6 +22,8 @@ pub struct Directory {
     /// The ranges of active keyspaces and the meta range.
     ranges: BTreeMap<RangeId, Arc<RangeRecord>>,
     by_key: BTreeMap<KeyspaceId, BTreeMap<Vec<u8>, RangeId>>,
+    /// The span and epoch that the rows have, of ranges that have split since they were created.
+    created: BTreeMap<RangeId, (KeySpan, Epoch)>,
     /// Whether the meta range's record is a row of the meta range: from its first change on.
     has_meta_row: bool,
     /// The rows that are no records, as they are.
@@ -69,7 +72,7 @@ impl Directory {
             } else if starts(key::RANGE) {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
-            } else if starts(key::NEXT) {
+            } else if starts(key::NEXT) || row == key::SPLITS.as_bytes() {
                 // A record that a later version wrote allows nothing here.
                 if starts(key::USER) {
                     if let Ok(user) = User::decode(value) {
@@ -95,14 +98,49 @@ impl Directory {
             .filter(|k| k.state == KeyspaceState::Active)
             .cloned()
             .collect();
-        for keyspace in active {
-            for id in &keyspace.ranges {
-                if let Some(range) = ranges.remove(id) {
-                    directory.add_range(range);
-                }
+        for id in active.iter().flat_map(|keyspace| &keyspace.ranges) {
+            if let Some(range) = ranges.remove(id) {
+                directory.add_range(range);
             }
         }
+        for child in ranges.into_values().filter(|range| range.epoch > Epoch(1)) {
+            if active.iter().any(|keyspace| keyspace.id == child.keyspace) {
+                directory.add_range(child);
+            }
+        }
+        directory.shrink_parents();
         Ok(directory)
+    }
+
+    /// Ends each range where the next one begins. A split writes only the child's record, so no key is ever without a
+    /// range. The range after a parent is its latest child, which was created with the parent's epoch.
+    fn shrink_parents(&mut self) {
+        for starts in self.by_key.values() {
+            for (id, (end, next)) in starts.values().zip(starts.iter().skip(1)) {
+                let epoch = self.ranges[next].epoch;
+                let Some(parent) = self.ranges.get_mut(id).filter(|range| range.span.contains(end))
+                else {
+                    continue;
+                };
+                let Some(span) = KeySpan::new(parent.span.start(), Some(end)) else { continue };
+                self.created.insert(*id, (parent.span.clone(), parent.epoch));
+                let parent = Arc::make_mut(parent);
+                (parent.span, parent.epoch) = (span, epoch);
+            }
+        }
+    }
+
+    /// The row of a range's record. It keeps the span and epoch that the range was created with.
+    pub fn row_of(&self, range: &RangeRecord) -> Vec<u8> {
+        match self.created.get(&range.id).cloned() {
+            Some((span, epoch)) => RangeRecord { span, epoch, ..range.clone() }.encode(),
+            None => range.encode(),
+        }
+    }
+
+    /// Whether the row that precedes the first split is written.
+    pub fn has_splits(&self) -> bool {
+        self.note(&key::splits()).is_some()
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -123,7 +161,7 @@ impl Directory {
         let keyspaces = self.keyspaces.values();
         let keyspaces = keyspaces.map(|of| row(key::keyspace(&of.name), of.encode()));
         let ranges = self.ranges.values().filter(|of| of.id != RangeId::META || self.has_meta_row);
-        let ranges = ranges.map(|of| row(key::range(of.id), of.encode()));
+        let ranges = ranges.map(|of| row(key::range(of.id), self.row_of(of)));
         let notes = self.notes.iter().map(|(key, value)| (key.clone(), value.clone()));
         nodes.chain(keyspaces).chain(ranges).chain(notes).collect()
     }
@@ -181,7 +219,7 @@ impl Directory {
 
     /// A range's record as the meta range has it; `None`: it has none.
     pub fn stored(&self, range: &RangeRecord) -> Option<Vec<u8>> {
-        (range.id != RangeId::META || self.has_meta_row).then(|| range.encode())
+        (range.id != RangeId::META || self.has_meta_row).then(|| self.row_of(range))
     }
 
     /// The node bound to a store.
@@ -254,11 +292,14 @@ impl Directory {
         keyspace: KeyspaceId,
         span: &'a KeySpan,
     ) -> impl DoubleEndedIterator<Item = &'a Arc<RangeRecord>> {
+        let first =
+            self.range_at(keyspace, span.start()).map_or(span.start(), |range| range.span.start());
+        let bounds = (Bound::Included(first), span.end().map_or(Bound::Unbounded, Bound::Excluded));
         self.by_key
             .get(&keyspace)
             .into_iter()
-            .flat_map(BTreeMap::values)
-            .filter_map(|id| self.ranges.get(id))
+            .flat_map(move |starts| starts.range::<[u8], _>(bounds))
+            .filter_map(|(_, id)| self.ranges.get(id))
             .filter(move |range| range.span.intersection(span).is_some())
     }
 

@@ -25,8 +25,10 @@ pub const CHANGES_LEVEL: u32 = 2;
 /// The feature level from which on nodes find the meta range by the record of it that the meta range has.
 pub const META_LEVEL: u32 = 3;
 
+/// The feature level from which on nodes apply splits.
+pub const SPLIT_LEVEL: u32 = 4;
 /// The highest feature level that this version knows.
-pub const LEVEL: u32 = META_LEVEL;
+pub const LEVEL: u32 = SPLIT_LEVEL;
 
 /// A field that version 3 lacks, in a record without a version, as a node's own store has some: no byte, and an error
 /// if there is something to say.
@@ -136,6 +138,7 @@ pub(crate) mod tests {
     use latitude_types::{Epoch, KeySpan, KeyspaceId, Level, NodeId, RangeId, StoreId};
 
     use super::*;
+    use crate::Directory;
     use crate::change::Placement;
     use crate::change::tests::{nodes, replicas};
     use crate::record::{Address, KeyspaceState, RegionReplicas};
@@ -200,6 +203,59 @@ pub(crate) mod tests {
             "030307070707070707070707070707070707026575016103683a310102757303673a32"
         );
         assert_eq!(NodeRecord::decode(&node.encode()), Ok(node));
+    }
+
+    #[test]
+    fn the_row_of_a_child_shrinks_its_parent_and_the_row_of_the_parent_stays() {
+        let created = |id, epoch, start: &str, end: &str| RangeRecord {
+            id: RangeId(id),
+            epoch: Epoch(epoch),
+            span: KeySpan::new(start.as_bytes(), Some(end.as_bytes())).unwrap(),
+            ..range()
+        };
+        let records = [
+            created(7, 1, "a", "z"),
+            created(8, 2, "m", "z"),
+            created(9, 3, "g", "m"),
+            created(10, 3, "t", "z"),
+        ];
+        let of_dropped = RangeRecord { keyspace: KeyspaceId(17), ..created(11, 2, "m", "z") };
+        let mut rows: Vec<_> = records
+            .iter()
+            .chain([&of_dropped])
+            .map(|record| (key::range(record.id), record.encode()))
+            .collect();
+        rows.extend([
+            (key::keyspace("things"), keyspace().encode()),
+            (key::splits(), b"true".to_vec()),
+        ]);
+        let meta = RangeRecord { id: RangeId::META, keyspace: KeyspaceId::META, ..range() };
+        let directory = Directory::from_rows(
+            5,
+            meta.clone(),
+            rows.iter().map(|(key, row)| (key.as_bytes(), &row[..])),
+        )
+        .unwrap();
+        let span = KeySpan::new(b"b", None).unwrap();
+        let found = directory
+            .ranges_in(KeyspaceId(16), &span)
+            .map(|of| format!("{} {} {}", of.id, of.epoch.0, of.span));
+        assert_eq!(
+            found.collect::<Vec<_>>(),
+            ["r7 3 [a, g)", "r9 3 [g, m)", "r8 3 [m, t)", "r10 3 [t, z)"]
+        );
+        assert_eq!(directory.range(of_dropped.id), None);
+        for record in records {
+            assert_eq!(
+                directory.stored(directory.range(record.id).unwrap()),
+                Some(record.encode())
+            );
+        }
+        let rows = directory.rows();
+        assert_eq!(
+            Directory::from_rows(5, meta, rows.iter().map(|(key, row)| (&key[..], &row[..]))),
+            Ok(directory)
+        );
     }
 
     #[test]

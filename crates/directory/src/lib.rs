@@ -31,7 +31,7 @@ mod users;
 
 pub use change::{Change, ChangeError, Members, Placement};
 pub use directory::{Directory, DirectoryError};
-pub use format::{CHANGES_LEVEL, LEVEL, META_LEVEL};
+pub use format::{CHANGES_LEVEL, LEVEL, META_LEVEL, SPLIT_LEVEL};
 pub use moves::{Ending, Move, Stage};
 pub use record::{
     Address, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, NodeState, RangeRecord,

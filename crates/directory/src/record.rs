@@ -41,6 +41,14 @@ pub mod key {
         make(NEXT, counter.name())
     }
 
+    pub(crate) const SPLITS: &str = "feature/splits";
+
+    /// Of the row that precedes a cluster's first split. An older version would delete the replicas of ranges that
+    /// their keyspace did not begin with. It reads no directory with this row.
+    pub fn splits() -> Key {
+        make(SPLITS, "")
+    }
+
     // The keys below begin like the counters, because every version reads past those.
 
     /// Of the number that a store's node has been given.

@@ -28,6 +28,7 @@ mod followers;
 mod frontier;
 mod members;
 mod silences;
+mod spans;
 mod visible;
 mod watermarks;
 
@@ -36,5 +37,6 @@ pub use followers::{Followers, Told};
 pub use frontier::Frontier;
 pub use members::Members;
 pub use silences::Silences;
+pub use spans::Spans;
 pub use visible::{Unmet, Visible};
 pub use watermarks::Watermarks;

@@ -70,6 +70,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/latitude.v1.Admin/TransferLeader", Door::Admin),
     ("/latitude.v1.Admin/MoveReplica", Door::Admin),
     ("/latitude.v1.Admin/CancelMove", Door::Admin),
+    ("/latitude.v1.Admin/SplitRange", Door::Admin),
     ("/latitude.v1.Admin/SetRebalancer", Door::Admin),
     ("/latitude.v1.Admin/SetNode", Door::Admin),
     ("/latitude.v1.Admin/SetUser", Door::Admin),

@@ -162,7 +162,7 @@ pub(crate) async fn create_keyspace(
     publish(shared, &record, deadline).await?;
     let served = wait_until_served(shared, &record.name, deadline).await;
     served.map_err(|error| done_but("the keyspace is created, and not served yet", error))?;
-    Ok(v1::CreateKeyspaceReply { keyspace: Some(keyspace_status(&record)) })
+    Ok(v1::CreateKeyspaceReply { keyspace: Some(keyspace_status(shared, &record)) })
 }
 
 /// The error of a command whose effect is there, and not all that follows from it.
@@ -366,8 +366,8 @@ pub(crate) async fn drop_keyspace(
         }
     }
     // Their records are of no more use; what is left of them is garbage, not data.
-    try_join_all(keyspace.ranges.iter().map(|range| {
-        let key = Bytes::copy_from_slice(directory_key::range(*range).as_bytes());
+    try_join_all(directory.ranges_in(keyspace.id, &KeySpan::all()).map(|range| {
+        let key = Bytes::copy_from_slice(directory_key::range(range.id).as_bytes());
         let delete = v1::Delete { key, ..v1::Delete::default() };
         router::execute_meta(shared, v1::command::Operation::Delete(delete), deadline)
     }))
@@ -382,16 +382,20 @@ pub(crate) fn list_keyspaces(shared: &Shared) -> Result<v1::ListKeyspacesReply, 
     shared.node()?;
     let directory = shared.catalog.current();
     Ok(v1::ListKeyspacesReply {
-        keyspaces: directory.keyspaces().map(|keyspace| keyspace_status(keyspace)).collect(),
+        keyspaces: directory
+            .keyspaces()
+            .map(|keyspace| keyspace_status(shared, keyspace))
+            .collect(),
     })
 }
 
-fn keyspace_status(record: &KeyspaceRecord) -> v1::KeyspaceStatus {
+fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
+    let ranges = shared.catalog.current().ranges_in(record.id, &KeySpan::all()).count();
     v1::KeyspaceStatus {
         keyspace_id: record.id.0,
         name: record.name.clone(),
         r#type: typed::value_type_to_wire(record.value_type),
-        ranges: record.ranges.len() as u32,
+        ranges: ranges as u32,
         place: record.place.iter().map(to_wire).collect(),
         learners: record.learners.iter().map(to_wire).collect(),
         log_only: record.log_only,

@@ -124,7 +124,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// Whether the log of a range says of its replicas what the record does.
-fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
+pub(crate) fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
     if record.next().is_some() || !record.leaving().is_empty() {
         return false;
     }
@@ -218,6 +218,10 @@ impl Changing {
         }
         let configuration = Arc::clone(&handle.group.configuration().borrow());
         let origins = Arc::clone(&handle.group.origins().borrow());
+        if origins.epoch > record.epoch {
+            // A node that left now would learn from the directory that the child's keys have left it too.
+            return Vec::new();
+        }
         let mut begun = self.ask(shared, handle, record, &configuration);
         let (desired, actual) =
             self.compare(shared, handle, directory, record, &configuration, &origins);

@@ -66,6 +66,7 @@ mod router;
 mod serve;
 mod service;
 mod shared;
+mod split;
 mod succession;
 mod typed;
 mod unsent;

@@ -14,7 +14,7 @@ use crate::shared::Shared;
 /// What this node's store holds.
 pub(crate) fn own(shared: &Shared) -> LoadAnswer {
     let size = |handle: crate::range_handle::RangeHandle| {
-        let rows = key::base::value_span(handle.record.keyspace, &handle.record.span);
+        let rows = key::base::value_span(handle.record.keyspace, &handle.group.span());
         let bytes = shared.engine.size_of(Column::Base, &rows);
         RangeLoad { range_id: handle.id().0, bytes }
     };

@@ -24,6 +24,7 @@ mod freshness;
 #[cfg(test)]
 mod fuzz;
 mod keeper;
+mod keys;
 mod logs;
 mod marks;
 mod report;
@@ -40,23 +41,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use latitude_consensus::{Committer, Origins};
-use latitude_gossip::{Followers, Frontier, Unmet, Visible, Watermarks};
+use latitude_consensus::{Bases, Committer, Origins};
+use latitude_gossip::{Followers, Frontier, Spans, Unmet, Visible, Watermarks};
 use latitude_probe::Plant;
 use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    Error, KeySpan, NodeId, OperationId, Past, Positions, RangeId, Reason, Timestamp,
+    Error, KeySpan, KeyspaceId, NodeId, OperationId, Past, Positions, RangeId, Reason, Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
+use self::keys::{Owner, Unclaimed};
 use crate::clock_keeper::Clock;
 use crate::config::Limits;
+use crate::request::RoutingKey;
 use crate::shared::NO_PANIC;
 
-pub(crate) use causes::{behind_told, follow_base, has_logs, keep as keep_showing, unmet_logs};
+pub(crate) use causes::{
+    behind_told, demand_of, follow_base, has_logs, keep as keep_showing, unmet_logs,
+};
 pub(crate) use folder::Folder;
 pub(crate) use keeper::keep as keep_little;
 pub use marks::LocalMarks;
@@ -113,6 +118,12 @@ struct State {
     marks: Watermarks,
     visible: Visible,
     overlays: BTreeMap<RangeId, Overlay>,
+    /// The keys of each range here.
+    keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
+    /// The same by key, and the gaps.
+    owners: Spans<Owner>,
+    /// How often a range here has shrunk.
+    splits: u64,
     /// What was told last of each range's base.
     folded: BTreeMap<RangeId, Arc<Origins>>,
     /// Ranges whose replicas here take no part in streams yet: this node is to be an origin there, or to lead.
@@ -127,14 +138,15 @@ struct State {
     standing: standing::Standing,
     /// What others have told of this node's stream.
     followers: Followers,
+    /// The keys of the ranges that each of them has reported on.
+    followed: BTreeMap<NodeId, Arc<Spans<RangeId>>>,
     /// As of when others' streams are known here.
     fresh: freshness::Fresh,
     /// Of this node's own writes in a range the store has what is positioned above this.
     own_above: BTreeMap<RangeId, Timestamp>,
     /// An origin keeps of a range only what is positioned above this, it has said.
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
-    /// Deltas found at the start, of ranges whose replicas are not open yet.
-    unclaimed: BTreeMap<RangeId, Vec<Arc<Delta>>>,
+    unclaimed: Unclaimed,
     /// Where the rows of streams begin in the store.
     kept: keeper::Kept,
     /// The position of this node's last local write.
@@ -158,9 +170,9 @@ impl Local {
         limits: &Limits,
         folded_after: Histogram,
     ) -> Result<(Self, Folder), String> {
-        let mut unclaimed: BTreeMap<RangeId, Vec<Arc<Delta>>> = BTreeMap::new();
+        let mut unclaimed = Unclaimed::default();
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
-        let mut kept = keeper::Kept::default();
+
         let everything = key::stream::everything();
         for row in engine.scan(Column::Stream, everything.into()) {
             let (_, row) = row.map_err(|error| error.to_string())?;
@@ -169,18 +181,25 @@ impl Local {
                 last_write = last_write.max(delta.position);
                 own_bytes += row.len();
             }
-            kept.expect(delta.origin, delta.range, delta.position);
-            unclaimed.entry(delta.range).or_default().push(Arc::new(delta));
+            unclaimed.insert(Arc::new(delta));
+        }
+        let mut owners = Spans::default();
+        for gap in Bases::gaps(&*engine).map_err(|error| error.to_string())? {
+            let own_above = Some(folded_of(&gap.origins, node));
+            owners.set(gap.keyspace, &gap.span, Owner::Gap { own_above, marks: Vec::new() });
         }
         // What a store shows when it is opened is durable, and the clock is above all of it.
         let (mut frontier, mut visible) = (Frontier::default(), Visible::default());
         visible.show_own(node, frontier.lift(clock.hybrid().peek()));
-        let state = State {
+        let mut state = State {
             frontier,
             queue: Vec::new(),
             marks: Watermarks::default(),
             visible,
             overlays: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            owners,
+            splits: 0,
             folded: BTreeMap::new(),
             apart: BTreeSet::new(),
             removed: BTreeSet::new(),
@@ -188,15 +207,17 @@ impl Local {
             cut_off: BTreeSet::new(),
             standing: standing::Standing::load(&*engine, node)?,
             followers: Followers::default(),
+            followed: BTreeMap::new(),
             fresh: freshness::Fresh::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
             refused_below: BTreeMap::new(),
             unclaimed,
-            kept,
+            kept: keeper::Kept::default(),
             last_write,
             own_bytes,
             active: None,
         };
+        state.count_gaps();
         let (needs, folder) = mpsc::unbounded_channel();
         let inner = Inner {
             node,
@@ -225,9 +246,11 @@ impl Local {
     ///
     /// [`Local::know_members`] was called for it, and no client can write to it yet.
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
-        self.state().apart.insert(range);
+        let mut state = self.state();
+        state.claim(range, origins.keyspace, &origins.span);
+        state.apart.insert(range);
         if is_new || self.is_among(origins) {
-            self.take_part(range, origins);
+            self.take_part(&mut state, range, origins);
         }
     }
 
@@ -242,23 +265,22 @@ impl Local {
 
     /// This node leads the range, and is to fold what its origins take.
     pub(crate) fn lead(&self, range: RangeId, origins: &Arc<Origins>) {
-        if self.state().apart.contains(&range) {
-            self.take_part(range, origins);
-        }
+        self.take_part(&mut self.state(), range, origins);
     }
 
     /// Begins to hold and to show the local writes of a range.
-    fn take_part(&self, range: RangeId, origins: &Arc<Origins>) {
+    fn take_part(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
         let here = self.inner.node;
-        let mut state = self.state();
-        let State {
-            overlays, visible, unclaimed, folded, kept, last_write, apart, removed, ..
-        } = &mut *state;
-        if !apart.remove(&range) {
+        if !state.apart.remove(&range) {
             return;
         }
+        origins.span.end().into_iter().for_each(|end| state.shrink(range, end));
+        let State { overlays, visible, unclaimed, folded, kept, last_write, removed, keys, .. } =
+            state;
         let overlay = overlays.entry(range).or_default();
-        for delta in unclaimed.remove(&range).unwrap_or_default() {
+        let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
+        for delta in claimed.unwrap_or_default() {
+            kept.stored(delta.origin, range, delta.position);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
             if !is_known && delta.admitted <= origins.stamp {
                 // Its origin was removed: the base has it.
@@ -273,19 +295,16 @@ impl Local {
         // What this node takes in it comes after all that it has taken so far.
         kept.expect(here, range, last_write.next());
         folded.remove(&range);
-        drop(state);
-        self.folded(range, origins);
+        self.fold(state, range, origins);
         // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
         // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
-        let mut state = self.state();
-        let State { marks, standing, .. } = &mut *state;
+        let State { marks, standing, .. } = state;
         for (origin, noted) in standing.take_former(range) {
             let folded = marks.of(range, origin).unwrap_or_default();
             marks.lift(range, origin, folded, noted);
         }
         // What an earlier life has dropped is folded.
         state.keep_own_above(range, folded_of(origins, here));
-        drop(state);
         self.tell();
     }
 
@@ -296,7 +315,9 @@ impl Local {
         match Reader::new(range, &*self.inner.engine) {
             Ok(base) => {
                 let folded = folded_of(&base.meta().origins, self.inner.node);
-                self.state().keep_own_above(range, folded);
+                let mut state = self.state();
+                state.claim(range, base.meta().keyspace, &base.meta().span);
+                state.keep_own_above(range, folded);
                 self.tell();
             }
             Err(error) => {
@@ -311,7 +332,7 @@ impl Local {
         state.overlays.remove(&range);
         state.apart.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
-        state.unclaimed.remove(&range);
+        state.release(range);
         state.folded.remove(&range);
         state.marks.forget(range);
         state.visible.forget(range);
@@ -328,23 +349,23 @@ impl Local {
         self.tell();
     }
 
-    /// Deltas that were found at the start and are of none of these ranges will never be claimed.
-    pub(crate) fn give_up_all_but(&self, may_open: impl Fn(RangeId) -> bool) {
-        self.state().unclaimed.retain(|range, _| may_open(*range));
-    }
-
     /// The base of a range has folded so far; every later snapshot shows it.
     ///
     /// Called by the task that follows the base, and before anything is concluded from which origins there are: an
     /// answer that follows an origin's admission must not be given without it (pitfall 12).
     pub(crate) fn folded(&self, range: RangeId, origins: &Arc<Origins>) {
         let mut state = self.state();
-        let State { overlays, marks, visible, folded, standing, stopped, apart, removed, .. } =
-            &mut *state;
-        if apart.contains(&range) && self.is_among(origins) {
-            drop(state);
-            return self.take_part(range, origins);
+        match state.apart.contains(&range) && self.is_among(origins) {
+            true => self.take_part(&mut state, range, origins),
+            false => self.fold(&mut state, range, origins),
         }
+    }
+
+    fn fold(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
+        if let Some(end) = origins.span.end() {
+            state.shrink(range, end);
+        }
+        let State { overlays, marks, visible, folded, standing, stopped, removed, .. } = state;
         let Some(overlay) = overlays.get_mut(&range) else { return };
         // A late report brings nothing new; and an origin that has stopped must not seem to go on.
         if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
@@ -374,7 +395,6 @@ impl Local {
                 self.inner.sealing.notify_one();
             }
         }
-        drop(state);
         self.tell();
     }
 
@@ -464,6 +484,7 @@ impl Local {
     pub(crate) fn own_unfolded(
         &self,
         range: RangeId,
+        span: &KeySpan,
         origins: &[Origin],
         own: &Positions,
     ) -> Option<NodeId> {
@@ -477,7 +498,9 @@ impl Local {
         behind.peek()?;
         let state = self.state();
         let first = behind.peek().map(|origin| origin.node);
-        let Some(overlay) = state.overlays.get(&range) else { return first };
+        // After a later split the overlay lacks deltas of that base's keys.
+        let is_same = state.keys.get(&range).is_some_and(|(_, now)| now == span);
+        let Some(overlay) = state.overlays.get(&range).filter(|_| is_same) else { return first };
         let here = self.inner.node;
         behind
             .find(|origin| {
@@ -492,23 +515,26 @@ impl Local {
             .map(|origin| origin.node)
     }
 
-    /// Up to where this node has taken local writes of these keys that a base which has folded so far lacks: of those
-    /// that are durable, and may be acknowledged.
+    /// Up to where this node has taken local writes of these keys that the base may lack: of those that are durable,
+    /// and may be acknowledged.
     pub(crate) fn own_beside(
         &self,
-        range: RangeId,
-        origins: &[Origin],
+        keyspace: KeyspaceId,
+        at: RoutingKey<'_>,
         span: impl FnOnce() -> KeySpan,
     ) -> Option<Timestamp> {
         let state = self.state();
         let own = self.inner.node;
+        let Owner::Range(range) = *state.owner(keyspace, at)? else {
+            return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
+        };
         // Nearly always there is none.
         state.overlays.get(&range)?.first_of(own)?;
         let durable = |origin| match origin == own {
             true => state.frontier.durable(),
             false => Timestamp::ZERO,
         };
-        let unfolded = state.shown(range, &span(), durable).unfolded(origins);
+        let unfolded = state.shown(range, &span(), durable).unfolded(state.folded.get(&range)?);
         unfolded.get(&own).map(|(_, highest)| *highest)
     }
 

@@ -32,8 +32,9 @@ pub(crate) async fn write_record(
     known: &RangeRecord,
     record: &RangeRecord,
 ) -> Result<(), Error> {
-    let stored = shared.catalog.current().stored(known);
-    swap(shared, &directory_key::range(known.id), stored, record.encode()).await
+    let directory = shared.catalog.current();
+    swap(shared, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
+        .await
 }
 
 /// The same for a node's record.

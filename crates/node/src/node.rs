@@ -429,6 +429,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(closing::keep(Arc::clone(shared)));
     tokio::spawn(balancer::keep(Arc::clone(shared)));
     tokio::spawn(controller::keep(Arc::clone(shared)));
+    tokio::spawn(crate::split::keep(Arc::clone(shared)));
     tokio::spawn(planner::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::announce(Arc::clone(shared)));

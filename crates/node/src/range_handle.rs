@@ -2,12 +2,11 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{Group, LogPosition, ReadError, Role};
-use latitude_consistency::may_close;
+
 use latitude_directory::RangeRecord;
 use latitude_probe::{Mark, Plant};
 use latitude_rpc::pb::v1::{self, Proof};
@@ -29,7 +28,7 @@ const _: () = assert!(size_of::<RangeHandle>() == size_of::<usize>());
 
 /// What the handles of a replica share.
 pub(crate) struct RangeParts {
-    /// As it was when the replica was opened: its replicas may be others by now.
+    /// As it was when the replica was opened: its replicas, span and epoch may be others by now.
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
     pub(crate) proposer: Proposer,
@@ -190,18 +189,7 @@ impl RangeHandle {
         self.applied(index).await?;
         // Committed, so it is in the log of every later leader; and at or above all that was to be closed.
         let (at, _) = self.group.applied_position();
-        if may_close(section.time, self.group.freeze()) {
-            Ok((at, section.time))
-        } else {
-            Err(self.frozen())
-        }
-    }
-
-    /// The error of a request to a range that is frozen for a merge.
-    pub(crate) fn frozen(&self) -> Error {
-        let message =
-            format!("range {} is frozen for a moment, to be merged: try again", self.id());
-        Error::new(Reason::RangeFrozen, message).retry_after(Duration::from_millis(50))
+        Ok((at, section.time))
     }
 
     fn read_error(&self, error: ReadError) -> Error {

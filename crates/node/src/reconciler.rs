@@ -10,14 +10,15 @@
 //! whether one comes much later. Once the replicas of a range have changed, a new one begins with a snapshot.
 //! What an old directory may not change is told in [`replicas`](crate::replicas).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use latitude_consensus::{Birth, Creation, Group, ReadError};
+use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group, ReadError};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::RangeMeta;
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
+use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::closing::{Closing, gone};
 use crate::local;
@@ -25,7 +26,9 @@ use crate::proposer::Proposer;
 use crate::questions::Questions;
 use crate::range_handle::{RangeHandle, RangeParts};
 use crate::replicas::{Replicas, stage_replica};
+use crate::request::RoutingKey;
 use crate::shared::{NO_PANIC, Shared};
+use crate::split;
 
 /// Reconciles whenever the directory changes, for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
@@ -40,6 +43,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => return,
             changed = directory.changed() => if changed.is_err() { return },
             () = shared.reconcile.notified() => {}
+            () = shared.snapshots.bases().divided() => {}
         }
     }
 }
@@ -62,6 +66,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     if let Some(batch) = replicas.begin_to_note(&directory) {
         shared.engine.write(batch).map_err(|error| error.to_string())?;
     }
+    let children = unrecorded(shared, &replicas, &directory);
     let mut all_may_open = directory.version() > 0;
     // What the node knew when it stopped may name another replica of the meta range than its store has. Without that
     // one it might never learn better.
@@ -70,7 +75,10 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     let named = directory
         .replicas_on(node)
         .filter(|(_, record)| own_meta.is_none() || record.id != RangeId::META);
-    for (replica, record) in named.chain(own_meta) {
+
+    let unnamed = children.values().flatten().map(|(replica, record)| (*replica, record));
+    let mut is_synced = false;
+    for (replica, record) in unnamed.chain(named).chain(own_meta) {
         if shared.range(record.id).is_some() || is_quarantined(shared, record.id) {
             continue;
         }
@@ -89,9 +97,12 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
             }
             be_born(shared, &replicas, &directory, replica, record).await?;
         }
-        if shared.registry.expected().iter().any(|expected| expected.range() == record.id) {
-            // It is being made at this moment, and tells when it is there.
-            continue;
+        // A snapshot is making it at this moment, or a split has made it instead.
+        shared.registry.expect_no_more(record.id).await;
+        if replica.generation == CHILD_GENERATION && !is_synced {
+            // The batch of a split is not synced, and Raft relies on the log that it opens.
+            shared.committer.durable().await.map_err(|error| error.to_string())?;
+            is_synced = true;
         }
         open(shared, replica, record).await?;
     }
@@ -100,26 +111,55 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     }
     // An old directory may not know yet what is to be here.
     if directory.version() > 0 && replicas.may_grow_by(&directory) {
-        let is_to_come = |range| {
-            directory.range(range).is_some_and(|record| record.held().any(|r| r.node == node))
+        let may_open = |keyspace, span: &KeySpan| {
+            directory.ranges_in(keyspace, span).any(|record| {
+                replicas.has(record.id) || record.held().any(|held| held.node == node)
+            })
         };
-        let may_open = |range| replicas.has(range) || is_to_come(range);
         shared.local().give_up_all_but(may_open);
+        let is_due = |gap: &RangeMeta| may_open(gap.keyspace, &gap.span);
+        shared
+            .snapshots
+            .bases()
+            .drop_gaps(&*shared.engine, is_due)
+            .await
+            .map_err(|error| error.to_string())?;
     }
     for (range, replica) in replicas.unwanted_in(&directory) {
-        bury(shared, &replicas, &directory, range, replica).await?;
-        if directory.range(range).is_some() {
-            // A later replica of the range may be wanted.
-            shared.reconcile.notify_one();
+        if children.contains_key(&range) {
+            continue;
         }
+        bury(shared, &replicas, &directory, range, replica).await?;
+        // A later replica of the range may be wanted, and its stored local writes may go.
+        shared.reconcile.notify_one();
     }
     Ok(())
 }
 
+/// The children of splits that the store has and the directory lacks, unless their keyspace was dropped. One whose
+/// base cannot be read is neither opened nor deleted.
+fn unrecorded(
+    shared: &Shared,
+    replicas: &Replicas,
+    directory: &Directory,
+) -> BTreeMap<RangeId, Option<(ReplicaId, Arc<RangeRecord>)>> {
+    let child = |(range, replica): (RangeId, ReplicaId)| {
+        let Ok((meta, members)) = Bases::read(&*shared.engine, range) else {
+            return Some((range, None));
+        };
+        Some((range, Some((replica, Arc::new(split::record_of(&meta, &members, directory)?)))))
+    };
+    let unknown = replicas.unknown_to(directory);
+    unknown
+        .filter(|(_, replica)| replica.generation == CHILD_GENERATION)
+        .filter_map(child)
+        .collect()
+}
+
 /// Whether the replicas of a range are the first ones, which make their data themselves. Of later ones the founding
-/// configuration could not be told.
+/// configuration or span could not be told.
 fn is_new(record: &RangeRecord) -> bool {
-    record.next().is_none() && record.next_generation() == Generation(2)
+    record.next().is_none() && record.next_generation() == Generation(2) && record.epoch == Epoch(1)
 }
 
 /// Expects no replica any more that is there by now, or that this directory does not name.
@@ -167,10 +207,11 @@ fn is_quarantined(shared: &Shared, range: RangeId) -> bool {
     shared.quarantined.lock().expect(NO_PANIC).contains_key(&range)
 }
 
-/// A range as it is before its first entry.
+/// A range without entries, as its record describes it.
 fn meta_of(record: &RangeRecord) -> RangeMeta {
     RangeMeta {
         value_type: record.value_type,
+        epoch: record.epoch,
         ..RangeMeta::new(
             record.id,
             record.keyspace,
@@ -301,7 +342,12 @@ async fn open(
         // Here it can be read from now on.
         shared.catalog.is_behind();
     }
-    if record.voters.first() == Some(&replica) {
+    if replica.generation == CHILD_GENERATION {
+        let parent = shared.local().range_at(keyspace, RoutingKey::Below(record.span.start()));
+        if parent.and_then(|parent| shared.range(parent)).is_some_and(|parent| parent.leads()) {
+            group.campaign_after_split().await;
+        }
+    } else if record.voters.first() == Some(&replica) {
         group.campaign_at_birth().await;
     }
     tracing::debug!(range = %record.id, %replica, "replica opened");
@@ -323,13 +369,14 @@ async fn bury(
     shared.registry.remove(range);
     let mut batch = Batch::new();
     shared.local().close_range(range);
-    let rows = if let Some(handle) = handle {
+    if let Some(handle) = handle {
         handle.stop().await;
-        Some(key::base::value_span(handle.record.keyspace, &handle.record.span))
-    } else {
-        let base = latitude_range::Reader::new(range, &*shared.engine);
-        base.ok().map(|base| key::base::value_span(base.meta().keyspace, &base.meta().span))
-    };
+    }
+    // Until the space is reclaimed no other range gets these keys.
+    let _changing = shared.snapshots.bases().lock().await;
+    // By the span in the base: the keys that it has given away are another replica's.
+    let base = latitude_range::Reader::new(range, &*shared.engine);
+    let rows = base.ok().map(|base| key::base::value_span(base.meta().keyspace, &base.meta().span));
     let own = key::local::span_of(range);
     batch.delete_range(Column::Base, own.start, own.end);
     let log = key::log::span_of(range, replica.generation);

@@ -14,6 +14,7 @@
 //! bring it back empty, under an id that has voted. So the store notes the newest directory by which a replica was made
 //! or deleted, in the same batch, and an older one changes nothing. Versions are indexes of the meta range's log, and
 //! numbers of ranges are never used again: what a directory at or above the note lacks was dropped, and for ever.
+//! The exception is the child of a split, whose replicas exist before its record. The reconciler keeps those.
 
 use std::collections::BTreeMap;
 
@@ -71,6 +72,15 @@ impl Replicas {
     /// The replica of the range that is there.
     pub(crate) fn of(&self, range: RangeId) -> Option<ReplicaId> {
         self.stored.get(&range).copied()
+    }
+
+    /// The replicas of ranges for which this directory has no record.
+    pub(crate) fn unknown_to(
+        &self,
+        directory: &Directory,
+    ) -> impl Iterator<Item = (RangeId, ReplicaId)> {
+        let stored = self.stored.iter().map(|(range, replica)| (*range, *replica));
+        stored.filter(|(range, _)| directory.range(*range).is_none())
     }
 
     /// Whether a replica of the range is there.

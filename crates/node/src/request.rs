@@ -288,6 +288,17 @@ pub(crate) enum RoutingKey<'a> {
     Last,
 }
 
+impl RoutingKey<'_> {
+    /// Whether the request begins in a range with these keys.
+    pub(crate) fn is_in(&self, span: &KeySpan) -> bool {
+        match *self {
+            Self::At(key) => span.contains(key),
+            Self::Below(key) => span.start() < key && span.end().is_none_or(|end| key <= end),
+            Self::Last => span.end().is_none(),
+        }
+    }
+}
+
 fn parse_operation(command: &v1::Command, keyspace: &KeyspaceRecord) -> Result<Operation, Error> {
     use v1::command::Operation as Wire;
     match &command.operation {

@@ -5,6 +5,7 @@
 //!                                                └─ no ─▶ NOT_LEADER with a hint, or passed on (search.rs)
 //! ```
 
+mod here;
 mod search;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
+use self::here::serve;
 use self::search::{Next, Search};
 use crate::access::{self, Asker};
 use crate::access_log;
@@ -33,7 +35,7 @@ use crate::proposer::not_leader;
 use crate::quota::Quota;
 use crate::range_handle::RangeHandle;
 use crate::request::{Request, RoutingKey, WriteId};
-use crate::serve::{Answer, give_up_at, serve, session_of_own_writes};
+use crate::serve::{Answer, give_up_at, session_of_own_writes};
 use crate::shared::{Beginning, NO_PANIC, OwnId, Shared};
 
 /// How long a request waits for the end of an election at a node that does not lead.
@@ -265,7 +267,8 @@ async fn route(
     }
     if request.no_forward {
         let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())?;
-        let here = shared.range(record.id).ok_or_else(|| elsewhere(&record))?;
+        here::check_route(&record, &request)?;
+        let here = here::replica(shared, &record, &request).ok_or_else(|| elsewhere(&record))?;
         let served = serve(shared, &here, &request, started).await;
         let served = match served {
             Err(error) if error.reason == Reason::NoLeader => {
@@ -299,7 +302,8 @@ async fn route(
     loop {
         let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())
             .map_err(|error| search.sealed(error))?;
-        let here = shared.range(record.id);
+        here::check_route(&record, &request).map_err(|error| search.sealed(error))?;
+        let here = here::replica(shared, &record, &request);
         let attempt = match (search.next(&record, here.as_ref()), &here) {
             (Next::Here, Some(handle)) => {
                 serve(shared, handle, &request, began).await.map(Answer::into_reply)

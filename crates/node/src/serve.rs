@@ -59,12 +59,6 @@ pub(crate) async fn serve(
     request: &Request,
     started: Instant,
 ) -> Result<Answer, Error> {
-    if let Some((range, epoch)) = request.routed_by
-        && (range != handle.id() || epoch != handle.record.epoch)
-    {
-        let message = format!("the key is in range {} now: learn the ranges again", handle.id());
-        return Err(Error::new(Reason::RangeMoved, message));
-    }
     let is_write = request.operation.is_write();
     if is_write {
         shared.maybe_unanswered(handle.id())?;
@@ -85,9 +79,7 @@ pub(crate) async fn serve(
     if let Some(session) = &mut answer.session {
         let here = shared.local();
         let replicas = here.applied_by_all();
-        session.forget_stable(&here.all_stable(), |range, epoch, stamp| {
-            replicas.have(range, epoch, stamp)
-        });
+        session.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
     }
     Ok(answer)
 }
@@ -107,9 +99,7 @@ impl Serving<'_> {
         let mut past = session.past().clone();
         let here = self.shared.local();
         let replicas = here.applied_by_all();
-        past.forget_stable(&here.all_stable(), |range, epoch, stamp| {
-            replicas.have(range, epoch, stamp)
-        });
+        past.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
         past
     }
 
@@ -138,7 +128,7 @@ impl Serving<'_> {
             node: shared.node().map_or(0, |node| node.0),
             region: shared.config.region.clone(),
             range_id: handle.id().0,
-            range_epoch: handle.record.epoch.0,
+            range_epoch: handle.group.epoch().0,
             keyspace_id: handle.record.keyspace.0,
             fallback_reason: request.fallback.map_or_else(String::new, |why| why.name().into()),
             ..v1::Receipt::default()

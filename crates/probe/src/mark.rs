@@ -54,6 +54,12 @@ marks! {
     SilenceEnded = "silence-ended",
     /// A log is cut less than it could be, because a follower still reads it.
     LogCutWaits = "log-cut-waits",
+    /// A replica applies a split.
+    SplitApplied = "split-applied",
+    /// A replica installs a snapshot from after a split that it has not applied.
+    SplitSkipped = "split-skipped",
+    /// A request goes on from a range that has split to its child.
+    RequestFollowsSplit = "request-follows-split",
     /// A leader that closes a timestamp waits for its earlier entries.
     SectionWaits = "section-waits",
     /// A session stands above what is applied, and the lease and its settled entries answer it all the same.

@@ -32,7 +32,7 @@ pub struct Delta {
     pub origin: NodeId,
     /// Its place in that node's stream.
     pub position: Timestamp,
-    /// The range that held the key at that node and time.
+    /// The range that held the key at that node and time. After a split the key decides where it is folded.
     pub range: RangeId,
     /// m: the stamp that made the node an origin of that range.
     pub admitted: Stamp,
@@ -86,14 +86,17 @@ impl Delta {
         }
     }
 
-    /// The range of an encoded delta, without a copy of its key and value.
+    /// The keyspace and the key of an encoded delta, without a copy.
     ///
     /// # Errors
     /// [`DecodeError`] for damage, and for an unknown version.
-    pub fn range_of(bytes: &[u8]) -> Result<RangeId, DecodeError> {
-        match postcard::from_bytes::<(u8, NodeId, Timestamp, RangeId)>(checked(bytes)?) {
-            Ok((VERSION, _origin, _position, range)) => Ok(range),
-            _ => Self::decode(bytes).map(|delta| delta.range),
+    pub fn key_of(bytes: &[u8]) -> Result<(KeyspaceId, &[u8]), DecodeError> {
+        type Head<'a> = (u8, NodeId, Timestamp, RangeId, Stamp, KeyspaceId, &'a [u8]);
+        let what = "delta";
+        match postcard::from_bytes::<Head<'_>>(checked(bytes)?) {
+            Ok((VERSION, .., keyspace, key)) => Ok((keyspace, key)),
+            Ok((found, ..)) => Err(DecodeError::Version { what, found, known: VERSION }),
+            Err(error) => Err(DecodeError::Damaged { what, message: error.to_string() }),
         }
     }
 
@@ -158,7 +161,10 @@ mod tests {
         let hex: String = delta().encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, include_str!("delta_v1.hex").trim());
         assert_eq!(Delta::decode(&delta().encode()), Ok(delta()));
-        assert_eq!(Delta::range_of(&delta().encode()), Ok(delta().range));
+        assert_eq!(
+            Delta::key_of(&delta().encode()),
+            Ok((delta().keyspace, delta().key.as_bytes()))
+        );
     }
 
     #[test]
@@ -176,7 +182,7 @@ mod tests {
             prop_assert!(Delta::decode(&bytes[..at]).is_err());
             bytes[at] ^= flip;
             prop_assert!(Delta::decode(&bytes).is_err());
-            prop_assert!(Delta::range_of(&bytes).is_err());
+            prop_assert!(Delta::key_of(&bytes).is_err());
         }
     }
 }

@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::audit::Audit;
 use crate::codec::{self, DecodeError};
+use crate::split::Split;
 use crate::sweep::Sweep;
 
 const VERSION: u8 = 1;
 
-/// The kind of an entry. The numbers of kinds that are not built yet are reserved, so that they never change
-/// their meaning.
+/// The kind of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum EntryKind {
@@ -36,22 +36,10 @@ pub enum EntryKind {
     Seal = 3,
     /// An origin has stopped, at this position.
     Sealed = 4,
-    /// An origin is lost, at this position.
-    Lost = 5,
-    /// The remaining writes of a lost origin are recovered.
-    Salvage = 6,
-    /// An origin is removed.
-    Forget = 7,
+
     /// The range is cut in two.
     Split = 8,
-    /// The range stops, and will be merged into its left neighbour.
-    Freeze = 9,
-    /// The range continues after all.
-    Thaw = 10,
-    /// The frozen right neighbour is merged into the range.
-    Merge = 11,
-    /// The feature level rises.
-    Feature = 12,
+
     /// In a part of the range, drops rows that are kept against late copies of writes and are no longer needed.
     Sweep = 13,
     /// Every replica computes the checksum of its base, at this place in the log.
@@ -90,6 +78,8 @@ pub enum Body {
     Sweep(Sweep),
     /// Kind [`EntryKind::Audit`]: changes nothing; every replica audits its base.
     Audit(Audit),
+    /// Kind [`EntryKind::Split`]: the upper keys become a new range.
+    Split(Split),
 }
 
 /// A node's admission as an origin. Entries that change an origin name it, so that a late entry has no effect
@@ -235,6 +225,7 @@ impl Entry {
             Body::Sealed(..) => EntryKind::Sealed,
             Body::Sweep(_) => EntryKind::Sweep,
             Body::Audit(_) => EntryKind::Audit,
+            Body::Split(_) => EntryKind::Split,
         };
         let head = (kind as u8, header);
         let bytes = match &self.body {
@@ -244,6 +235,7 @@ impl Entry {
             Body::Sealed(of, last) => codec::encode(VERSION, &(head, of, last)),
             Body::Sweep(sweep) => codec::encode(VERSION, &(head, sweep)),
             Body::Audit(audit) => codec::encode(VERSION, &(head, audit)),
+            Body::Split(split) => codec::encode(VERSION, &(head, split)),
         };
         bytes.into()
     }
@@ -261,14 +253,20 @@ impl Entry {
         const ADMIT: u8 = EntryKind::Admit as u8;
         const SEAL: u8 = EntryKind::Seal as u8;
         const SEALED: u8 = EntryKind::Sealed as u8;
+        const SPLIT: u8 = EntryKind::Split as u8;
         const SWEEP: u8 = EntryKind::Sweep as u8;
         const AUDIT: u8 = EntryKind::Audit as u8;
         match bytes {
-            [VERSION, kind @ (WRITE | ADMIT | SEAL | SEALED | SWEEP | AUDIT), rest @ ..] => {
+            [
+                VERSION,
+                kind @ (WRITE | ADMIT | SEAL | SEALED | SPLIT | SWEEP | AUDIT),
+                rest @ ..,
+            ] => {
                 let (header, rest) = postcard::take_from_bytes::<Header>(rest).map_err(damaged)?;
                 let Header { stamp, range, epoch, keyspace } = header;
                 let body = match *kind {
                     WRITE => Body::Write(codec::decode_to_end("log entry", rest)?),
+                    SPLIT => Body::Split(codec::decode_to_end("log entry", rest)?),
                     SWEEP => Body::Sweep(codec::decode_to_end("log entry", rest)?),
                     AUDIT => Body::Audit(codec::decode_to_end("log entry", rest)?),
                     SEAL => Body::Seal(codec::decode_to_end("log entry", rest)?),
@@ -290,6 +288,23 @@ impl Entry {
             }
             [] => Err(DecodeError::Damaged { what: "log entry", message: "it is empty".into() }),
         }
+    }
+
+    /// The entry that a replica applies under the configuration at this log index: a split that was proposed under
+    /// another one does nothing.
+    #[must_use]
+    pub fn under(self, members_at: u64) -> Self {
+        match &self.body {
+            Body::Split(split) if split.members_at != members_at => {
+                Self { body: Body::Write(Write::default()), ..self }
+            }
+            _ => self,
+        }
+    }
+
+    /// Whether an encoded entry is a split.
+    pub fn is_split(bytes: &[u8]) -> bool {
+        bytes.starts_with(&[VERSION, EntryKind::Split as u8])
     }
 
     /// The audit of an encoded entry, if it is an audit entry.

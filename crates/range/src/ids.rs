@@ -137,6 +137,11 @@ impl IdTable {
         })
     }
 
+    /// The same ids for a range that has no rows of them yet.
+    pub(crate) fn copied(&self) -> Self {
+        Self { dirty: self.windows.keys().copied().collect(), ..self.clone() }
+    }
+
     /// Loads a row of the base.
     pub(crate) fn load(&mut self, client: ClientId, row: &[u8]) -> Result<(), DecodeError> {
         let window: Window = codec::decode("id window", VERSION, row)?;

@@ -33,7 +33,7 @@ pub struct RangeMeta {
     pub last_stamp: Stamp,
     /// Every stamp given in the range is above this: the stamp of the split that made it.
     pub floor: Stamp,
-    /// While frozen for a merge: nothing above this is closed or accepted.
+    /// Never set. Stored metadata has a byte for it.
     pub freeze: Option<Timestamp>,
     /// The nodes that accept local writes, and how far each is folded.
     pub origins: Vec<Origin>,
@@ -115,6 +115,16 @@ impl RangeMeta {
             gc_past: Past::default(),
             feature_level: FEATURE_LEVEL,
         }
+    }
+
+    /// Whether a split created the range.
+    pub fn is_child(&self) -> bool {
+        self.floor > Stamp::ZERO
+    }
+
+    /// Whether the two ranges share a key.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.keyspace == other.keyspace && self.span.intersection(&other.span).is_some()
     }
 
     /// Encodes a row of the base.

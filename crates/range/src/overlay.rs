@@ -89,6 +89,19 @@ impl Overlay {
         true
     }
 
+    /// Removes and returns the deltas of the keys from `at` on.
+    pub fn split_off(&mut self, at: &[u8]) -> Vec<Arc<Delta>> {
+        let moved: Vec<_> =
+            self.by_key.split_off(at).into_values().flat_map(BTreeMap::into_values).collect();
+        self.bytes -= moved.iter().map(|delta| delta.size()).sum::<usize>();
+        self.by_id.retain(|_, delta| delta.key.as_bytes() < at);
+        self.by_origin.retain(|_, held| {
+            held.retain(|_, delta| delta.key.as_bytes() < at);
+            !held.is_empty()
+        });
+        moved
+    }
+
     /// Removes the deltas that the base has folded.
     pub fn prune(&mut self, origins: &[Origin]) {
         for origin in origins {

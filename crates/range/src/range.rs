@@ -38,6 +38,8 @@ pub struct Range {
 pub struct Applied {
     /// In the order of the entry's operations.
     pub replies: Vec<Reply>,
+    /// The range that the entry split off. Its rows are not staged yet: see [`Range::stage`].
+    pub child: Option<Box<Range>>,
 }
 
 /// The reply to one operation.
@@ -95,8 +97,7 @@ pub enum Refusal {
     IdFromFuture,
     /// The client has the answer to this id, which is no longer kept.
     IdRetired,
-    /// The range is frozen, to be merged.
-    Frozen,
+
     /// Local writes that the operation needs in the base are not folded yet.
     NotFolded,
     /// The type of the range's values has no such operation.
@@ -130,10 +131,7 @@ impl Refusal {
                 Reason::IdFromFuture,
                 "the write's id was born after this cluster's clock: make births from the clock in replies",
             ),
-            Self::Frozen => Error::new(
-                Reason::RangeFrozen,
-                "the range is frozen for a moment, to be merged: try again",
-            ),
+
             Self::NotFolded => Error::new(
                 Reason::NotFolded,
                 "local writes of the session are not in the range's log yet: try again",
@@ -248,6 +246,7 @@ impl Range {
         }
         let refuse_all = |refusal: Refusal| Applied {
             replies: operations.iter().map(|_| Reply::refused(refusal.clone())).collect(),
+            child: None,
         };
         if entry.stamp <= self.meta.last_stamp || entry.stamp <= self.meta.floor {
             return Ok(refuse_all(Refusal::Restamp));
@@ -256,9 +255,8 @@ impl Range {
         self.ids.expire(entry.stamp.time);
         let applied = if entry.keyspace != self.meta.keyspace || entry.range != self.meta.id {
             refuse_all(Refusal::KeyspaceChanged)
-        } else if self.meta.freeze.is_some() {
-            refuse_all(Refusal::Frozen)
         } else {
+            let mut child = None;
             match &entry.body {
                 Body::Write(write) => {
                     for segment in &write.segments {
@@ -270,6 +268,11 @@ impl Range {
                 Body::Seal(of) => self.seal(*of),
                 Body::Sealed(of, last) => self.sealed(*of, *last, entry.stamp),
                 Body::Sweep(sweep) => self.sweep(sweep, staged)?,
+                Body::Split(split) => {
+                    // A retry finds its first answer in either range.
+                    let with_ids = |meta| Self { meta, ids: self.ids.copied(), failed: None };
+                    child = split.divide(&mut self.meta).map(with_ids).map(Box::new);
+                }
                 // The caller audits the state after this entry.
                 Body::Audit(_) => {}
             }
@@ -277,9 +280,9 @@ impl Range {
             for (ordinal, operation) in (0..).zip(operations) {
                 replies.push(self.apply_operation(entry.stamp, ordinal, operation, staged)?);
             }
-            Applied { replies }
+            Applied { replies, child }
         };
-        self.stage_own_rows(staged);
+        self.stage(staged);
         Ok(applied)
     }
 
@@ -450,7 +453,7 @@ impl Range {
             return Ok(Reply::refused(refusal));
         }
         // The span decides, not the entry's epoch. The epoch is the state in which the proposer saw the range, and a
-        // split or merge may have come in between. But the owner of a key is determined at this place in the log. A
+        // split may have come in between. But the owner of a key is determined at this place in the log. A
         // write inside the span belongs here even if its proposer saw another span: conditions and ids are checked here
         // and now, the ids moved together with the keys, and the stamp is above that of the change (INV-3). A refusal
         // because of the epoch would only reject writes to keys that stayed.
@@ -475,7 +478,8 @@ impl Range {
         Ok(Reply { result: Ok(done), duplicate: false, follows })
     }
 
-    fn stage_own_rows(&mut self, staged: &mut Staged<'_>) {
+    /// Stages the metadata and the answers that have changed; for a new child, all of them.
+    pub fn stage(&mut self, staged: &mut Staged<'_>) {
         let range = self.meta.id;
         for (client, row) in self.ids.take_dirty(self.meta.last_stamp.time) {
             let key = key::local::id_window(range, client);
@@ -584,20 +588,6 @@ mod tests {
         assert!(matches!(error, ApplyError::Storage(_)));
         let next = entry(6, vec![operation(3, b"a", Op::Delete)]);
         assert_eq!(range.apply(&next, &mut staged), Err(error));
-    }
-
-    /// Pitfall B10 needs this of the log: a frozen range accepts nothing more, so its neighbour takes over everything.
-    #[test]
-    fn a_frozen_range_takes_no_write() {
-        let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-        meta.freeze = Some(Timestamp::from_ms(3));
-        let view = OneRange(meta.encode().into());
-        let mut range = Range::open(RangeId(4), &view).unwrap();
-        let put = operation(1, b"a", Op::Put { value: Bytes::from_static(b"v") });
-        let mut staged = Staged::new(&view);
-        let applied = range.apply(&entry(5, vec![put]), &mut staged).unwrap();
-        assert_eq!(applied.replies[0].result, Err(Refusal::Frozen));
-        assert!(!Refusal::Frozen.into_error().may_have_applied());
     }
 
     /// Pitfall B5, first half: a log write wins by its stamp, not by its client's clock; and one that

@@ -177,7 +177,7 @@ proptest! {
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
         for entry in &log {
             let (last, base) = (replica.range().last_stamp(), replica.base().unwrap());
-            let Applied { replies } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
+            let Applied { replies, .. } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
             prop_assert_eq!(replies.len(), operations(entry).len());
             if entry.stamp <= last {
                 prop_assert!(replies.iter().all(|reply| reply.result == Err(Refusal::Restamp)));
@@ -198,7 +198,7 @@ proptest! {
         let mut values: BTreeMap<Key, (Option<Bytes>, WriteTime)> = BTreeMap::new();
         for entry in &log {
             let (now, last) = (entry.stamp.time, replica.range().last_stamp());
-            let Applied { replies } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
+            let Applied { replies, .. } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
             for (operation, reply) in operations(entry).iter().zip(replies) {
                 let id = operation.id;
                 let answered = answered_below.entry(id.client).or_default();
@@ -209,7 +209,7 @@ proptest! {
                     Err(Refusal::IdFromFuture) => prop_assert!(now < id.birth),
                     Err(Refusal::IdExpired) => prop_assert!(now > id.expires_at()),
                     Err(Refusal::Moved) => prop_assert!(false, "the range holds every key"),
-                    Err(Refusal::Frozen) => prop_assert!(false, "the range is not frozen"),
+
                     Err(Refusal::NotFolded) => prop_assert!(false, "nothing needs to be folded"),
                     Err(Refusal::Misfit) => prop_assert!(false, "these are operations of registers"),
                     Err(Refusal::Full) => prop_assert!(false, "a register is never full"),

@@ -137,6 +137,12 @@ impl Inner {
         }
     }
 
+    /// INV-10: no key is in two bases of one store.
+    fn overlap(&self, host: &str, meta: &RangeMeta) -> Option<Violation> {
+        let other = self.deltas.disk(host)?.overlap(meta)?;
+        Some(Check::Replicas.found(format!("the bases of {} and {other} share keys", meta.id)))
+    }
+
     /// INV-11: the ranges whose replicas a host may delete, because they were dropped or the committed
     /// configuration excludes it. [`folds`] checks that its local writes are in the log.
     fn may_go(&self, host: &str) -> BTreeSet<RangeId> {
@@ -221,6 +227,7 @@ impl Invariants {
                 found.extend(inner.replays.writes(range, entries, batch));
             }
             inner.deltas.applies(host, &after);
+            found.extend(inner.overlap(host, &after));
         }
         found.extend(inner.ids.writes(batch));
         found.extend(inner.folds.writes(batch));
@@ -245,6 +252,7 @@ impl Invariants {
             found.extend(stamps::violation(before.as_ref(), &meta));
             found.extend(inner.bounds.violation(host, &meta));
             found.extend(inner.states.violation(host, &row, &meta));
+            found.extend(inner.overlap(host, &meta));
         }
         inner.note(host, found);
     }
@@ -299,7 +307,7 @@ impl Invariants {
                 if let Some(wanted) = inner.stretches.asked(host, to, call, pull) {
                     let Wanted { origin, ranges } = &wanted;
                     let told = pull.ranges.iter().map(|of| (RangeId(of.range_id), of.after));
-                    let all = ranges.keys().map(|range| (*range, pull.held));
+                    let all = ranges.iter().map(|of| (RangeId(of.range_id), pull.held));
                     for (range, up_to) in all.chain(told) {
                         let up_to = Timestamp(up_to);
                         found.extend(held::Held::tells(host, *origin, range, up_to, &inner.deltas));

@@ -105,7 +105,7 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     cluster.init()?;
     plan.workload.prepare(&mut cluster)?;
     let running = plan.workload.start(&mut cluster);
-    let mut nemesis = Nemesis::new(&mut cluster, running.hosts());
+    let mut nemesis = Nemesis::new(&mut cluster, running.hosts(), plan.workload.split_keys());
     make_faults(&mut cluster, &mut nemesis, &plan)?;
     let open = quorum_serves(&mut cluster, &mut nemesis, &plan)
         .context("while a quorum is whole and the others are away")?;

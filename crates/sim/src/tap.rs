@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn what_is_said_is_read_however_it_is_cut() {
-        let ranges = vec![SubscribedRange { range_id: 4, after: 9 }];
+        let ranges = vec![SubscribedRange { range_id: 4, after: 9, ..Default::default() }];
         let pull = Pull { subscription: 3, ranges, ..Pull::default() };
         let stretch = Stretch { from: 1, to: 8, ..Stretch::default() };
         let (asked, told) = (pull.encode_to_vec(), stretch.encode_to_vec());

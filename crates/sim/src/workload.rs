@@ -256,6 +256,12 @@ impl Workload {
         self.key(range * self.keys / self.ranges)
     }
 
+    /// The keyspaces and keys at which a split separates keys of the workload.
+    pub fn split_keys(&self) -> Vec<(&'static str, String)> {
+        let typed = types::split_keys().filter(|_| self.typed > 0);
+        (0..self.keys).map(|at| (KEYSPACE, self.key(at))).chain(typed).collect()
+    }
+
     /// A key of a range that no client of the workload touches.
     pub fn key_beside(&self, range: u32) -> String {
         format!("{}-beside", self.start_of(range))

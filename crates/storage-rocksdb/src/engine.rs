@@ -226,9 +226,13 @@ impl Engine for RocksEngine {
     }
 
     fn reclaim(&self, column: Column, span: Span) {
+        // Before this returns: the caller may write new rows in the span afterwards.
+        delete_files(&self.db, column, &span);
         let (db, directory) = (Arc::clone(&self.db), Arc::clone(&self.directory));
         let reclaiming = move || {
-            reclaim(&db, column, &span);
+            if let Some(column) = db.cf_handle(column.name()) {
+                db.compact_range_cf(column, Some(&span.start), Some(&span.end));
+            }
             drop((db, directory));
         };
         // If this fails, a later compaction does the same.
@@ -272,8 +276,8 @@ impl Engine for RocksEngine {
     }
 }
 
-/// Removes files that contain only rows of the span, and compacts those that contain some.
-fn reclaim(db: &DB, column: Column, span: &Span) {
+/// Removes files that contain only rows of the span.
+fn delete_files(db: &DB, column: Column, span: &Span) {
     let Some(column) = db.cf_handle(column.name()) else { return };
     // For RocksDB the upper bound is a key that is deleted as well.
     let mut last = span.end.clone();
@@ -285,7 +289,6 @@ fn reclaim(db: &DB, column: Column, span: &Span) {
         // After a failure the rows are still deleted, but use space.
         let _ = db.delete_file_in_range_cf(column, &span.start, &last);
     }
-    db.compact_range_cf(column, Some(&span.start), Some(&span.end));
 }
 
 /// Opens the database; if a part of its log is missing, without that part.

@@ -30,9 +30,11 @@
 //!          [10], start u32                                            the life that began with that start
 //!          [11]                                                       when the store's files were made
 //!          [12], node u32                                             the last life heard of another node's store
+//!          [13]                                                       where the meta range and the nodes were
+//!          [14], keyspace u32, first key                              keys that a split left without a replica
 //! ```
 //!
-//! Data rows do not name a range, so a split or merge moves no row. The rows of a range itself are in keyspace 0
+//! Data rows do not name a range, so a split moves no row. The rows of a range itself are in keyspace 0
 //! ([`KeyspaceId::LOCAL`](latitude_types::KeyspaceId::LOCAL)), which has no keys of users. A replica's log rows name
 //! the generation, so that remains of an earlier replica of the range are never read as those of a later one.
 //!

@@ -151,7 +151,7 @@ reasons! {
     ReplicaBehind = "REPLICA_BEHIND", Unavailable;
     /// The replica cannot prove that its answer is as fresh as asked for.
     StalenessUnproved = "STALENESS_UNPROVED", Unavailable;
-    /// The range is frozen for a moment, to be merged with its neighbour.
+    /// The range cannot split now, because another change of it is under way.
     RangeFrozen = "RANGE_FROZEN", Unavailable;
     /// Local writes of the session are not in the range's log yet, and the request needs them.
     NotFolded = "NOT_FOLDED", Unavailable;

@@ -160,6 +160,13 @@ impl KeySpan {
         *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
+    /// The keys below `other` and those above it, as far as this span has them.
+    pub fn without(&self, other: &Self) -> impl Iterator<Item = Self> + use<> {
+        let below = Self::new(&[], Some(other.start()));
+        let above = other.end().and_then(|end| Self::new(end, None));
+        [below, above].map(|side| self.intersection(&side?)).into_iter().flatten()
+    }
+
     /// The keys in both spans, if any.
     pub fn intersection(&self, other: &Self) -> Option<Self> {
         let start = self.start().max(other.start());

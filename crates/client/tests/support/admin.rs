@@ -159,6 +159,14 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::ListMovesReply::default()))
     }
 
+    async fn split_range(
+        &self,
+        _: Request<v1::SplitRangeRequest>,
+    ) -> Result<Response<v1::SplitRangeReply>, Status> {
+        self.asked("split_range")?;
+        Ok(Response::new(v1::SplitRangeReply::default()))
+    }
+
     async fn cancel_move(
         &self,
         _: Request<v1::CancelMoveRequest>,

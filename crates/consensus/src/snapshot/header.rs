@@ -16,7 +16,7 @@ use crate::wire;
 /// Most of it is also in the rows, and must be the same there. The header allows a check before any row arrives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
-    /// The range, its epoch and span, last stamp, floor, freeze, origins, marks of dropped records, and feature level.
+    /// The range, its epoch and span, last stamp, floor, origins, marks of dropped records, and feature level.
     pub(crate) meta: RangeMeta,
     /// The last entry applied.
     pub(crate) last: LogId,
@@ -93,8 +93,17 @@ impl Header {
         if (id, keyspace) != (&own.id, &own.keyspace) {
             return Some(format!("it is of {id} in keyspace {keyspace}, and this is {}", own.id));
         }
-        // This snapshot must not clear rows that a split gave away; splits will have to define their owner.
-        if (span, self.meta.epoch) != (&own.span, own.epoch) {
+        // A split raises the epoch and lowers the end. Either side may be the later one.
+        let (earlier, later) =
+            if self.meta.epoch < own.epoch { (span, &own.span) } else { (&own.span, span) };
+        let fits = match self.meta.epoch == own.epoch {
+            true => earlier == later,
+            false => {
+                earlier.start() == later.start()
+                    && later.end().is_some_and(|end| earlier.contains(end))
+            }
+        };
+        if !fits {
             return Some(format!("{id} has another span there than here"));
         }
         if self.meta.feature_level > FEATURE_LEVEL {

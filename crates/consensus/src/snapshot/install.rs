@@ -28,12 +28,13 @@
 use std::io;
 use std::sync::Arc;
 
-use latitude_probe::Plant;
+use latitude_probe::{Mark, Plant};
 use latitude_range::image_spans;
-use latitude_storage::{Batch, Column, Engine, SetName, key};
+use latitude_storage::{Batch, Column, Engine, SetName, View, key};
 use latitude_types::{Generation, RangeId};
 
 use super::{Header, Installing, SnapshotStats, Snapshots, Step, ended};
+use crate::bases::{self, Bases};
 use crate::committer::Committer;
 use crate::log::RangeLog;
 use crate::wire;
@@ -53,7 +54,15 @@ pub(crate) async fn install(place: &Place, header: &Header, set: SetName) -> io:
     if Plant::SnapshotWipesFirst.is_on() {
         return wipe_and_install(place, header, set).await;
     }
-    install_with(place, header, set, Batch::new()).await
+    let mut batch = Batch::new();
+    let (before, _) = Bases::read(&*place.engine, place.range)?;
+    bases::stage_gaps(&before, &header.meta.span, &mut batch);
+    install_with(place, header, set, batch).await?;
+    if before.epoch < header.meta.epoch {
+        Mark::SplitSkipped.hit();
+        place.snapshots.bases().divided.notify_one();
+    }
+    Ok(())
 }
 
 /// The same, with a batch that is written together with the marker.
@@ -87,14 +96,22 @@ async fn wipe_and_install(place: &Place, header: &Header, set: SetName) -> io::R
     finish(place, header, set).await
 }
 
+/// The snapshot that a range's marker names, if it has one.
+pub(crate) fn interrupted(
+    view: &dyn View,
+    range: RangeId,
+) -> io::Result<Option<(Header, SetName)>> {
+    let marker = view.get(Column::Node, &key::node::installing(range));
+    let Some(marker) = marker.map_err(io::Error::other)? else { return Ok(None) };
+    let marker = wire::decode::<Installing>(&marker)?;
+    Ok(Some((Header::decode(&marker.header)?, marker.set())))
+}
+
 /// Finishes an installation that a crash interrupted, if there is one.
 pub(crate) async fn resume(place: &Place) -> io::Result<()> {
-    let marker = place.engine.get(Column::Node, &key::node::installing(place.range));
-    let Some(marker) = marker.map_err(io::Error::other)? else { return Ok(()) };
-    let marker = wire::decode::<Installing>(&marker)?;
-    let header = Header::decode(&marker.header)?;
+    let Some((header, set)) = interrupted(&*place.engine, place.range)? else { return Ok(()) };
     tracing::info!(range = %place.range, upto = header.last.index, "installing a snapshot, again");
-    finish(place, &header, marker.set()).await
+    finish(place, &header, set).await
 }
 
 async fn finish(place: &Place, header: &Header, set: SetName) -> io::Result<()> {

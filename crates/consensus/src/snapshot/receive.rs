@@ -162,7 +162,10 @@ impl Receiver {
         let header = Header::decode(encoded)?;
         let before = Header::read(*range, &*engine.snapshot())?;
         let meta = match (&before, whom) {
-            (None, For::New(creation)) => creation.meta().clone(),
+            (None, For::New(creation)) => {
+                creation.check_keys(&header)?;
+                creation.meta().clone()
+            }
             // Its rows and its promises must be deleted first.
             (Some(_), For::New(_)) => return Err(refused("an older replica is still there")),
             (Some(before), For::Replica(_)) => before.meta.clone(),

@@ -103,5 +103,5 @@ pub(crate) async fn alter_keyspace(
         let key = directory_key::keyspace(&known.name);
         moves::swap(shared, &key, Some(known.encode()), changed.encode()).await?;
     }
-    Ok(v1::AlterKeyspaceReply { keyspace: Some(keyspace_status(&changed)) })
+    Ok(v1::AlterKeyspaceReply { keyspace: Some(keyspace_status(shared, &changed)) })
 }

@@ -5,8 +5,8 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use latitude_consistency::{Demand, closed_up_to, demand};
-use latitude_directory::Directory;
-use latitude_types::{Past, RangeId, Stamp};
+use latitude_directory::{Directory, RangeRecord};
+use latitude_types::{Epoch, KeySpan, Past, RangeId, Stamp};
 
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
@@ -17,6 +17,16 @@ pub(crate) fn unmet_logs(shared: &Shared, past: &Past) -> Vec<RangeHandle> {
         return Vec::new();
     }
     Logs::here(shared).unmet(past).collect()
+}
+
+/// What `past` requires of a replica's log.
+pub(crate) fn demand_of(shared: &Shared, handle: &RangeHandle, past: &Past) -> Demand {
+    Logs::here(shared).demand(handle, past)
+}
+
+/// Whether a replica has the first key of a range. That key never changes.
+fn has_start(handle: &RangeHandle, record: &RangeRecord) -> bool {
+    handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
 }
 
 /// The logs of the replicas here, for questions about many pasts.
@@ -37,14 +47,15 @@ impl<'a> Logs<'a> {
     }
 
     fn unmet<'b>(&'b self, past: &'b Past) -> Box<dyn Iterator<Item = RangeHandle> + 'b> {
-        let (shared, directory): (&Shared, &'b Directory) = (self.shared, &self.directory);
-        let known =
-            move |range: RangeId| directory.range(range).map(|record| (record.epoch, &record.span));
-        let is_known = |(range, epoch)| known(range).is_some_and(|(known, _)| known >= epoch);
-        // Ranges that are known as they were met share no keys with others: each entry is its own range's affair.
-        let exact = past.log_floor == Stamp::ZERO
-            && past.log.iter().all(|(range, epoch, _)| is_known((*range, *epoch)));
-        if exact {
+        let shared = self.shared;
+        let is_placed = |range: RangeId| match self.directory.range(range) {
+            // No other replica here has the keys of a range that was never a child, or of one that is here.
+            Some(record) if record.epoch == Epoch(1) => true,
+            _ if shared.range(range).is_some() => true,
+            Some(record) => !self.is_in_parent(record),
+            None => false,
+        };
+        if past.log_floor == Stamp::ZERO && past.log.iter().all(|(range, ..)| is_placed(*range)) {
             let here = past
                 .log
                 .iter()
@@ -55,10 +66,23 @@ impl<'a> Logs<'a> {
             return Box::new(unmet.map(|(handle, _)| handle));
         }
         let all = self.all.get_or_init(|| shared.all_ranges()).iter();
-        let unmet = all.filter(move |handle| {
-            !has_logs(handle, demand(past, handle.id(), &handle.record.span, known))
-        });
-        Box::new(unmet.cloned())
+        Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, past))).cloned())
+    }
+
+    /// Whether the nearest replica here below a range still has its keys.
+    fn is_in_parent(&self, record: &RangeRecord) -> bool {
+        let Some(below) = KeySpan::new(&[], Some(record.span.start())) else { return false };
+        let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
+        below
+            .find_map(|other| self.shared.range(other.id))
+            .is_some_and(|handle| has_start(&handle, record))
+    }
+
+    fn demand(&self, handle: &RangeHandle, past: &Past) -> Demand {
+        demand(past, handle.id(), |range| match self.directory.range(range) {
+            Some(record) => Some(has_start(handle, record)),
+            None => self.shared.range(range).map(|_| false),
+        })
     }
 }
 

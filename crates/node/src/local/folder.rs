@@ -262,13 +262,15 @@ impl Local {
             self.lift();
         }
         let mut state = self.state();
-        let State { overlays, marks, frontier, .. } = &mut *state;
-        let Some(overlay) = overlays.get_mut(&range) else { return Vec::new() };
+        let State { overlays, marks, frontier, keys, .. } = &mut *state;
+        let Some((overlay, (_, span))) = overlays.get_mut(&range).zip(keys.get(&range)) else {
+            return Vec::new();
+        };
         let marks = |origin| match origin == self.inner.node {
             true => Some(frontier.durable()),
             false => marks.of(range, origin),
         };
-        let segments = cursor.next(origins, &handle.record.span, overlay, marks, need, bytes_max);
+        let segments = cursor.next(origins, span, overlay, marks, need, bytes_max);
         if Plant::OverlayDropped.is_on() {
             for segment in &segments {
                 let dropped = origins.iter().find(|origin| origin.node == segment.origin);

@@ -29,7 +29,7 @@ fn node() -> Local {
     tokio::spawn(run);
     let local = local_with(&engine, committer);
     local.know_members(RANGE, 0, [HERE, OTHER]);
-    local.open_range(RANGE, &origins(&[(HERE, 0), (OTHER, 5)]), true);
+    local.open_range(RANGE, &origins(RANGE, &[(HERE, 0), (OTHER, 5)]), true);
     local
 }
 
@@ -42,7 +42,13 @@ fn wait<T>(future: impl Future<Output = T>) -> T {
 fn pull(origin: NodeId) -> pb::Pull {
     pb::Pull {
         subscription: 7,
-        ranges: vec![pb::SubscribedRange { range_id: RANGE.0, after: 5 }],
+        ranges: vec![pb::SubscribedRange {
+            range_id: RANGE.0,
+            after: 5,
+            keyspace_id: super::testing::keyspace(RANGE).0,
+            start: "a".into(),
+            end: Some("m".into()),
+        }],
         gather_ms: 2,
         origin: origin.0,
         held: 5,
@@ -82,7 +88,7 @@ fn stretch() -> pb::Stretch {
 
 #[test]
 fn stretches() {
-    let refused = pb::SubscribedRange { range_id: RANGE.0, after: 9 };
+    let refused = pb::SubscribedRange { range_id: RANGE.0, after: 9, ..Default::default() };
     let refused = pb::Stretch { refused: vec![refused], ..pb::Stretch::default() };
     fuzz([stretch(), refused].map(|stretch| stretch.encode_to_vec()), |bytes| {
         let Ok(mut stretch) = pb::Stretch::decode(bytes) else { return false };

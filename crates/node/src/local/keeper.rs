@@ -19,14 +19,16 @@
 //! restart nothing is kept that is folded, as far as this node says.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{NodeId, RangeId, Timestamp};
+use latitude_types::{KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
+use super::keys::NOWHERE;
 use super::{Local, State};
 use crate::shared::Shared;
 
@@ -107,8 +109,22 @@ impl Kept {
 
     /// A range has left this node, which may have given positions in it up to `last`.
     pub(super) fn leave(&mut self, own: NodeId, range: RangeId, last: Timestamp) {
-        if let Some(rows) = self.0.get_mut(&(own, range)) {
+        self.share(range, NOWHERE);
+        self.0.retain(|(_, of), _| *of != range);
+        if let Some(rows) = self.0.get_mut(&(own, NOWHERE)) {
             rows.last = last;
+        }
+    }
+
+    /// Rows of one range may be rows of another from now on.
+    pub(super) fn share(&mut self, from: RangeId, to: RangeId) {
+        let mut next = self.0.keys().next().map(|(origin, _)| *origin);
+        while let Some(origin) = next {
+            if let Some(rows) = self.0.get(&(origin, from)) {
+                self.stored(origin, to, rows.from);
+            }
+            let later = (Bound::Excluded((origin, NOWHERE)), Bound::Unbounded);
+            next = self.0.range(later).next().map(|((origin, _), _)| *origin);
         }
     }
 
@@ -189,22 +205,24 @@ impl Local {
     fn drop_some(&self, look: &mut Look) -> Result<bool, String> {
         let Look { origin, may_go, from, to } = look;
         let (mut seen, mut bytes, mut batch) = (0, 0, Batch::new());
-        let mut dropped: BTreeMap<RangeId, Timestamp> = BTreeMap::new();
+
         let span = key::stream::span(*origin, *from..=*to);
         for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
-            let range = latitude_range::Delta::range_of(&row).map_err(|error| error.to_string())?;
+            let (keyspace, key) =
+                latitude_range::Delta::key_of(&row).map_err(|error| error.to_string())?;
             (seen, *from) = (seen + 1, position.next());
+            let mut state = self.state();
+            let Some(range) = state.keeper_of(keyspace, key) else { continue };
             if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
-                dropped.insert(range, position);
+                // First: a stretch from below must not be read while rows go.
+                state.no_longer_keep(self.inner.node, *origin, range, position);
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }
         }
-        if !dropped.is_empty() {
-            // First: a stretch from below must not be read while rows go.
-            self.state().no_longer_keep(self.inner.node, *origin, &dropped);
+        if bytes > 0 {
             self.inner.engine.write(batch).map_err(|error| error.to_string())?;
         }
         if *origin == self.inner.node {
@@ -222,26 +240,30 @@ impl State {
         *above = up_to.max(*above);
     }
 
-    /// Of these ranges an origin's rows up to there are about to go.
-    fn no_longer_keep(
-        &mut self,
-        own: NodeId,
-        origin: NodeId,
-        dropped: &BTreeMap<RangeId, Timestamp>,
-    ) {
-        for (range, up_to) in dropped {
-            if origin != own {
-                self.marks.dropped(*range, origin, *up_to);
-            } else if self.is_here(*range) {
-                self.keep_own_above(*range, *up_to);
-            }
+    /// An origin's rows in a range up to there are about to go.
+    fn no_longer_keep(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
+        if origin != own {
+            self.marks.dropped(range, origin, up_to);
+        } else if range != NOWHERE {
+            self.keep_own_above(range, up_to);
         }
     }
 
-    /// Whether a range has a replica here; or has one that is not open yet, or cannot be.
+    /// The range that decides when the rows of a key may go. `None`: they wait for a replica.
+    fn keeper_of(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
+        match self.owners.at(keyspace, key) {
+            _ if self.unclaimed.has(keyspace, key) => None,
+            Some(owner) => owner.range(),
+            None => Some(NOWHERE),
+        }
+    }
+
+    /// Whether a range has a replica here, even one that cannot open. Gaps count as one of [`NOWHERE`].
     fn is_here(&self, range: RangeId) -> bool {
-        let is_open = self.overlays.contains_key(&range) || self.apart.contains(&range);
-        is_open || self.unclaimed.contains_key(&range)
+        match range {
+            NOWHERE => self.has_gaps(),
+            _ => self.keys.contains_key(&range),
+        }
     }
 
     /// Up to where every delta of an origin is in the base of a range that is here, as far as is known.
@@ -262,7 +284,7 @@ mod tests {
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
 
-    use super::super::testing::{HERE, local, origins, row, rows};
+    use super::super::testing::{HERE, keyspace, local, origins, row, rows};
     use super::*;
 
     const OTHER: NodeId = NodeId(2);
@@ -285,7 +307,7 @@ mod tests {
     /// Opens a range that has folded so far.
     fn open(local: &Local, range: RangeId, folded: &[(NodeId, u64)]) {
         local.know_members(range, 0, [HERE, OTHER]);
-        local.open_range(range, &origins(folded), true);
+        local.open_range(range, &origins(range, folded), true);
     }
 
     fn at(position: u64) -> Timestamp {
@@ -392,10 +414,10 @@ mod tests {
             local.state().standing.share_with([]);
             local.drop_folded(origin).await.expect("it can be written");
             assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
-            let kept_above = |range| local.kept_above(origin, range);
+            let kept_above = |range| local.state().kept_above(HERE, origin, range);
             // In B as before: what it had folded when it opened.
             assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
-            local.folded(A, &origins(&[(HERE, 20), (OTHER, 20)]));
+            local.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
             local.drop_folded(origin).await.expect("it can be written");
             assert_eq!(rows(&store, origin), [30, 60], "{origin}");
             assert_eq!(kept_above(A), Some(at(10)), "{origin}: as far as it has dropped");
@@ -416,15 +438,17 @@ mod tests {
                 rows(&store, origin)
             };
             assert_eq!(drop_folded().await, [10, 20, 30, 40], "what has left is not known yet");
-            local.give_up_all_but(|range| range != gone);
+            local.give_up_all_but(|of, _| of != keyspace(gone));
             assert_eq!(drop_folded().await, [20, 30, 40]);
             // One never opened, and another one did.
             local.close_range(B);
+            local.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
             local.close_range(A);
             assert_eq!(drop_folded().await, [40]);
             assert_eq!(local.state().own_above, BTreeMap::new());
             let known: Vec<_> = local.state().kept.ranges_of(origin).collect();
-            assert_eq!(known, [not_yet]);
+            assert_eq!(known, []);
+            assert!(local.state().unclaimed.has(keyspace(not_yet), b"k"));
         }
     }
 

@@ -17,7 +17,7 @@ use latitude_directory::Directory;
 use latitude_gossip::{Applied, Members};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{Epoch, NodeId, RangeId, Stamp, Timestamp};
+use latitude_types::{NodeId, RangeId, Stamp, Timestamp};
 
 use super::Local;
 use super::standing::Standing;
@@ -38,13 +38,12 @@ pub(super) struct Logs {
 
 /// What the replicas of each range here have all applied of its log.
 #[derive(Default)]
-pub(crate) struct AppliedByAll(BTreeMap<RangeId, (Epoch, Stamp)>);
+pub(crate) struct AppliedByAll(BTreeMap<RangeId, Stamp>);
 
 impl AppliedByAll {
-    /// Whether every replica of a range, which is at that epoch, has applied its log up to this stamp.
-    pub(crate) fn have(&self, range: RangeId, epoch: Epoch, at: Stamp) -> bool {
-        let known = self.0.get(&range);
-        known.is_some_and(|(known, stamp)| *known == epoch && at <= *stamp)
+    /// Whether every replica of a range has applied its log up to this stamp.
+    pub(crate) fn have(&self, range: RangeId, at: Stamp) -> bool {
+        self.0.get(&range).is_some_and(|stamp| at <= *stamp)
     }
 }
 
@@ -98,9 +97,8 @@ impl Logs {
             told.hear(*range, here, *noted);
         }
         let of = |range: &RangeId| {
-            let record = directory.range(*range)?;
             let replicas = members.of(*range)?.iter().copied();
-            Some((*range, (record.epoch, told.by_all(*range, replicas))))
+            Some((*range, told.by_all(*range, replicas)))
         };
         *by_all = Arc::new(AppliedByAll(noted.keys().filter_map(of).collect()));
     }

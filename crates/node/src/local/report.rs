@@ -110,7 +110,8 @@ fn held_back(
     if !is_live(shared, leader) {
         return (HeldBack::LeaderSilent, vec![leader]);
     }
-    let holders = shared.local().holders(handle.id(), origin, first);
+    let holders =
+        shared.local().holders(handle.record.keyspace, handle.record.span.start(), origin, first);
     match origin == leader || holders.contains(&leader) {
         true => (HeldBack::AtLeader, vec![leader]),
         false => (HeldBack::OnItsWay, vec![leader]),

@@ -7,19 +7,20 @@
 //!
 //! A node that asks for what is not kept here any more gets an error: its base must get it by the log (pitfall B16).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_gossip::Told;
+use latitude_gossip::{Spans, Told};
 use latitude_probe::{Mark, Plant};
 use latitude_range::Delta;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Column, key};
-use latitude_types::{NodeId, RangeId, Timestamp};
+use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::keys::Owner;
 use super::{Local, State};
 use crate::shared::NO_PANIC;
 
@@ -33,10 +34,25 @@ const STRETCH_BYTES_MAX: usize = 512 << 10;
 pub(super) struct Subscriber {
     subscription: u64,
     ranges: Arc<BTreeSet<RangeId>>,
-    /// How far the subscriber held each of them when it began.
-    after: BTreeMap<RangeId, Timestamp>,
+    wanted: Vec<Wanted>,
+    by_key: Arc<Spans<RangeId>>,
     /// Sent up to here. The holder of the lock answers the next pull: pulls are answered in their order.
     sent: Mutex<Timestamp>,
+}
+
+/// A range as its subscriber knows it. This node may have its keys in several ranges, or in a larger one.
+struct Wanted {
+    range: RangeId,
+    /// `None`: the subscriber named only the range, and it is not here.
+    keys: Option<(KeyspaceId, KeySpan)>,
+    /// How far the subscriber held it when it began.
+    after: Timestamp,
+}
+
+impl Wanted {
+    fn refused(&self, above: Timestamp) -> pb::SubscribedRange {
+        pb::SubscribedRange { range_id: self.range.0, after: above.0, ..Default::default() }
+    }
 }
 
 /// The nudges of another node.
@@ -56,7 +72,7 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
     if origin == own {
         let ranges = Arc::clone(&subscriber.ranges);
         let told = Told { ranges, held: Timestamp(pull.held), shown: Timestamp(pull.shown) };
-        local.hear(from, told);
+        local.hear(from, told, Arc::clone(&subscriber.by_key));
         local.hear_applied(from, &pull.applied);
     }
     let mut sent = subscriber.sent.lock().await;
@@ -69,9 +85,9 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
         })
     } else {
         // Of ranges that are not here nothing is waited for: they are refused.
-        let to = local.something_streamed_after(origin, &subscriber.ranges, *sent, gather).await;
+        let to = local.something_streamed_after(origin, &subscriber.wanted, *sent, gather).await;
         let refused = match to {
-            Some(to) if to <= *sent => local.standing_still(origin, &subscriber.ranges, *sent),
+            Some(to) if to <= *sent => local.standing_still(origin, &subscriber.wanted, *sent),
             _ => Vec::new(),
         };
         match refused.is_empty() {
@@ -109,17 +125,27 @@ impl Local {
         if let Some(known) = known.filter(|known| known.subscription == pull.subscription) {
             return Some(Arc::clone(known));
         }
-        let after: BTreeMap<_, _> = pull
-            .ranges
-            .iter()
-            .map(|range| (RangeId(range.range_id), Timestamp(range.after)))
-            .collect();
-        let sent = after.values().min()?;
+        let wanted = pull.ranges.iter().map(|asked| {
+            let range = RangeId(asked.range_id);
+            let keys = match asked.keyspace_id {
+                // A version without splits.
+                0 => self.state().keys.get(&range).cloned(),
+                keyspace => KeySpan::new(&asked.start, asked.end.as_deref())
+                    .map(|span| (KeyspaceId(keyspace), span)),
+            };
+            Wanted { range, keys, after: Timestamp(asked.after) }
+        });
+        let wanted: Vec<_> = wanted.collect();
+        let mut by_key = Spans::default();
+        for Wanted { range, keys, .. } in &wanted {
+            keys.iter().for_each(|(keyspace, span)| by_key.set(*keyspace, span, *range));
+        }
         let new = Arc::new(Subscriber {
             subscription: pull.subscription,
-            ranges: Arc::new(after.keys().copied().collect()),
-            sent: Mutex::new(*sent),
-            after,
+            ranges: Arc::new(wanted.iter().map(|wanted| wanted.range).collect()),
+            sent: Mutex::new(wanted.iter().map(|wanted| wanted.after).min()?),
+            wanted,
+            by_key: Arc::new(by_key),
         });
         subscribers.insert((from, origin), Arc::clone(&new));
         Some(new)
@@ -162,7 +188,7 @@ impl Local {
     async fn something_streamed_after(
         &self,
         origin: NodeId,
-        ranges: &BTreeSet<RangeId>,
+        ranges: &[Wanted],
         sent: Timestamp,
         gather: Duration,
     ) -> Option<Timestamp> {
@@ -184,9 +210,9 @@ impl Local {
 
     /// How far all of a stream in these ranges has come here. Where the log is further, that does not count: it is
     /// not stored what it brought.
-    fn streamed(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) -> Option<Timestamp> {
+    fn streamed(&self, origin: NodeId, ranges: &[Wanted]) -> Option<Timestamp> {
         let state = self.state();
-        let streamed = |range: &RangeId| Some(state.marks.kept(*range, origin)?.1);
+        let streamed = |wanted| Some(state.relayed(origin, wanted)?.1);
         // `None` is the least of all.
         ranges.iter().map(streamed).min().flatten()
     }
@@ -196,30 +222,17 @@ impl Local {
     fn standing_still(
         &self,
         origin: NodeId,
-        ranges: &BTreeSet<RangeId>,
+        ranges: &[Wanted],
         sent: Timestamp,
     ) -> Vec<pb::SubscribedRange> {
         let state = self.state();
-        let known = |range: &RangeId| Some((*range, state.marks.kept(*range, origin)?));
+        let known = |wanted| Some((wanted, state.relayed(origin, wanted)?));
         let (still, further): (Vec<_>, Vec<_>) =
             ranges.iter().filter_map(known).partition(|(_, (_, streamed))| *streamed <= sent);
-        let refused = |(range, (above, _)): (RangeId, (Timestamp, Timestamp))| {
-            pb::SubscribedRange { range_id: range.0, after: above.0 }
-        };
+
         match further.is_empty() {
             true => Vec::new(),
-            false => still.into_iter().map(refused).collect(),
-        }
-    }
-
-    /// Above which position all of a stream in a range is kept here. `None` if it is not known here; or stands still,
-    /// because the base is behind what the origin keeps: it would hold up the other ranges.
-    pub(super) fn kept_above(&self, origin: NodeId, range: RangeId) -> Option<Timestamp> {
-        let state = self.state();
-        match origin == self.inner.node {
-            true => state.own_above.get(&range).copied(),
-            false if !state.can_follow(origin, range) => None,
-            false => state.marks.kept(range, origin).map(|(above, _)| above),
+            false => still.into_iter().map(|(wanted, (above, _))| wanted.refused(above)).collect(),
         }
     }
 
@@ -236,15 +249,16 @@ impl Local {
         // In this order: rows that are dropped now are in the snapshot, or it is known that they are gone.
         let view = self.inner.engine.snapshot();
         let mut refused = Vec::new();
-        for (range, after) in &subscriber.after {
+        let state = self.state();
+        for wanted in &subscriber.wanted {
             // A range that is not here, or not yet, is refused for the moment.
-            let above = self.kept_above(origin, *range);
-            let is_kept = |above| from.max(*after) >= above || Plant::RelayForgets.is_on();
+            let above = state.sends_above(self.inner.node, origin, wanted);
+            let is_kept = |above| from.max(wanted.after) >= above || Plant::RelayForgets.is_on();
             if !above.is_some_and(is_kept) {
-                let after = above.unwrap_or_default().0;
-                refused.push(pb::SubscribedRange { range_id: range.0, after });
+                refused.push(wanted.refused(above.unwrap_or_default()));
             }
         }
+        drop(state);
         if !refused.is_empty() {
             Mark::StreamRefused.hit();
             return Ok(pb::Stretch { refused, ..pb::Stretch::default() });
@@ -262,8 +276,8 @@ impl Local {
                 stretch.to = position.0 - 1;
                 break;
             }
-            let range = Delta::range_of(&row).map_err(|error| error.to_string())?;
-            if subscriber.ranges.contains(&range) {
+            let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
+            if subscriber.by_key.at(keyspace, key).is_some() {
                 if origin != self.inner.node {
                     Mark::StreamRelayed.hit();
                 }
@@ -298,6 +312,46 @@ impl Local {
 }
 
 impl State {
+    /// Above which position all of a stream in a range is kept here. `None` if it is not known here; or stands still,
+    /// because the base is behind what the origin keeps: it would hold up the other ranges.
+    pub(super) fn kept_above(
+        &self,
+        here: NodeId,
+        origin: NodeId,
+        range: RangeId,
+    ) -> Option<Timestamp> {
+        match origin == here {
+            true => self.own_above.get(&range).copied(),
+            false if !self.can_follow(origin, range) => None,
+            false => self.marks.kept(range, origin).map(|(above, _)| above),
+        }
+    }
+
+    /// The same for all wanted keys.
+    fn sends_above(&self, here: NodeId, origin: NodeId, wanted: &Wanted) -> Option<Timestamp> {
+        let (keyspace, span) = wanted.keys.as_ref()?;
+        self.owners.covering(*keyspace, span)?.into_iter().try_fold(
+            Timestamp::ZERO,
+            |most, owner| {
+                let above = match owner {
+                    Owner::Range(range) => self.kept_above(here, origin, *range),
+                    Owner::Gap { own_above, .. } => own_above.filter(|_| origin == here),
+                };
+                Some(most.max(above?))
+            },
+        )
+    }
+
+    /// The part of another origin's stream that is stored for all wanted keys.
+    fn relayed(&self, origin: NodeId, wanted: &Wanted) -> Option<(Timestamp, Timestamp)> {
+        let (keyspace, span) = wanted.keys.as_ref()?;
+        let all = (Timestamp::ZERO, Timestamp(u64::MAX));
+        self.owners.covering(*keyspace, span)?.into_iter().try_fold(all, |(from, to), owner| {
+            let (above, streamed) = self.marks.kept(owner.range()?, origin)?;
+            Some((from.max(above), to.min(streamed)))
+        })
+    }
+
     /// How far this node's own local writes are durable; not above the last of them.
     pub(super) fn frontier_of_writes(&self) -> Timestamp {
         self.last_write.min(self.frontier.durable())

@@ -103,6 +103,13 @@ impl Local {
     /// One critical section: the look for an earlier copy, the position, the place in the queue.
     fn attempt(&self, draft: &Draft) -> Result<Attempt, Error> {
         let mut state = self.state();
+        if state
+            .keys
+            .get(&draft.range)
+            .is_some_and(|(_, span)| !span.contains(draft.key.as_bytes()))
+        {
+            return Err(Refusal::Moved.into_error());
+        }
         let State { overlays, frontier, queue, active, last_write, folded, .. } = &mut *state;
         let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
         let overlay = overlays.get_mut(&draft.range).ok_or_else(gone)?;

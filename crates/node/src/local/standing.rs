@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_gossip::{Members, Told};
+use latitude_gossip::{Members, Spans, Told};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{Error, NodeId, Positions, RangeId, Stamp, Timestamp};
+use latitude_types::{Error, KeyspaceId, NodeId, Positions, RangeId, Stamp, Timestamp};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -95,6 +95,18 @@ impl Standing {
         self.risen.insert(range);
     }
 
+    /// The members of a range are not known here.
+    pub(super) fn expect(&mut self, range: RangeId) {
+        self.members.expect(range);
+        self.sharers = None;
+    }
+
+    /// A child begins with the marks that its parent had for its keys.
+    pub(super) fn inherit(&mut self, child: RangeId, marks: &[(NodeId, Timestamp)]) {
+        self.former.entry(child).or_default().extend(marks);
+        self.risen.insert(child);
+    }
+
     /// The replica of a range has left this node.
     pub(super) fn leave(&mut self, range: RangeId) {
         self.members.forget(range);
@@ -150,10 +162,9 @@ impl Local {
 
     /// Who the members of a range are is not known here yet.
     pub(crate) fn expect_members(&self, range: RangeId) {
-        let Standing { members, sharers, .. } = &mut self.state().standing;
-        if members.of(range).is_none() {
-            members.expect(range);
-            *sharers = None;
+        let standing = &mut self.state().standing;
+        if standing.members.of(range).is_none() {
+            standing.expect(range);
         }
     }
 
@@ -247,21 +258,32 @@ impl Local {
     /// and those who have told so.
     pub(crate) fn holders(
         &self,
-        range: RangeId,
+        keyspace: KeyspaceId,
+        key: &[u8],
         origin: NodeId,
         position: Timestamp,
     ) -> Vec<NodeId> {
         let here = self.inner.node;
         let mut holders = BTreeSet::from([here, origin]);
         if origin == here {
-            holders.extend(self.state().followers.holders(range, position));
+            let state = self.state();
+            for (node, keys) in &state.followed {
+                // That node may have applied more or fewer splits than this one.
+                let Some(range) = keys.at(keyspace, key) else { continue };
+                holders.extend(
+                    state.followers.holders(*range, position).find(|holder| holder == node),
+                );
+            }
         }
         holders.into_iter().collect()
     }
 
     /// A node has told how far it stands with this node's stream.
-    pub(super) fn hear(&self, from: NodeId, told: Told) {
-        self.state().followers.hear(from, told);
+    pub(super) fn hear(&self, from: NodeId, told: Told, keys: Arc<Spans<RangeId>>) {
+        let mut state = self.state();
+        state.followers.hear(from, told);
+        state.followed.insert(from, keys);
+        drop(state);
         self.inner.told.send_replace(());
     }
 
@@ -358,11 +380,11 @@ mod tests {
         let local = local(&(Arc::new(engine) as Arc<dyn Engine>));
         let open = |range, nodes: &[NodeId]| {
             local.know_members(range, 0, nodes.iter().copied());
-            local.open_range(range, &origins(&[]), true);
+            local.open_range(range, &origins(range, &[]), true);
         };
         let hear = |node, shown| {
             let told = Told { shown: Timestamp(shown), held: Timestamp(shown), ..Told::default() };
-            local.hear(node, told);
+            local.hear(node, told, Arc::default());
         };
         hear(known, 70);
         assert_eq!(local.stable(HERE), Timestamp::ZERO, "a replica is not open yet");

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use latitude_probe::{Mark, Plant};
@@ -89,8 +90,16 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
         ranges.retain(|range| !skipped.contains(range));
         turn += 1;
         if !ranges.is_empty() {
-            let left_out = skipped.clone();
-            match subscribe(&shared, Stream { origin, via, ranges, skipped }).await {
+            let (left_out, splits) = (skipped.clone(), shared.local().state().splits);
+            let ended = subscribe(&shared, Stream { origin, via, ranges, skipped }).await;
+            let mut state = shared.local().state();
+            if state.splits != splits {
+                // Readers of the child wait for its stream, and a refusal may have been about other keys.
+                state.refused_below.retain(|(of, _), _| *of != origin);
+                turn -= 1;
+                continue;
+            }
+            match ended {
                 Ok(Some(mut refused)) => {
                     // The rest can be had there, at once.
                     refused.extend(left_out);
@@ -126,7 +135,12 @@ fn relays(
         .filter(|node| *node != origin && Some(*node) != here && is_live(shared, *node))
         .map(|node| {
             let has = |range: &RangeId| {
-                directory.range(*range).is_some_and(|record| record.replica_on(node).is_some())
+                // A child without a record has the members that it was opened with.
+                let record = directory
+                    .range(*range)
+                    .cloned()
+                    .or_else(|| Some(Arc::clone(&shared.range(*range)?.record)));
+                record.is_some_and(|record| record.replica_on(node).is_some())
             };
             (node, ranges.iter().copied().filter(has).collect::<BTreeSet<_>>())
         })
@@ -180,6 +194,10 @@ async fn subscribe(
     let Stream { origin, via, ref ranges, .. } = stream;
     local.leave_out_what_is_gone(origin, ranges);
     let mut subscribed = local.subscribed(origin, ranges);
+    if subscribed.len() < ranges.len() {
+        // A replica has just left.
+        return Ok(None);
+    }
     let subscription = shared.random.lock().expect(NO_PANIC).next_u64();
     let mut pulls = FuturesOrdered::new();
     let mut told = 0;
@@ -250,9 +268,17 @@ impl Local {
         // Also where the base is further: what is stored without a gap can be relayed.
         let streamed = |range| state.marks.kept(range, origin).unwrap_or_default().1.0;
         let after = |range| furthest.unwrap_or_else(|| streamed(range));
-        let subscribed =
-            |range: &RangeId| pb::SubscribedRange { range_id: range.0, after: after(*range) };
-        ranges.iter().map(subscribed).collect()
+        let subscribed = |range: &RangeId| {
+            let (keyspace, span) = state.keys.get(range)?;
+            Some(pb::SubscribedRange {
+                range_id: range.0,
+                after: after(*range),
+                keyspace_id: keyspace.0,
+                start: Bytes::copy_from_slice(span.start()),
+                end: span.end().map(Bytes::copy_from_slice),
+            })
+        };
+        ranges.iter().filter_map(subscribed).collect()
     }
 
     /// A node does not have a stream from where it ends here, in some ranges. Those that it is not to be asked for
@@ -300,7 +326,7 @@ impl Local {
                     delta.origin
                 )));
             }
-            if self.state().wants(&delta) {
+            if self.state().wants(ranges, &delta) {
                 let row = key::stream::delta(origin, delta.position);
                 batch.put(Column::Stream, row, bytes.clone());
                 deltas.push(Arc::new(delta));
@@ -314,28 +340,32 @@ impl Local {
             // The leader has been told how much of it is held here.
             return Err(damaged(format!("{origin} has left the cluster")));
         }
+        // By key, and only now: a range may have split during the sync.
+        let placed =
+            |delta: Arc<Delta>| (state.range_of(delta.keyspace, delta.key.as_bytes()), delta);
+        let deltas: Vec<_> = deltas.into_iter().map(placed).collect();
         let State { overlays, marks, visible, active, standing, folded, kept, .. } = &mut *state;
         if !deltas.is_empty() {
             *active = Some(Instant::now());
         }
-        for delta in deltas {
-            kept.stored(origin, delta.range, delta.position);
-            standing.hear(delta.range, origin, delta.position);
+        for (range, delta) in deltas {
+            kept.stored(origin, range, delta.position);
+            standing.hear(range, origin, delta.position);
             let is_folded = |mark: Timestamp| delta.position <= mark;
             // The base may be past it, or the replica have gone.
-            let mark = marks.of(delta.range, origin);
+            let mark = marks.of(range, origin);
             if mark.is_some_and(is_folded) {
                 Mark::StreamBehindLog.hit();
             }
             if mark.is_none_or(is_folded) {
                 continue;
             }
-            if let Some(overlay) = overlays.get_mut(&delta.range) {
+            if let Some(overlay) = overlays.get_mut(&range) {
                 let past = match Plant::CausesIgnored.is_on() {
                     true => Past::default(),
-                    false => causes(&delta, folded.get(&delta.range).map_or(&[], |known| known)),
+                    false => causes(&delta, folded.get(&range).map_or(&[], |known| known)),
                 };
-                visible.hold(delta.range, origin, delta.position, past);
+                visible.hold(range, origin, delta.position, past);
                 overlay.insert(delta);
             }
         }
@@ -375,8 +405,9 @@ impl State {
 
     /// Whether a delta of another node is news to the store: its range is here, knows the origin, and its stream has
     /// not come so far. If the base has it already, it is stored to be relayed.
-    fn wants(&self, delta: &Delta) -> bool {
-        let kept = self.marks.kept(delta.range, delta.origin);
+    fn wants(&self, subscribed: &BTreeSet<RangeId>, delta: &Delta) -> bool {
+        let range = self.range_of(delta.keyspace, delta.key.as_bytes());
+        let kept = self.marks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
         kept.is_some_and(|(_, streamed)| delta.position > streamed)
     }
 }

@@ -8,8 +8,8 @@ use latitude_consensus::{Committer, FlushInline, Origins};
 use latitude_range::{Delta, Op, Origin, OriginState};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    ClientId, Key, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past, RangeId, Stamp,
-    Timestamp,
+    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
+    RangeId, Stamp, Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -39,8 +39,13 @@ pub(super) fn local_with(engine: &Arc<dyn Engine>, committer: Committer) -> Loca
     opened.expect("it can be read").0
 }
 
+/// Each range has a keyspace of its own.
+pub(super) fn keyspace(range: RangeId) -> KeyspaceId {
+    KeyspaceId(KeyspaceId::FIRST_USER.0 + range.0 as u32)
+}
+
 /// Origins, folded so far. What is folded further is newer.
-pub(super) fn origins(folded: &[(NodeId, u64)]) -> Arc<Origins> {
+pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> {
     let origin = |(node, folded): &(NodeId, u64)| Origin {
         node: *node,
         state: OriginState::Active,
@@ -49,7 +54,14 @@ pub(super) fn origins(folded: &[(NodeId, u64)]) -> Arc<Origins> {
         last: None,
     };
     let at = folded.iter().map(|(_, folded)| folded).sum();
-    Arc::new(Origins { at, stamp: Stamp::ZERO, list: folded.iter().map(origin).collect() })
+    Arc::new(Origins {
+        at,
+        stamp: Stamp::ZERO,
+        keyspace: keyspace(range),
+        span: KeySpan::all(),
+        epoch: Epoch(1),
+        list: folded.iter().map(origin).collect(),
+    })
 }
 
 /// A local write.
@@ -59,7 +71,7 @@ pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
         position: Timestamp(position),
         range,
         admitted: Stamp::ZERO,
-        keyspace: KeyspaceId::FIRST_USER,
+        keyspace: keyspace(range),
         key: Key::new(b"k").expect("it is short"),
         op: Op::Put { value: Bytes::from_static(b"v") },
         id: OperationId {

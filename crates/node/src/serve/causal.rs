@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_consistency::{Token, demand};
+use latitude_consistency::Token;
 use latitude_probe::{Mark, Plant};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::read::{Proven, Standing};
 use super::{Answer, Serving, internal};
-use crate::local::{behind_told, has_logs, unmet_logs};
+use crate::local::{behind_told, demand_of, has_logs, unmet_logs};
 use crate::range_handle::RangeHandle;
 use crate::request::Operation;
 
@@ -103,10 +103,9 @@ impl Serving<'_> {
     /// The log of this range as far as the session follows it; with it the origins are known.
     fn unmet_logs_of_range(&self, past: &Past) -> Option<Unmet> {
         let handle = self.handle;
-        let directory = self.shared.catalog.current();
-        let known = |range| directory.range(range).map(|record| (record.epoch, &record.span));
+
         // The log first: it says which origins there are (pitfall 12).
-        let mut demand = demand(past, handle.id(), &handle.record.span, known);
+        let mut demand = demand_of(self.shared, handle, past);
         // And what the session need not say.
         demand.own = demand.own.max(self.shared.local().log_told(handle.id()));
         if !has_logs(handle, demand) {
@@ -223,6 +222,11 @@ impl Serving<'_> {
         if *own == Positions::default() || Plant::OwnIgnored.is_on() {
             return None;
         }
-        self.shared.local().own_unfolded(self.handle.id(), &reader.meta().origins, own)
+        self.shared.local().own_unfolded(
+            self.handle.id(),
+            &reader.meta().span,
+            &reader.meta().origins,
+            own,
+        )
     }
 }

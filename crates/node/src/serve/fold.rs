@@ -2,7 +2,6 @@
 //! to be missing from the base (contract 1.2 rule 4). One without a session sees those that
 //! the node has taken to which it was sent.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::Token;
@@ -14,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Serving;
 use crate::request::Request;
-use crate::router::find_range;
+
 use crate::shared::Shared;
 
 /// How long a fold that was proposed is waited for before it is proposed again.
@@ -38,10 +37,8 @@ pub(crate) fn session_of_own_writes(
     if request.session.is_some() || !request.plan.level.writes_through_log() {
         return None;
     }
-    let range = find_range(&shared.catalog.current(), keyspace, request.routing_key()).ok()?;
-    let handle = shared.range(range.id)?;
-    let origins = Arc::clone(&handle.group.origins().borrow());
-    let last = shared.local().own_beside(handle.id(), &origins, || request.span())?;
+
+    let last = shared.local().own_beside(keyspace.id, request.routing_key(), || request.span())?;
     let mut session = Token::new(shared.cluster()?);
     session.ask_folded(shared.node().ok()?, last);
     Some(session)
@@ -64,7 +61,7 @@ impl Serving<'_> {
         loop {
             let missing = {
                 let origins = origins.borrow_and_update();
-                self.shared.local().own_unfolded(self.handle.id(), &origins, needed)
+                self.shared.local().own_unfolded(self.handle.id(), &origins.span, &origins, needed)
             };
             let Some(missing) = missing else { return Ok(()) };
             Mark::FoldedForRead.hit();

@@ -116,7 +116,9 @@ impl Serving<'_> {
         let durable_on = match taken {
             Some(taken) => {
                 let (node, position) = taken.delta;
-                let holders = || shared.local().holders(handle.id(), node, position);
+                let holders = || {
+                    shared.local().holders(handle.record.keyspace, key.as_bytes(), node, position)
+                };
                 self.on_enough_disks(holders).await?
             }
             // A node that has applied as much of the log as is applied here has it.

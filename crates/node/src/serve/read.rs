@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use latitude_consensus::Base;
-use latitude_consistency::{Token, answers_strict_reads};
+use latitude_consistency::Token;
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
 use latitude_types::{Epoch, Error, Past, Positions, RangeId, Reason, Stamp, Timestamp};
@@ -66,9 +66,7 @@ impl Serving<'_> {
         }
         let base = self.base();
         let reader = base.reader().map_err(internal)?;
-        if !answers_strict_reads(reader.meta().freeze) {
-            return Err(self.handle.frozen());
-        }
+
         self.read_from(&reader, Proven { staleness_ms: Some(0), ..Proven::in_log(proof) })
     }
 
@@ -85,15 +83,16 @@ impl Serving<'_> {
         let mut session = self.session();
         let mut receipt = self.receipt();
         let (range, meta) = (self.handle.id(), reader.meta());
+        // In this snapshot, after the read index: the child of a split may have taken writes since.
+        if !self.request.routing_key().is_in(&meta.span) {
+            return Err(latitude_range::Refusal::Moved.into_error());
+        }
         let mut met = Met { range, epoch: meta.epoch, stamps: Stamp::ZERO, past: Past::default() };
         // What is not there follows the deletions that have been forgotten (pitfalls 16a, B14); and so does what is
         // there, if it was written after one of them.
         met.dropped(meta.gc_stamp, &meta.gc_past);
         let (result, unfolded) = match &self.request.operation {
             Operation::Get { key } => {
-                if !meta.span.contains(key.as_bytes()) {
-                    return Err(latitude_range::Refusal::Moved.into_error());
-                }
                 let row = reader.get(key).map_err(internal)?;
                 row.iter().for_each(|row| met.row(row));
                 let state = row.as_ref().map(ValueRow::state).unwrap_or_default();

@@ -114,7 +114,7 @@ impl Serving<'_> {
         }
         // Who is told of what was found has read it, at the entry's place.
         let session = self.session().map(|mut session| {
-            session.meet_entry(handle.id(), handle.record.epoch, stamp);
+            session.meet_entry(handle.id(), handle.group.epoch(), stamp);
             session.meet_past(&follows);
             session
         });

@@ -131,6 +131,15 @@ impl Admin for Doors {
         moves::list(&self.shared, passed_on).await.map(Response::new).map_err(status)
     }
 
+    async fn split_range(
+        &self,
+        request: Request<v1::SplitRangeRequest>,
+    ) -> Result<Response<v1::SplitRangeReply>, Status> {
+        let passed_on = admin::others::is_passed_on(&request);
+        let reply = crate::split::answer(&self.shared, &logged(request)?, passed_on).await;
+        reply.map(Response::new).map_err(status)
+    }
+
     async fn cancel_move(
         &self,
         request: Request<v1::CancelMoveRequest>,

@@ -25,6 +25,26 @@ pub enum RangeCommand {
         #[arg(value_name = "RANGE", value_parser = parse_range)]
         range: RangeId,
     },
+    /// Split the range that holds a key, while clients go on
+    ///
+    /// The new range begins at the key, on the same nodes. No data is copied. Ranges never merge again.
+    Split {
+        /// The first key of the new range
+        #[arg(value_name = "KEY")]
+        key: String,
+        /// The keyspace the key is in
+        #[arg(
+            long,
+            short,
+            value_name = "NAME",
+            env = "LATITUDE_KEYSPACE",
+            default_value = "default"
+        )]
+        keyspace: String,
+        /// The key is given in hexadecimal
+        #[arg(long)]
+        hex: bool,
+    },
     /// Hand the leadership to another replica
     ///
     /// For the moment: by itself it returns to the replica that is printed first by `latitude admin ranges`.

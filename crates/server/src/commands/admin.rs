@@ -118,6 +118,18 @@ pub(super) async fn run(
                 Format::Json => output.json(&json!({ "range": range, "cancelled": true }))?,
             }
         }
+        AdminCommand::Range(RangeCommand::Split { key, keyspace, hex }) => {
+            let split = admin.split_range(&keyspace, crate::text::key(&key, hex)?).await?;
+            let (left, right) = (split.left_range_id, split.right_range_id);
+            match output.format() {
+                Format::Json => output
+                    .json(&json!({ "left": left, "right": right, "created": split.created }))?,
+                Format::Text if split.created => {
+                    output.line(&format!("r{left} is split: r{right} begins at {key:?}."))?
+                }
+                Format::Text => output.line(&format!("r{right} begins at {key:?} already."))?,
+            }
+        }
         AdminCommand::Range(RangeCommand::Move(args)) | AdminCommand::MoveReplica(args) => {
             return move_replica(args, &admin, output).await;
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use latitude_range::{Delta, RangeMeta};
 use latitude_storage::{Batch, Column, View, Write, key};
-use latitude_types::{NodeId, OperationId, RangeId, Stamp, Timestamp};
+use latitude_types::{KeySpan, KeyspaceId, NodeId, OperationId, RangeId, Stamp, Timestamp};
 
 use super::logs::node_of;
 
@@ -40,8 +40,10 @@ pub(crate) struct Disk {
 }
 
 /// A host's base of a range.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Base {
+    keyspace: KeyspaceId,
+    span: KeySpan,
     folded: BTreeMap<NodeId, Timestamp>,
     pub(crate) last_stamp: Stamp,
 }
@@ -49,7 +51,16 @@ pub(crate) struct Base {
 impl Base {
     fn of(meta: &RangeMeta) -> Self {
         let folded = meta.origins.iter().map(|origin| (origin.node, origin.folded)).collect();
-        Self { folded, last_stamp: meta.last_stamp }
+        Self {
+            keyspace: meta.keyspace,
+            span: meta.span.clone(),
+            folded,
+            last_stamp: meta.last_stamp,
+        }
+    }
+
+    fn has_key_of(&self, delta: &Delta) -> bool {
+        self.keyspace == delta.keyspace && self.span.contains(delta.key.as_bytes())
     }
 }
 
@@ -59,6 +70,24 @@ impl Disk {
         self.bases.get(&range)
     }
 
+    /// The range that has a delta's key on this host; the one that the delta names while no base here tells.
+    pub(crate) fn range_of(&self, delta: &Delta) -> Option<RangeId> {
+        let by_key =
+            self.bases.iter().find(|(_, base)| base.has_key_of(delta)).map(|(range, _)| *range);
+        by_key.or((!self.bases.contains_key(&delta.range)).then_some(delta.range))
+    }
+
+    /// Another range whose base here has a key of this one.
+    pub(crate) fn overlap(&self, meta: &RangeMeta) -> Option<RangeId> {
+        let mut others = self
+            .bases
+            .iter()
+            .filter(|(range, base)| **range != meta.id && base.keyspace == meta.keyspace);
+        others
+            .find(|(_, base)| base.span.intersection(&meta.span).is_some())
+            .map(|(range, _)| *range)
+    }
+
     /// Whether a delta is durable here, or in the base.
     pub(crate) fn has(&self, delta: &Delta) -> bool {
         self.held.contains(&(delta.origin, delta.position)) || self.has_folded(delta)
@@ -66,7 +95,7 @@ impl Disk {
 
     /// Whether a delta is in the base.
     pub(crate) fn has_folded(&self, delta: &Delta) -> bool {
-        let base = self.bases.get(&delta.range);
+        let base = self.range_of(delta).and_then(|range| self.bases.get(&range));
         base.is_some_and(|base| match base.folded.get(&delta.origin) {
             Some(folded) => delta.position <= *folded,
             // Its origin was admitted there and has been removed, which happens only once all its writes are folded.
@@ -209,7 +238,7 @@ pub(crate) mod tests {
     use bytes::Bytes;
     use latitude_range::Op;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::{ClientId, Key, KeySpan, KeyspaceId, Level, OperationKind, Past, Stamp};
+    use latitude_types::{ClientId, Key, Level, OperationKind, Past, Stamp};
 
     use super::*;
 

@@ -107,7 +107,10 @@ impl Folds {
                 let at = known.effects.entry((node, *position)).or_insert((from, to));
                 *at = (at.0.max(from), at.1.min(to));
             }
-            let taken = deltas.taken(node, was, origin.folded).filter(|d| d.range == after.id);
+            // A split is the last entry of its batch.
+            let taken = deltas.taken(node, was, origin.folded).filter(|d| {
+                d.keyspace == before.keyspace && before.span.contains(d.key.as_bytes())
+            });
             for delta in taken {
                 if !known.effects.contains_key(&(node, delta.position)) {
                     return Some(Check::Ids.found(format!(

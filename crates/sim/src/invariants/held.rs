@@ -67,7 +67,7 @@ impl Held {
         let disk = deltas.disk(host)?;
         let before = Timestamp(position.0.saturating_sub(1));
         let delta = deltas.taken(origin, before, position).next()?;
-        let is_lost = disk.base(delta.range).is_some() && !disk.has_folded(delta);
+        let is_lost = disk.base(disk.range_of(delta)?).is_some() && !disk.has_folded(delta);
         is_lost.then(|| {
             Check::Held.found(format!(
                 "the local write of {origin} at {position} is dropped, and is not in the base of {}",
@@ -85,7 +85,8 @@ fn lacks(
     deltas: &Deltas,
 ) -> Option<Violation> {
     let disk = deltas.disk(host)?;
-    let mut of_range = deltas.taken(origin, from, to).filter(|delta| delta.range == range);
+    let mut of_range =
+        deltas.taken(origin, from, to).filter(|delta| disk.range_of(delta) == Some(range));
     let lacked = of_range.find(|delta| !disk.has(delta))?;
     Some(Check::Held.found(format!(
         "it says that it holds the local writes of {origin} in {range} up to {to}, and lacks the one at {}",

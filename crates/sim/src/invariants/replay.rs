@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use latitude_consensus::inspect;
 use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
 use latitude_types::{Key, NodeId, Past, RangeId, Stamp, WriteTime};
@@ -27,6 +28,10 @@ pub(crate) struct Replays(BTreeMap<RangeId, Replay>);
 
 struct Replay {
     range: Range,
+    /// The rows that it had before its splits.
+    spans: Vec<key::Span>,
+    /// The index of its configuration.
+    members_at: u64,
     rows: History,
     /// The rows that each entry changed.
     changes: BTreeMap<u64, Vec<Vec<u8>>>,
@@ -96,8 +101,15 @@ impl Replays {
                 rows.0.insert(row.to_vec(), vec![(index, Some(value))]);
             }
         }
+        let applied =
+            rows.last(&key::local::applied(range)).and_then(|row| inspect::applied(row).ok());
+        let (members_at, spans) =
+            (applied.map_or(0, |applied| applied.members.1), image_spans(opened.meta()));
         rows.0.remove(&key::local::applied(range)[..]);
-        self.0.insert(range, Replay { range: opened, rows, changes: BTreeMap::new(), values });
+        self.0.insert(
+            range,
+            Replay { range: opened, spans, members_at, rows, changes: BTreeMap::new(), values },
+        );
     }
 
     /// An entry was applied for the first time.
@@ -110,16 +122,22 @@ impl Replays {
         let replay = self.0.get_mut(&range)?;
         let before = replay.range.meta().clone();
         let mut staged = Staged::new(&replay.rows);
-        let applied = match replay.range.apply(entry, &mut staged) {
-            Ok(applied) => applied,
-            Err(error) => {
-                self.0.remove(&range);
-                let what = format!("entry {index} of {range} cannot be applied again: {error}");
-                return Some(Check::Replicas.found(what));
-            }
-        };
+        let mut applied =
+            match replay.range.apply(&entry.clone().under(replay.members_at), &mut staged) {
+                Ok(applied) => applied,
+                Err(error) => {
+                    self.0.remove(&range);
+                    let what = format!("entry {index} of {range} cannot be applied again: {error}");
+                    return Some(Check::Replicas.found(what));
+                }
+            };
         let batch = staged.into_batch();
         replay.note(index, &batch);
+        if let Some(child) = applied.child.take() {
+            let child = replay.split_off(*child);
+            self.0.insert(child.range.meta().id, child);
+            return None;
+        }
         let (after, rows) = (replay.range.meta(), &replay.rows);
         replay.values.applied(entry, &before, after, &applied, |row| rows.last(row).cloned())
     }
@@ -127,6 +145,7 @@ impl Replays {
     /// An entry with new members of the range was applied for the first time.
     pub(crate) fn members(&mut self, range: RangeId, index: u64, members: &BTreeSet<NodeId>) {
         let Some(replay) = self.0.get_mut(&range) else { return };
+        replay.members_at = index;
         let mut staged = Staged::new(&replay.rows);
         if replay.range.members_changed(members, &mut staged).is_ok() {
             let batch = staged.into_batch();
@@ -143,7 +162,7 @@ impl Replays {
     ) -> Option<Violation> {
         let replay = self.0.get(&range)?;
         let applied = key::local::applied(range);
-        let spans = image_spans(replay.range.meta());
+        let spans = &replay.spans;
         let mut written = BTreeSet::new();
         for write in batch {
             let (row, value) = match write {
@@ -175,16 +194,38 @@ impl Replays {
     ) -> Option<Violation> {
         let replay = self.0.get(&range)?;
         let found = |row: &[u8]| store.get(Column::Base, row).ok().flatten();
+        let spans = image_spans(Range::open(range, store).ok()?.meta());
         let wrong = replay
             .rows
             .0
             .keys()
+            .filter(|row| spans.iter().any(|span| span.contains(row)))
             .find(|row| !is_same(replay.rows.at(row, index), found(row).as_ref()))?;
         Some(differs(range, index, wrong))
     }
 }
 
 impl Replay {
+    /// The replay of a child, which begins with the rows that its keys have now.
+    fn split_off(&mut self, mut range: Range) -> Self {
+        let spans = image_spans(range.meta());
+        let mut staged = Staged::new(&self.rows);
+        let rows = spans.iter().flat_map(|span| self.rows.scan(Column::Base, span.clone().into()));
+        rows.flatten().for_each(|(row, value)| staged.put(row.to_vec(), value));
+        range.stage(&mut staged);
+        let values = self.values.split_off(range.meta());
+        let mut child = Self {
+            range,
+            spans,
+            members_at: 0,
+            rows: History::default(),
+            changes: BTreeMap::new(),
+            values,
+        };
+        child.note(0, &staged.into_batch());
+        child
+    }
+
     /// Notes the rows that an entry wrote.
     fn note(&mut self, index: u64, batch: &Batch) {
         for write in batch {

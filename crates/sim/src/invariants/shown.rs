@@ -57,8 +57,7 @@ impl Shown {
                 continue;
             }
             let new = deltas.taken(*origin, from, *up_to);
-            let mut new =
-                new.filter(|d| served.contains(&(d.range, d.origin)) && !disk.has_folded(d));
+            let mut new = new.filter(|d| look.serves(d) && !disk.has_folded(d));
             found = found.or_else(|| new.find_map(|delta| look.unmet(delta, &stamps)));
         }
         *before = Showing { up_to: now, streams };
@@ -75,6 +74,10 @@ struct Look<'a> {
 }
 
 impl Look<'_> {
+    fn serves(&self, delta: &Delta) -> bool {
+        self.disk.range_of(delta).is_some_and(|range| self.served.contains(&(range, delta.origin)))
+    }
+
     fn unmet(
         &self,
         delta: &Delta,
@@ -93,10 +96,8 @@ impl Look<'_> {
         for (origin, shown) in *now {
             let mut causes = deltas.taken(*origin, *shown, delta.past.seen.of(*origin));
             let is_before = |d: &Delta| d.origin == delta.origin && d.position <= delta.position;
-            let hidden = causes.find(|cause| {
-                let stream = (cause.range, cause.origin);
-                served.contains(&stream) && !disk.has_folded(cause) && !is_before(cause)
-            });
+            let hidden = causes
+                .find(|cause| self.serves(cause) && !disk.has_folded(cause) && !is_before(cause));
             if let Some(cause) = hidden {
                 return Some(found(format!(
                     "not that of {} at {} in {}",

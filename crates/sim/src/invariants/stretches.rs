@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use latitude_range::Delta;
-use latitude_rpc::pb::peer::{Pull, Stretch};
+use latitude_rpc::pb::peer::{Pull, Stretch, SubscribedRange};
 use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::deltas::Deltas;
@@ -31,7 +31,7 @@ pub(crate) struct Stretches {
 pub(crate) struct Wanted {
     pub(crate) origin: NodeId,
     /// How far the subscriber held each range when the subscription began: that part need not be sent.
-    pub(crate) ranges: Arc<BTreeMap<RangeId, Timestamp>>,
+    pub(crate) ranges: Arc<[SubscribedRange]>,
 }
 
 impl Stretches {
@@ -46,8 +46,7 @@ impl Stretches {
         let name = (Arc::clone(host), pull.subscription);
         if !pull.ranges.is_empty() {
             let origin = if pull.origin == 0 { node_of(to)? } else { NodeId(pull.origin) };
-            let after = pull.ranges.iter().map(|of| (RangeId(of.range_id), Timestamp(of.after)));
-            let ranges = Arc::new(after.collect());
+            let ranges = pull.ranges.as_slice().into();
             self.subscriptions.insert(name.clone(), Wanted { origin, ranges });
         }
         let wanted = self.subscriptions.get(&name)?.clone();
@@ -61,12 +60,27 @@ impl Stretches {
     }
 }
 
+/// Whether a subscription to a range is one to this delta.
+fn names(range: &SubscribedRange, delta: &Delta) -> bool {
+    let key = delta.key.as_bytes();
+    match range.keyspace_id {
+        0 => RangeId(range.range_id) == delta.range,
+        keyspace => {
+            keyspace == delta.keyspace.0
+                && *range.start <= *key
+                && range.end.as_deref().is_none_or(|end| key < end)
+        }
+    }
+}
+
 /// A local write that a stretch leaves out.
 pub(crate) fn violation(wanted: &Wanted, stretch: &Stretch, deltas: &Deltas) -> Option<Violation> {
     let Wanted { origin, ranges } = wanted;
     let mut taken = deltas
         .taken(*origin, Timestamp(stretch.from), Timestamp(stretch.to))
-        .filter(|delta| ranges.get(&delta.range).is_some_and(|after| delta.position > *after))
+        .filter(|delta| {
+            ranges.iter().any(|range| names(range, delta) && delta.position.0 > range.after)
+        })
         .peekable();
     taken.peek()?;
     let sent: BTreeSet<_> = stretch
@@ -103,7 +117,7 @@ mod tests {
         let wire = (Arc::clone(&b), 7);
         let pull = |range: RangeId| Pull {
             subscription: range.0,
-            ranges: vec![SubscribedRange { range_id: range.0, after: 15 }],
+            ranges: vec![SubscribedRange { range_id: range.0, after: 15, ..Default::default() }],
             ..Pull::default()
         };
         let wanted = stretches.asked(&b, "node-1", (&wire, 1), &pull(RANGE)).unwrap();

@@ -194,6 +194,12 @@ impl Elements {
 const RECORD_KEPT_MS: u64 = latitude_types::OPERATION_ID_LIFETIME.as_millis() as u64;
 
 impl Values {
+    /// Removes and returns what is known of a child's keys.
+    pub(crate) fn split_off(&mut self, child: &RangeMeta) -> Self {
+        let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
+        Self { keys, winners: Vec::new(), unknown: self.unknown }
+    }
+
     /// Notes that there were earlier writes that are unknown here.
     pub(crate) fn know_nothing(&mut self) {
         self.unknown = true;
@@ -230,7 +236,9 @@ impl Values {
             let Carried::Whole(bytes) = carried else { continue };
             let Ok(delta) = Delta::decode(bytes) else { continue };
             let (from, to) = (folded(before, delta.origin), folded(after, delta.origin));
-            let is_new = from < delta.position && delta.position <= to;
+            let is_new = from < delta.position
+                && delta.position <= to
+                && before.span.contains(delta.key.as_bytes());
             if !is_new || !positions.insert((delta.origin, delta.position)) {
                 continue;
             }

@@ -182,6 +182,8 @@ pub(crate) enum Action {
     ClockRight(u32),
     /// The leadership of a random range is transferred to this node.
     Transfer(u32),
+    /// A range is split at a random key.
+    SplitRange,
     /// This many nodes lose power at this step of a snapshot.
     CrashAt(Step, u32),
 }

@@ -1,13 +1,15 @@
 //! Carries out the faults of a plan, and knows which of them still last.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use latitude_client::{NodeId, RangeId};
+use latitude_client::{Client, NodeId, RangeId};
 use rand::RngExt;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 
 use super::fault::{Action, Party};
 use crate::cluster::{ClientHost, Cluster, Pending};
@@ -35,16 +37,22 @@ struct Admin {
     /// Also moves replicas, in a cluster of so many nodes.
     moves: Option<u32>,
     transfers: Mutex<VecDeque<u32>>,
+    /// The number of splits that are due.
+    splits: AtomicU32,
     stop: AtomicBool,
 }
 
 impl Nemesis {
-    pub(crate) fn new(cluster: &mut Cluster, clients: Vec<Arc<str>>) -> Self {
+    pub(crate) fn new(
+        cluster: &mut Cluster,
+        clients: Vec<Arc<str>>,
+        split_keys: Vec<(&'static str, String)>,
+    ) -> Self {
         let moves = cluster.layout().rebalance.then_some(cluster.layout().nodes);
         let admin = Arc::new(Admin { moves, ..Admin::default() });
         let there = Arc::clone(&admin);
         let running = cluster
-            .start_client(Duration::from_secs(2), |host| async move { there.run(host).await });
+            .start_client(Duration::from_secs(2), |host| async move { tokio::join!(biased; there.split(host.client.clone(), host.random.clone(), split_keys), there.run(host)); });
         let (down, may_stop) = (BTreeMap::new(), BTreeSet::new());
         Self { clients, admin, _running: running, down, may_stop }
     }
@@ -123,6 +131,9 @@ impl Nemesis {
             Action::Drift(node, ppm) => cluster.drift(node, ppm),
             Action::ClockRight(node) => cluster.set_clock_right(node),
             Action::Transfer(to) => self.admin.transfers.lock().expect(NO_PANIC).push_back(to),
+            Action::SplitRange => {
+                self.admin.splits.fetch_add(1, Ordering::Relaxed);
+            }
             Action::CrashAt(step, times) => cluster.crash_at(step, times),
         }
     }
@@ -178,6 +189,21 @@ const LEAVES_WITHIN: Duration = Duration::from_secs(1);
 const NO_PANIC: &str = "nothing panics while it holds this";
 
 impl Admin {
+    /// Splits ranges at these keys, in a random order. A split that fails is not repeated.
+    async fn split(&self, client: Client, mut random: SmallRng, mut keys: Vec<(&str, String)>) {
+        keys.shuffle(&mut random);
+        let mut done = 0;
+        while !self.stop.load(Ordering::Relaxed) {
+            tokio::time::sleep(LOOK_EVERY).await;
+            if done < self.splits.load(Ordering::Relaxed)
+                && let Some((keyspace, key)) = keys.pop()
+            {
+                done += 1;
+                drop(client.admin().split_range(keyspace, key).await);
+            }
+        }
+    }
+
     /// Transfers the leadership of a random range to each requested node, and sometimes seals one node as an
     /// origin of the range, or admits it again. The results are only logged.
     async fn run(&self, mut host: ClientHost) {

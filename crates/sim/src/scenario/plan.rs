@@ -113,6 +113,7 @@ impl Plan {
         let faults = drawn.iter().map(|(_, kind, _)| *kind).collect();
         let mut steps: Vec<_> = drawn.into_iter().flat_map(|(.., steps)| steps).collect();
         steps.extend(losses_in_snapshots(layout.nodes, lasts, &mut random_of(seed, "losses")));
+        steps.extend(splits(lasts, &mut random_of(seed, "splits")));
         steps.sort_by_key(|(at, _)| *at);
         let away = away(&layout, &workload, liar, random);
         Self { layout, leases, workload, faults, steps, lasts, away }
@@ -143,6 +144,15 @@ fn losses_in_snapshots(
         steps.push((at, Action::CrashAt(step, 0)));
     }
     steps
+}
+
+/// In half of the runs ranges split: at any time, or in quick succession.
+fn splits(lasts: Duration, random: &mut SmallRng) -> Vec<(Duration, Action)> {
+    let count = if random.random() { random.random_range(2..10) } else { 0 };
+    let together = random.random::<bool>().then(|| lasts.mul_f64(random.random()));
+    (0..count)
+        .map(|_| (together.unwrap_or_else(|| lasts.mul_f64(random.random())), Action::SplitRange))
+        .collect()
 }
 
 fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Layout {

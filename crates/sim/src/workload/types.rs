@@ -85,6 +85,13 @@ impl Workload {
     }
 }
 
+/// Every key of a counter or set, with its keyspace.
+pub(super) fn split_keys() -> impl Iterator<Item = (&'static str, String)> {
+    [COUNTERS, SETS]
+        .into_iter()
+        .flat_map(|keyspace| (0..KEYS).map(move |at| (keyspace, format!("t{at}"))))
+}
+
 /// Creates a keyspace of this type, of one range.
 pub(super) fn create(
     cluster: &mut Cluster,

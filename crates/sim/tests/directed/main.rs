@@ -16,5 +16,6 @@ mod moves;
 mod nodes;
 mod restarts;
 mod sequential;
+mod splits;
 mod steering;
 mod sweeps;

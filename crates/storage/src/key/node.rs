@@ -1,6 +1,6 @@
 //! Rows of the node itself, in the column `Node`.
 
-use latitude_types::{NodeId, RangeId};
+use latitude_types::{KeyspaceId, NodeId, RangeId};
 
 use super::{Span, done, take};
 
@@ -17,6 +17,7 @@ const LIFE: u8 = 10;
 const MADE_AT: u8 = 11;
 const PEER: u8 = 12;
 const CLUSTER: u8 = 13;
+const GAP: u8 = 14;
 
 /// The node's identity: its id, cluster, store.
 pub fn ident() -> Vec<u8> {
@@ -128,6 +129,16 @@ pub fn installing(range: RangeId) -> Vec<u8> {
 /// The same for all ranges.
 pub fn installings() -> Span {
     Span { start: vec![INSTALLING], end: vec![INSTALLING + 1] }
+}
+
+/// Keys from `start` on that a replica here gave away in a split, and that no replica here has taken over.
+pub fn gap(keyspace: KeyspaceId, start: &[u8]) -> Vec<u8> {
+    [&[GAP][..], &keyspace.0.to_be_bytes(), start].concat()
+}
+
+/// All such keys.
+pub fn gaps() -> Span {
+    Span { start: vec![GAP], end: vec![GAP + 1] }
 }
 
 /// The range of a replica's row, if the row is one.

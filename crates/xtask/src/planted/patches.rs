@@ -93,6 +93,38 @@ pub(super) const ALL: &[Patch] = &[
         program: "-p latitude-directory --lib",
         test: "a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns",
     },
+    Patch {
+        name: "m30-overlap-accepted",
+        file: "crates/consensus/src/bases.rs",
+        right: "meta.overlaps(keys)",
+        wrong: "meta.id == keys.id",
+        program: "-p latitude-consensus --test members",
+        test: "m30_a_replica_is_not_made_while_another_base_has_its_keys",
+    },
+    Patch {
+        name: "m31-folded-before-divided",
+        file: "crates/node/src/local.rs",
+        right: "if let Some(end) = origins.span.end() {",
+        wrong: "if let Some(end) = None::<&[u8]> {",
+        program: "-p latitude-node --lib",
+        test: "m31_a_later_fold_of_the_parent_drops_no_delta_of_the_child",
+    },
+    Patch {
+        name: "m32-delta-under-parent",
+        file: "crates/node/src/local.rs",
+        right: "unclaimed.take(*keyspace, span)",
+        wrong: "unclaimed.take(*keyspace, &KeySpan::all())",
+        program: "-p latitude-node --lib",
+        test: "m32_after_a_restart_a_delta_belongs_to_the_range_of_its_key",
+    },
+    Patch {
+        name: "m35-child-outside-batch",
+        file: "crates/consensus/src/child.rs",
+        right: "batch.put(Column::Node,",
+        wrong: "Batch::new().put(Column::Node,",
+        program: "-p latitude-sim --test directed",
+        test: "m28_m35_m38_a_split_survives_a_power_cut_at_every_stage",
+    },
 ];
 
 /// Applies each patch in turn. Returns the names of those that their tests did not find.

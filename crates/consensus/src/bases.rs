@@ -1,0 +1,120 @@
+//! The keys that the bases of one store hold. No key is in two of them (INV-10).
+//!
+//! Spans only shrink, so only a new replica can break this: it is refused while another base has one of its keys.
+//!
+//! A replica that receives a snapshot from after a split gives keys away without creating the child. So does one that
+//! was no member at the split. These keys are a *gap*. A row notes it, with the parent's last metadata, until the child
+//! arrives or the directory says that it belongs elsewhere. The old rows of the keys stay as long, and are never read.
+
+use std::io;
+use std::sync::Arc;
+
+use latitude_range::{RangeMeta, Reader};
+use latitude_storage::{Batch, Column, Engine, View, key};
+use latitude_types::{KeySpan, RangeId};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+
+use crate::machine::read_applied;
+use crate::members::Configuration;
+use crate::snapshot::install;
+
+/// The bases of one store. Clones share the state.
+#[derive(Clone, Default)]
+pub struct Bases {
+    changing: Arc<Mutex<()>>,
+    pub(crate) divided: Arc<Notify>,
+}
+
+impl Bases {
+    /// Resolves once a base has given keys away since the last call.
+    pub async fn divided(&self) {
+        self.divided.notified().await;
+    }
+
+    /// No snapshot creates a base while the guard lives.
+    pub async fn lock(&self) -> MutexGuard<'_, ()> {
+        self.changing.lock().await
+    }
+
+    /// The metadata and the applied configuration of a replica that need not be open.
+    ///
+    /// # Errors
+    /// The store has no such base, or cannot be read.
+    pub fn read(view: &dyn View, range: RangeId) -> io::Result<(RangeMeta, Configuration)> {
+        let meta = Reader::new(range, view).map_err(io::Error::other)?.meta().clone();
+        Ok((meta, Configuration::of(&read_applied(view, range)?.1)))
+    }
+
+    /// The gaps: the last metadata of each parent, with the span that it gave away.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn gaps(view: &dyn View) -> io::Result<Vec<RangeMeta>> {
+        let rows = view.scan(Column::Node, key::node::gaps().scan());
+        rows.map(|row| {
+            RangeMeta::decode(&row.map_err(io::Error::other)?.1).map_err(io::Error::other)
+        })
+        .collect()
+    }
+
+    /// Deletes the gaps for which no replica is due, with the rows of their keys.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn drop_gaps(
+        &self,
+        engine: &dyn Engine,
+        is_due: impl Fn(&RangeMeta) -> bool,
+    ) -> io::Result<()> {
+        if Self::gaps(engine)?.iter().all(&is_due) {
+            return Ok(());
+        }
+        let _changing = self.lock().await;
+        for gap in Self::gaps(engine)?.into_iter().filter(|gap| !is_due(gap)) {
+            if holder(&*engine.snapshot(), &gap)?.is_none() {
+                let (mut batch, rows) =
+                    (Batch::new(), key::base::value_span(gap.keyspace, &gap.span));
+                batch.delete_range(Column::Base, rows.start, rows.end);
+                batch.delete(Column::Node, key::node::gap(gap.keyspace, gap.span.start()));
+                engine.write(batch).map_err(io::Error::other)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A replica of the store that has one of these keys, or is being created with one.
+pub(crate) fn holder(view: &dyn View, keys: &RangeMeta) -> io::Result<Option<RangeId>> {
+    for row in view.scan(Column::Node, key::node::replicas().scan()) {
+        let Some(range) = key::node::decode_replica(&row.map_err(io::Error::other)?.0) else {
+            continue;
+        };
+        let meta =
+            match view.get(Column::Base, &key::local::meta(range)).map_err(io::Error::other)? {
+                // A replica with damaged metadata never opens, and no rows of keys are deleted with it.
+                Some(row) => RangeMeta::decode(&row).ok(),
+                None => install::interrupted(view, range)?.map(|(header, _)| header.meta),
+            };
+        if meta.is_some_and(|meta| meta.overlaps(keys)) {
+            return Ok(Some(range));
+        }
+    }
+    Ok(None)
+}
+
+/// Notes the keys of `before` outside of `kept` as gaps.
+pub(crate) fn stage_gaps(before: &RangeMeta, kept: &KeySpan, batch: &mut Batch) {
+    for span in before.span.without(kept) {
+        let row = key::node::gap(before.keyspace, span.start());
+        batch.put(Column::Node, row, RangeMeta { span, ..before.clone() }.encode());
+    }
+}
+
+/// Removes the keys of a new base from the gaps.
+pub(crate) fn stage_filled(view: &dyn View, new: &RangeMeta, batch: &mut Batch) -> io::Result<()> {
+    for gap in Bases::gaps(view)?.iter().filter(|gap| gap.overlaps(new)) {
+        batch.delete(Column::Node, key::node::gap(gap.keyspace, gap.span.start()));
+        stage_gaps(gap, &new.span, batch);
+    }
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! The Raft group of a range that a split creates.
+//!
+//! Every member of the parent writes the same first rows, in the batch that applies the split. A member that misses
+//! that entry gets its replica from another member.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use latitude_range::{Range, Staged};
+use latitude_storage::{Batch, Column, View, key};
+use latitude_types::{Generation, ReplicaId};
+use openraft::entry::RaftEntry;
+
+use crate::group::Group;
+use crate::log::RangeLog;
+use crate::machine::read_applied;
+use crate::members::Configuration;
+use crate::network::Class;
+use crate::snapshot::send;
+use crate::types::{Entry, LeaderId, LogId, Membership, StoredMembership, Vote};
+use crate::wire;
+
+/// The generation of a child's first replicas. Generation 1 would begin empty, from the range's record.
+pub const CHILD_GENERATION: Generation = Generation(2);
+
+/// Adds the first rows of a child's replica to a batch. Its entry 0 names the parent's members, and is applied.
+pub(crate) fn stage(mut child: Range, parent: &Configuration, store: &dyn View, batch: &mut Batch) {
+    let id = child.meta().id;
+    let mut staged = Staged::new(store);
+    child.stage(&mut staged);
+    batch.append(staged.into_batch());
+    let renewed = |replicas: &BTreeSet<ReplicaId>| -> BTreeSet<_> {
+        replicas
+            .iter()
+            .map(|replica| ReplicaId { generation: CHILD_GENERATION, ..*replica })
+            .collect()
+    };
+    let members = Membership::new_with_defaults(
+        parent.voters.iter().map(renewed).collect(),
+        renewed(&parent.members()),
+    );
+    let first = LogId { leader_id: LeaderId { term: 0, node_id: ReplicaId::default() }, index: 0 };
+    RangeLog::stage_birth(
+        id,
+        CHILD_GENERATION,
+        &Entry::new_membership(first, members.clone()),
+        batch,
+    );
+    let applied = wire::AppliedRow::new(Some(&first), &StoredMembership::new(Some(first), members));
+    batch.put(Column::Base, key::local::applied(id), wire::encode(&applied));
+    batch.put(Column::Node, key::node::replica(id), CHILD_GENERATION.0.to_be_bytes().to_vec());
+}
+
+/// Whether a message asks for the first vote of a child's replica. It may arrive just before the split is applied.
+pub(crate) fn asks_first_vote(generation: Generation, body: &[u8]) -> bool {
+    generation == CHILD_GENERATION
+        && matches!(wire::decode(body), Ok(wire::Request::Vote(asked)) if asked.term() == 1)
+}
+
+impl Group {
+    /// Campaigns in a child in which this replica has not voted yet. For the node that leads the parent: it applies
+    /// the split first, so it saves the round trip of a pre-vote. Writes of the child's keys wait for this election.
+    pub async fn campaign_after_split(&self) {
+        if matches!(self.log.has_voted(), Ok(false)) && self.leadership().term == 0 {
+            // A group that has stopped needs no leader.
+            let _ = self.raft.trigger().elect(false).await;
+        }
+    }
+
+    /// Sends the base to a member whose node [expects](crate::Creation) its replica.
+    ///
+    /// This replica need not lead: without that member the range may have no quorum. The base holds only committed
+    /// entries, and the member has never voted. So it begins like a slow follower of the last entry's leader.
+    ///
+    /// # Errors
+    /// The node could not be reached, or refused it.
+    pub async fn seed(&self, member: ReplicaId) -> io::Result<()> {
+        let (last, _) = read_applied(&*self.network.place.engine, self.range())?;
+        let last = last.ok_or_else(|| io::Error::other("nothing is applied yet"))?;
+        let vote = Vote { leader_id: last.leader_id, committed: true };
+        let sent = send::send(&self.network.peer(member, Class::Bulk), vote).await;
+        sent.map(drop).map_err(|error| io::Error::other(error.to_string()))
+    }
+}
