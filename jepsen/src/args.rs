@@ -54,6 +54,9 @@ pub(crate) struct Args {
     /// top of --rate
     #[arg(long, value_name = "SECONDS", default_value = "0.1", value_parser = seconds)]
     pub watch_every: Duration,
+    /// Split a range so often, during the faults too, in seconds [default: never]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub split_every: Option<Duration>,
     /// Decides the order of the faults, and what they affect [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,

@@ -85,6 +85,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         quiet_time: args.quiet_time,
         served_within: args.served_within,
         watch_every: args.watch_every,
+        split_every: args.split_every,
         rate: f64::from(args.rate),
         clients: args.clients.map(usize::from),
         seed: args.seed.unwrap_or_default(),

@@ -5,17 +5,18 @@
 //!         begin   end ─▶ every node is live
 //! ```
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use latitude_checker::History;
 use latitude_client::{Client, Reason, wire};
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::bed::Bed;
 use crate::judge::{Check, Finding, judge};
@@ -28,6 +29,9 @@ const HEALED_MAX: Duration = Duration::from_secs(300);
 
 /// If the cluster needs longer to be whole again, the output says when it is.
 const HEALED_SOON: Duration = Duration::from_secs(10);
+
+/// How long a split is waited for before the next one.
+const SPLIT_MAX: Duration = Duration::from_secs(2);
 
 /// What a run does.
 #[derive(Clone, Debug)]
@@ -46,6 +50,8 @@ pub struct Plan {
     pub served_within: Duration,
     /// The time between two operations of a client that watches one level at one node.
     pub watch_every: Duration,
+    /// The time between two splits. `None`: no range is split.
+    pub split_every: Option<Duration>,
     /// The most operations per second of each workload.
     pub rate: f64,
     /// The number of clients of each workload. `None`: its own.
@@ -116,7 +122,14 @@ pub async fn run(
             }
         }
     };
-    let mut recovered = faults.await?;
+    let mut splits = 0;
+    let mut recovered = tokio::select! {
+        recovered = faults => recovered?,
+        never = split_ranges(target, plan, &mut splits) => match never {},
+    };
+    if plan.split_every.is_some() {
+        say(format!("{:>4} s  {splits} ranges were split", started.elapsed().as_secs()));
+    }
     if let Some(bed) = bed
         && !matches!(recovered, Finding::Broken(_))
         && let Some(stopped) = bed.stopped().await
@@ -131,6 +144,20 @@ pub async fn run(
         judged.push(end(load, target, most).await);
     }
     Ok(Ran { judged, recovered })
+}
+
+/// Splits the workloads' ranges at random keys, and counts the splits that were confirmed.
+async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallible {
+    let mut random = SmallRng::seed_from_u64(plan.seed);
+    while let Some((pause, workload)) = plan.split_every.zip(plan.workloads.choose(&mut random)) {
+        sleep(pause).await;
+        let key = [random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')];
+        // A range may have no leader, or be moving.
+        let split =
+            timeout(SPLIT_MAX, target.any().admin().split_range(workload.name(), key)).await;
+        *count += u32::from(matches!(split, Ok(Ok(split)) if split.created));
+    }
+    std::future::pending().await
 }
 
 /// Makes one fault after another until there is no time left for one more, or the cluster does not recover.

@@ -19,6 +19,7 @@ fn a_run_with_a_killed_node_is_valid_and_leaves_a_report_and_a_history_that_is_v
         "--workload=register",
         "--nemesis=kill",
         "--nodes=3",
+        "--split-every=1",
         "--time=18",
         "--fault-time=4",
         "--quiet-time=4",
@@ -32,6 +33,7 @@ fn a_run_with_a_killed_node_is_valid_and_leaves_a_report_and_a_history_that_is_v
         &edn,
     ]);
     assert!(output.contains("kill: n"), "{output}");
+    assert!(output.contains("ranges were split") && !output.contains(" 0 ranges"), "{output}");
     assert!(fs::read_to_string(report).unwrap().contains("Valid"));
     assert!(fs::read_to_string(edn).unwrap().contains(":process :nemesis"));
     let judged = run(&["--workload=register", "--judge", &history]);

@@ -28,7 +28,7 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
 /// The standard run of the harness: the faults that fit into ten minutes.
 const STANDARD: &str = "--workload append,counter,mixed,register,set --time 600 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
-    leaders,move,wipe,sync,slow-disk,power,full --report target/jepsen.html";
+    leaders,move,wipe,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
 
 /// How long drawn runs of the harness begin.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
@@ -41,6 +41,8 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
         build(&["-p", "latitude-server", "-p", "latitude-jepsen", "-p", "latitude-preload"])?;
     let harness = release.join("latitude-jepsen");
     if args.first().map(String::as_str) != Some("--nightly") {
+        // For the report, also where cargo builds elsewhere.
+        std::fs::create_dir_all("target").context("cannot create target")?;
         let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
         return become_program(&harness, |harness| harness.args(standard).args(args));
     }
