@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use latitude_client::{Keyspace, Level, NodeId, RangeId, Scan, wire};
+use latitude_client::{Keyspace, Level, NodeId, RangeId, Reason, Scan, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::Workload;
 use latitude_sim::{ClientHost, Cluster, Layout};
@@ -318,10 +318,10 @@ fn m33_a_session_that_met_the_child_does_not_read_a_parent_that_lags() {
         );
         Ok(host
             .send(lags, wire::Command { token, no_forward: true, ..get_x(wire::Level::Causal) })
-            .await?)
+            .await)
     });
     assert!(!bed.cluster.holds(lags, child));
-    assert!(format!("{:?}", reply.result).contains("far enough"), "{reply:?}");
+    assert_eq!(reply.unwrap_err().reason, Reason::ReplicaBehind);
 }
 
 fn get_x(level: wire::Level) -> wire::Command {
@@ -360,8 +360,7 @@ fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
     let reply = bed.cluster.run_client(WITHIN, |host| async move {
         host.send(leader, get_x(wire::Level::Strict)).await
     });
-    let result = reply.unwrap().map(|reply| reply.result);
-    assert!(matches!(result, Err(_) | Ok(Some(wire::reply::Result::Error(_)))), "{result:?}");
+    assert!(reply.unwrap().unwrap_err().is_retryable());
     // Its child has neither a leader nor a record, and serves the local levels.
     bed.put(leader, Level::Causal, "y", "local");
     assert_eq!(bed.cluster.stream_rows(leader, leader).unwrap()[&bed.child], 1);

@@ -1,0 +1,74 @@
+//! How long a split delays writes, on three nodes over loopback.
+//!
+//! One client for each level writes the last key in a closed loop, so every split moves that key to a new range. The
+//! pause of a split is the longest write during it. A round without a split shows the machine's noise. Run
+//! it with `cargo run --release -p latitude-bench --example split -- target/release/latitude`.
+
+#![expect(clippy::print_stdout, reason = "it prints a report")]
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use latitude_client::{Client, Level};
+use latitude_testbed::ClusterBuilder;
+use tokio::time::{Instant, sleep};
+
+const SPLITS: usize = 100;
+const LEVELS: [Level; 2] = [Level::Strict, Level::Causal];
+/// How long the writes go on after a split, while clients learn the new route.
+const AFTER: Duration = Duration::from_millis(100);
+
+/// The longest write of each level while `work` runs.
+async fn longest_writes(
+    client: &Client,
+    work: impl Future<Output = Result<()>>,
+) -> Result<[Duration; 2]> {
+    let is_over = Cell::new(false);
+    let write = async |level: Level| {
+        let keyspace = client.keyspace("default").with_level(level);
+        let mut longest = Duration::ZERO;
+        while !is_over.get() {
+            let began = Instant::now();
+            keyspace.put(format!("z-{level}"), "value").await?;
+            longest = longest.max(began.elapsed());
+        }
+        anyhow::Ok(longest)
+    };
+    let work = async {
+        work.await?;
+        sleep(AFTER).await;
+        is_over.set(true);
+        Ok(())
+    };
+    let (strict, causal, ()) = tokio::try_join!(write(LEVELS[0]), write(LEVELS[1]), work)?;
+    Ok([strict, causal])
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let latitude = std::env::args().nth(1).context("name the program `latitude`")?;
+    let dir = tempfile::tempdir()?;
+    let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
+    let cluster = builder.nodes_in(&["eu"; 3]).start().await?;
+    let seeds = cluster.client_addresses("eu").into_iter().map(|address| address.to_string());
+    let client = Client::builder().seeds(seeds).region("eu").build().without_session();
+    longest_writes(&client, async { Ok(()) }).await?;
+    let (mut with, mut without) = (Vec::new(), Vec::new());
+    for at in 0..SPLITS {
+        let split = async {
+            Ok(client.admin().split_range("default", format!("k{at:03}")).await.map(drop)?)
+        };
+        with.push(Box::pin(longest_writes(&client, split)).await?);
+        without.push(longest_writes(&client, async { Ok(()) }).await?);
+    }
+    for (name, rounds) in [("with a split", with), ("without", without)] {
+        for (at, level) in LEVELS.iter().enumerate() {
+            let mut longest: Vec<_> = rounds.iter().map(|round| round[at]).collect();
+            longest.sort_unstable();
+            let [p50, p99] = [50, 99].map(|percent| longest[SPLITS * percent / 100 - 1]);
+            println!("longest {level} write {name}: p50 {p50:.1?}, p99 {p99:.1?}");
+        }
+    }
+    Ok(())
+}
