@@ -1,4 +1,4 @@
-//! The connection to one node: one stream that everybody shares.
+//! The connection to one node: one stream that all requests share.
 //!
 //! ```text
 //!   callers ──Job──▶ queue ──▶ ┌───────── event loop ─────────┐ ──CommandFrame──▶ node

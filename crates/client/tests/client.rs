@@ -630,7 +630,7 @@ async fn what_a_node_that_passes_on_says_of_an_id_is_believed() {
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdExpired, true));
 }
 
-/// The link is everybody's: what one command does to it befalls all that is on it.
+/// Commands share the link: what one does to it affects all others.
 #[tokio::test(start_paused = true)]
 async fn a_command_that_no_message_can_carry_is_refused_and_harms_no_other() {
     let cluster = Cluster::start().await;

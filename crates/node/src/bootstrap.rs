@@ -161,7 +161,7 @@ enum DrawnUp {
     Elsewhere(String),
 }
 
-/// Asks everybody who they are and decides who becomes which node.
+/// Asks each node for its identity and assigns the node ids.
 async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Error> {
     let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(shared))];
     for address in &shared.config.join {
