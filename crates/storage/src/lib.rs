@@ -30,8 +30,10 @@ mod engine;
 mod error;
 pub mod key;
 pub mod memory;
+mod middle;
 
 pub use batch::{Batch, Write};
 pub use column::Column;
 pub use engine::{Damage, Done, Engine, Rows, Scan, SetName, Staging, View};
 pub use error::{Error, Kind, Result};
+pub use middle::middle_key;

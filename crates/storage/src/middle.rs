@@ -1,0 +1,101 @@
+//! The key that halves the bytes of a span: a bisection over the engine's estimates, which reads a few rows only.
+
+use latitude_types::{Key, KeySpan, KeyspaceId};
+
+use crate::key::base;
+use crate::{Column, Engine, Result, Scan};
+
+/// Each step takes one estimate and two seeks at most. It skips common prefixes, so usual keys take about ten steps.
+const STEPS_MAX: usize = 128;
+
+/// A stored key with about half of the span's bytes below it. `None`: no key was found that leaves an eighth on each
+/// side, as when one key has nearly all.
+pub fn middle_key(
+    engine: &dyn Engine,
+    keyspace: KeyspaceId,
+    span: &KeySpan,
+) -> Result<Option<Key>> {
+    let rows = |start: &[u8], end: Option<&[u8]>| {
+        KeySpan::new(start, end).map(|keys| base::value_span(keyspace, &keys))
+    };
+    let bytes_below = |end: Option<&[u8]>| {
+        rows(span.start(), end).map_or(0, |rows| engine.size_of(Column::Base, &rows))
+    };
+    let seek = |start: &[u8], end: Option<&[u8]>, reverse| -> Result<Option<Key>> {
+        let Some(rows) = rows(start, end) else { return Ok(None) };
+        let row = engine.scan(Column::Base, Scan { reverse, ..rows.into() }).next().transpose()?;
+        Ok(row.and_then(|(name, _)| base::decode(&name)).map(|row| row.key))
+    };
+    let all = bytes_below(span.end());
+    let (mut best, mut least_error) = (None, all / 8 * 3);
+    // The keys left to try are above `low` and up to `high`.
+    let mut low = seek(span.start(), span.end(), false)?;
+    let mut high = seek(span.start(), span.end(), true)?;
+    for _ in 0..STEPS_MAX {
+        let bounds = low.as_ref().zip(high.as_ref()).filter(|(low, high)| low < high);
+        let Some(cut) = bounds.map(|(low, high)| between(low.as_bytes(), high.as_bytes())) else {
+            break;
+        };
+        let Some(key) = seek(&cut, span.end(), false)? else { break };
+        let below = bytes_below(Some(key.as_bytes()));
+        let error = below.abs_diff(all / 2);
+        if error < least_error {
+            (best, least_error) = (Some(key.clone()), error);
+        }
+        if error <= all / 50 {
+            break;
+        } else if below < all / 2 {
+            low = Some(key);
+        } else {
+            high = seek(span.start(), Some(&cut), true)?;
+        }
+    }
+    Ok(best)
+}
+
+/// Bytes above `low` and not above `high`, halfway in the first byte in which they differ.
+fn between(low: &[u8], high: &[u8]) -> Vec<u8> {
+    let common = low.iter().zip(high).take_while(|(low, high)| low == high).count();
+    let least = low.get(common).map_or(0, |byte| byte + 1);
+    [&high[..common], &[least.midpoint(high[common])]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Batch;
+    use crate::memory::{MemoryDisk, MemoryEngine};
+
+    /// The place of the middle key among rows in key order, each with the length of its value.
+    fn middle(span: &KeySpan, rows: impl IntoIterator<Item = (Vec<u8>, usize)>) -> Option<usize> {
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        let (mut batch, mut keys) = (Batch::new(), Vec::new());
+        for (key, len) in rows {
+            let key = Key::new(&key).unwrap();
+            batch.put(Column::Base, base::value_key(KeyspaceId::DEFAULT, &key), vec![0; len]);
+            keys.push(key);
+        }
+        engine.write(batch).unwrap();
+        let middle = middle_key(&engine, KeyspaceId::DEFAULT, span).unwrap()?;
+        Some(keys.binary_search(&middle).unwrap())
+    }
+
+    #[test]
+    fn bytes_are_halved_behind_a_long_prefix_and_within_the_span() {
+        let key = |n: u32| [&[0xff; 500][..], &n.to_be_bytes()].concat();
+        // The last fifth of the keys has half of the bytes.
+        let rows = || (0..1000).map(|n| (key(n), if n < 800 { 500 } else { 3500 }));
+        assert!((765..=810).contains(&middle(&KeySpan::all(), rows()).unwrap()));
+        let part = KeySpan::new(&key(100), Some(&key(300))).unwrap();
+        assert!((195..=205).contains(&middle(&part, rows()).unwrap()));
+    }
+
+    #[test]
+    fn a_span_whose_bytes_are_in_one_key_has_no_middle() {
+        let of = |lens: &[usize]| {
+            middle(&KeySpan::all(), (1..).zip(lens).map(|(n, len)| (vec![0; n], *len)))
+        };
+        assert_eq!([of(&[]), of(&[9000]), of(&[10, 9000, 10])], [None; 3]);
+        assert_eq!(of(&[9000, 9000]), Some(1));
+    }
+}
