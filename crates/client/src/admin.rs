@@ -180,6 +180,22 @@ impl Admin {
             .await
     }
 
+    /// The load of nodes and regions, with the `limit` busiest ranges and keys of a keyspace; of all keyspaces if the
+    /// name is empty.
+    pub async fn load(&self, keyspace: &str, limit: u32) -> Result<v1::LoadReply> {
+        let request = v1::LoadRequest { keyspace: keyspace.to_string(), limit };
+        self.read(request, |mut admin, request| Box::pin(async move { admin.load(request).await }))
+            .await
+    }
+
+    /// Where a range is, why there, and what would improve it.
+    pub async fn explain_range(&self, range: RangeId) -> Result<v1::ExplainRangeReply> {
+        self.read(v1::ExplainRangeRequest { range_id: range.0 }, |mut admin, request| {
+            Box::pin(async move { admin.explain_range(request).await })
+        })
+        .await
+    }
+
     /// Has the rebalancer pause, or go on. Replicas leave nodes that are to leave all the same.
     pub async fn pause_rebalancer(&self, paused: bool) -> Result<()> {
         let request = v1::SetRebalancerRequest { paused };

@@ -353,6 +353,7 @@ impl Run<'_> {
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
             no_forward: !may_pass_on,
+            region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some((self.call.operation)(&route)),
         };

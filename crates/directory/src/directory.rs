@@ -201,6 +201,18 @@ impl Directory {
         self.note(&key::paused()).is_some_and(|text| text == "true")
     }
 
+    /// Where an operator wants a keyspace's leaders: a region, or `follow-load`.
+    pub fn prefer(&self, keyspace: KeyspaceId) -> Option<&str> {
+        self.note(&key::prefer(keyspace))
+    }
+
+    /// Whether a keyspace's ranges get learners where they are read much. The data of one that names its regions stays
+    /// in them, unless an operator has said otherwise.
+    pub fn follows_readers(&self, keyspace: &KeyspaceRecord) -> bool {
+        self.note(&key::readers(keyspace.id))
+            .map_or(keyspace.place.is_empty(), |text| text == "true")
+    }
+
     /// Who may do what.
     pub fn users(&self) -> &Users {
         &self.users

@@ -8,6 +8,7 @@
 //!     next/‹what›      the next free number
 //!     next/node-of/‹store›   the number that the store's node has been given, before its record is written
 //!     next/level, next/paused   what all nodes can read; whether the rebalancer is paused
+//!     next/prefer/‹keyspace›, next/readers/‹keyspace›   where its leaders go; whether learners follow its readers
 //!     next/user/‹name›, next/role/‹name›   who may do what
 //!     next/move/‹range›/‹generation›   what operators are told of a change of a range's replicas
 //! ```

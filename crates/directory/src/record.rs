@@ -9,7 +9,7 @@ use crate::format;
 
 /// The keys of the meta range.
 pub mod key {
-    use latitude_types::{Generation, Key, NodeId, RangeId, StoreId};
+    use latitude_types::{Generation, Key, KeyspaceId, NodeId, RangeId, StoreId};
 
     pub(crate) const NODE: &str = "node/";
     pub(crate) const KEYSPACE: &str = "keyspace/";
@@ -64,6 +64,16 @@ pub mod key {
     /// Of whether the rebalancer is paused.
     pub fn paused() -> Key {
         make(NEXT, "paused")
+    }
+
+    /// Of where a keyspace's leaders should be.
+    pub fn prefer(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("prefer/{:010}", keyspace.0))
+    }
+
+    /// Of whether learners follow a keyspace's readers.
+    pub fn readers(keyspace: KeyspaceId) -> Key {
+        make(NEXT, &format!("readers/{:010}", keyspace.0))
     }
 
     pub(crate) const USER: &str = "next/user/";

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use latitude_directory::{Directory, Intent, Right};
 use latitude_range::Op;
-use latitude_types::{Error, KeySpan, Level, Reason};
+use latitude_types::{Error, Key, KeySpan, Level, Reason};
 
 pub(crate) use self::asker::Asker;
 use crate::access_log;
@@ -62,6 +62,8 @@ const DOORS: &[(&str, Door)] = &[
     ("/latitude.v1.Admin/ListOrigins", Door::Monitor),
     ("/latitude.v1.Admin/ListMoves", Door::Monitor),
     ("/latitude.v1.Admin/Plan", Door::Monitor),
+    ("/latitude.v1.Admin/Load", Door::Monitor),
+    ("/latitude.v1.Admin/ExplainRange", Door::Monitor),
     ("/latitude.v1.Admin/Init", Door::Admin),
     ("/latitude.v1.Admin/SetOrigin", Door::Admin),
     ("/latitude.v1.Admin/CreateKeyspace", Door::Admin),
@@ -195,6 +197,14 @@ pub(crate) fn check_command(
             Err(denied(name, &what))
         }
     }
+}
+
+/// Whether a key may be named to the asker. Keys are data, so the right to monitor is not enough.
+pub(crate) fn may_see(asker: &Asker, keyspace: &str, key: &[u8], directory: &Directory) -> bool {
+    let Some(name) = asker.user() else { return true };
+    let Ok(span) = &Key::new(key).map(|key| KeySpan::of_key(&key)) else { return false };
+    let intent = Intent::Data { right: Right::Read, keyspace, span, level: Level::Eventual };
+    directory.users().allows(name, intent)
 }
 
 /// Checks whether the ranges of a keyspace may be told.

@@ -1,6 +1,8 @@
 //! What an operator asks: keyspaces, nodes, ranges.
 
+pub(crate) mod load;
 pub(crate) mod others;
+pub(crate) mod prefer;
 pub(crate) mod ranges;
 mod steer;
 pub(crate) mod users;
@@ -114,6 +116,7 @@ pub(crate) async fn create_keyspace(
         place => Policy::PerRegion(per_region_of_wire(place)?),
     };
     let learners = per_region_of_wire(&request.learners)?;
+    prefer::check(&request.prefer, &policy, &shared.catalog.current())?;
     // The freshest directory there is: another node may have just created one of the same name.
     if shared.catalog.current().keyspace(&request.name, None).is_ok() {
         return Err(exists(&request.name));
@@ -159,10 +162,12 @@ pub(crate) async fn create_keyspace(
         log_only: request.log_only,
         value_len_max,
     };
+    let status = prefer::set(shared, &record, request.prefer, request.follow_readers).await;
+    let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(nothing_yet)? };
     publish(shared, &record, deadline).await?;
     let served = wait_until_served(shared, &record.name, deadline).await;
     served.map_err(|error| done_but("the keyspace is created, and not served yet", error))?;
-    Ok(v1::CreateKeyspaceReply { keyspace: Some(keyspace_status(shared, &record)) })
+    Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
 /// The error of a command whose effect is there, and not all that follows from it.
@@ -375,6 +380,7 @@ pub(crate) async fn drop_keyspace(
     .map_err(|error| {
         done_but("the keyspace is dropped, and not all of its records are removed", error)
     })?;
+    prefer::forget(shared, keyspace.id).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
 
@@ -390,7 +396,8 @@ pub(crate) fn list_keyspaces(shared: &Shared) -> Result<v1::ListKeyspacesReply, 
 }
 
 fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
-    let ranges = shared.catalog.current().ranges_in(record.id, &KeySpan::all()).count();
+    let directory = shared.catalog.current();
+    let ranges = directory.ranges_in(record.id, &KeySpan::all()).count();
     v1::KeyspaceStatus {
         keyspace_id: record.id.0,
         name: record.name.clone(),
@@ -401,6 +408,8 @@ fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStat
         log_only: record.log_only,
         default_level: record.default_level.to_wire(),
         value_len_max: record.value_len_max,
+        prefer: directory.prefer(record.id).unwrap_or_default().into(),
+        follow_readers: directory.follows_readers(record),
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use latitude_consensus::{Settings, SnapshotSettings};
 use latitude_directory::Address;
+use latitude_placement::load::Thresholds;
 use latitude_types::StoreId;
 
 /// What a node is told.
@@ -33,6 +34,10 @@ pub struct NodeConfig {
     pub snapshots: SnapshotSettings,
     /// Whether replicas move by themselves, to nodes that join say, while this node leads the meta range.
     pub rebalance: bool,
+    /// Whether the ranges that this node leads split by themselves.
+    pub auto_split: bool,
+    /// When a range is large or hot.
+    pub thresholds: Thresholds,
     /// A node that has not answered for so long is lost: its replicas are replaced.
     pub replace_after: Duration,
     /// Whether it gives the worst answers that levels allow, for tests of applications.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{StatusCode, Uri};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -13,6 +13,7 @@ use latitude_rpc::status_from_error;
 use latitude_types::{Error, Kind, Level, Reason};
 use tokio::time::timeout;
 
+use crate::access::Asker;
 use crate::health;
 use crate::service::parse_timeout;
 use crate::shared::Shared;
@@ -23,10 +24,10 @@ const AHEAD: Duration = Duration::from_millis(2);
 
 /// Adds the paths to those of gRPC.
 pub(crate) fn routes(grpc: axum::Router, shared: &Arc<Shared>) -> axum::Router {
-    let at = |answer: fn(&Shared, &Uri) -> Response| {
+    let at = |answer: fn(&Shared, &Request) -> Response| {
         let shared = Arc::clone(shared);
-        get(move |uri: Uri| {
-            let answer = answer(&shared, &uri);
+        get(move |request: Request| {
+            let answer = answer(&shared, &request);
             async move { answer }
         })
     };
@@ -37,7 +38,7 @@ pub(crate) fn routes(grpc: axum::Router, shared: &Arc<Shared>) -> axum::Router {
         .layer(from_fn(known))
 }
 
-fn healthz(shared: &Shared, _: &Uri) -> Response {
+fn healthz(shared: &Shared, _: &Request) -> Response {
     match health::ails(shared) {
         None => "alive\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
@@ -45,8 +46,8 @@ fn healthz(shared: &Shared, _: &Uri) -> Response {
 }
 
 /// Ready for strict requests, unless `?level=` names another level.
-fn readyz(shared: &Shared, uri: &Uri) -> Response {
-    let level = match uri.query().and_then(|query| query.strip_prefix("level=")) {
+fn readyz(shared: &Shared, request: &Request) -> Response {
+    let level = match request.uri().query().and_then(|query| query.strip_prefix("level=")) {
         None => Some(Level::Strict),
         Some(name) => Level::ALL.into_iter().find(|level| level.to_string() == name),
     };
@@ -63,9 +64,10 @@ fn readyz(shared: &Shared, uri: &Uri) -> Response {
     }
 }
 
-fn metrics(shared: &Shared, _: &Uri) -> Response {
+fn metrics(shared: &Shared, request: &Request) -> Response {
     let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(CONTENT_TYPE, format)], shared.metrics.render(shared)).into_response()
+    let asker = request.extensions().get::<Asker>();
+    ([(CONTENT_TYPE, format)], shared.metrics.render(shared, asker)).into_response()
 }
 
 /// The answer to a request that may not be made: a status for gRPC, else a line of text.

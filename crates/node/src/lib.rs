@@ -73,6 +73,7 @@ mod unsent;
 mod wall_clock;
 
 pub use config::{Limits, NodeConfig, ReadMode};
+pub use latitude_placement::load::Thresholds;
 pub use local::LocalMarks;
 pub use node::{Node, StartError};
 pub use ports::{Ports, Secrets};

@@ -2,6 +2,7 @@
 //!
 //! `docs/monitoring.md` lists them all. A name that was released stays.
 
+mod heat;
 mod readings;
 
 use std::sync::Mutex;
@@ -21,7 +22,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use self::heat::Heat;
 use self::readings::Readings;
+use crate::access::Asker;
 use crate::shared::{NO_PANIC, Shared};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -102,6 +105,7 @@ impl Asked {
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
     readings: Readings,
+    pub(crate) heat: Heat,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     passed_on: Counter,
@@ -124,6 +128,7 @@ impl Metrics {
         let mut registry = Registry::with_prefix("latitude");
         let metrics = Self {
             readings: Readings::register(&mut registry),
+            heat: Heat::register(&mut registry),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             passed_on: Counter::default(),
@@ -249,9 +254,10 @@ impl Metrics {
     }
 
     /// Everything, in Prometheus's text format.
-    pub(crate) fn render(&self, shared: &Shared) -> String {
+    pub(crate) fn render(&self, shared: &Shared, asker: Option<&Asker>) -> String {
         let registry = self.registry.lock().expect(NO_PANIC);
         self.readings.refresh(shared);
+        self.heat.refresh(shared, asker);
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");
         text

@@ -38,8 +38,8 @@ use crate::ports::Ports;
 use crate::repeated::Repeated;
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
 use crate::{
-    access, balancer, bootstrap, closing, disk_watch, liveness, lives, local, narrator, reconciler,
-    service, succession, wall_clock,
+    access, balancer, bootstrap, closing, disk_watch, liveness, lives, loads, local, narrator,
+    reconciler, service, succession, wall_clock,
 };
 
 /// How long a stopping node waits for others to take over its ranges.
@@ -136,6 +136,7 @@ impl Node {
             admission: Arc::new(Semaphore::new(config.limits.requests_in_flight_max)),
             logins: Logins::new(secrets),
             limiter: Limiter::default(),
+            meters: loads::Meters::default(),
             permissions_confirmed: Mutex::default(),
             refusals: Repeated::default(),
             address,
@@ -431,6 +432,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(controller::keep(Arc::clone(shared)));
     tokio::spawn(crate::split::keep(Arc::clone(shared)));
     tokio::spawn(planner::keep(Arc::clone(shared)));
+    tokio::spawn(loads::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::announce(Arc::clone(shared)));
     tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));

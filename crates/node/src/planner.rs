@@ -1,12 +1,13 @@
 //! Plans where replicas go, while this node leads the meta range: the rule is `latitude-placement`'s.
 //!
 //! ```text
-//!   directory, liveness, sizes ─▶ cluster as the rule sees it ─▶ plan ─▶ records, by conditional writes ─▶ controllers
+//!   directory, liveness, loads ─▶ cluster as the rule sees it ─▶ plan ─▶ records, by conditional writes ─▶ controllers
 //! ```
 //!
 //! Two planners at once, around an election, do no harm: a change begins only while there is none. Also here, because
 //! one node must do it: what the cluster's records say of its nodes follows what happens to them.
 
+mod explain;
 mod preview;
 mod view;
 
@@ -21,6 +22,7 @@ use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use explain::explain;
 pub(crate) use preview::{answer, name_of_keyspace};
 use view::cluster;
 
@@ -31,20 +33,21 @@ use crate::moves;
 use crate::shared::Shared;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often the nodes are asked for their sizes.
-const ASK_LOADS_EVERY: Duration = Duration::from_secs(30);
 /// A silent node whose address another store has taken over is lost after so long, or earlier if every silent one is.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Plans for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
     let mut blocked = Vec::new();
-    let mut loads: Option<(Instant, Loads)> = None;
+    let window = shared.config.thresholds.window;
+    let mut loads = Loads::default();
+    // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
+    let mut asked: Option<(Instant, usize)> = None;
     loop {
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(LOOK_EVERY.min(window)) => {}
         }
         let leads = shared.range(RangeId::META).is_some_and(|meta| meta.leads());
         if !leads || *shared.draining.borrow() {
@@ -55,11 +58,12 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             tracing::debug!(%error, "the records of the nodes are not up to date");
             continue;
         }
-        if loads.as_ref().is_none_or(|(asked, _)| asked.elapsed() >= ASK_LOADS_EVERY) {
-            loads = Some((Instant::now(), Loads::ask(&shared).await));
+        let ranges = directory.ranges().count();
+        if asked.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
+            asked = Some((Instant::now(), ranges));
+            loads.ask_again(&shared).await;
         }
-        let known = loads.as_ref().map(|(_, loads)| loads);
-        let cluster = cluster(&shared, &directory, known.unwrap_or(&Loads::default()));
+        let cluster = cluster(&shared, &directory, &loads);
         let Plan { next, blocked: now } = plan(&cluster, &Limits::default());
         if now != blocked {
             now.iter().filter(|one| !blocked.contains(one)).for_each(tell_blocked);

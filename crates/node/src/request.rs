@@ -74,6 +74,8 @@ pub(crate) struct Request {
     /// The range and epoch the client routed by.
     pub(crate) routed_by: Option<(RangeId, Epoch)>,
     pub(crate) no_forward: bool,
+    /// The region that its client names, or empty.
+    pub(crate) region: String,
     /// The session it continues; `None`: a new one.
     pub(crate) session: Option<Token>,
     /// The session is no more than what this node adds for a client that has none.
@@ -186,6 +188,7 @@ impl Request {
             routed_by: (command.range_id != 0)
                 .then_some((RangeId(command.range_id), Epoch(command.range_epoch))),
             no_forward: command.no_forward,
+            region: command.region,
             session,
             session_is_ours: false,
             staleness_max: command.max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),

@@ -437,6 +437,7 @@ async fn passed_to(
     let left = deadline.saturating_duration_since(now);
     let command = v1::Command {
         no_forward: true,
+        region: crate::loads::region_of(shared, &command.region, command.no_forward).into(),
         timeout_ms: (left.as_millis() as u32).max(1),
         ..command.clone()
     };

@@ -76,6 +76,7 @@ pub(crate) async fn serve(
     if is_write {
         shared.maybe_unanswered(handle.id())?;
     }
+    crate::loads::count(shared, handle, request);
     if let Some(session) = &mut answer.session {
         let here = shared.local();
         let replicas = here.applied_by_all();

@@ -26,6 +26,7 @@ use crate::identity::{Identity, Membership};
 use crate::leases::Leases;
 use crate::limiter::Limiter;
 use crate::lives::Lives;
+use crate::loads::Meters;
 use crate::local::Local;
 use crate::login::Logins;
 use crate::metrics::Metrics;
@@ -77,6 +78,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Arc<Connections>,
     pub(crate) logins: Logins,
     pub(crate) limiter: Limiter,
+    pub(crate) meters: Meters,
     /// When the meta range last confirmed the users and roles that this node knows.
     pub(crate) permissions_confirmed: Mutex<Option<Instant>>,
     /// The users and reasons of refusals that were logged lately.

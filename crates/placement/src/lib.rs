@@ -6,6 +6,7 @@
 //!   count ──▶ split_points ─────▶ where new ranges of a keyspace begin
 //!   nodes, ranges ──▶ rebalance_leaders ──▶ transfers worth making now
 //!   the whole cluster ──▶ plan ─▶ changes of ranges' replicas to begin now, and what stands in the way
+//!   requests ──▶ load::Meter ───▶ rates by region, hot keys, where to split
 //!   record, log ──▶ next_steps ──▶ what a range's leader does so that its replicas become those wanted
 //! ```
 //!
@@ -21,6 +22,7 @@
 
 mod controller;
 mod leaders;
+pub mod load;
 mod place;
 pub mod plan;
 mod policy;

@@ -12,8 +12,10 @@
 //! | policy | as many voters and learners in each region as the keyspace demands |
 //! | spread | fewer replicas of a range in one region, then in one zone |
 //! | space | off a disk that is nearly full |
-//! | balance | from a node with much load to one with little |
-//! | lead | fewer preferred leaders on the node that has the most |
+//! | readers | a learner in a region that reads much and has no replica |
+//! | load | the leader or a replica of a busy range, from a hot node to a cooler one |
+//! | balance | from a node with many replicas and bytes to one with few |
+//! | lead | leaders in the preferred region; fewer on the node that has the most |
 //!
 //! The reasons are asked in this order, and a later one never undoes an earlier one. Each proposal brings the cluster
 //! nearer to what its reason asks for, so that the proposals end. Two planners at once do no harm: a change begins only
@@ -22,14 +24,18 @@
 mod board;
 mod cluster;
 mod even;
+mod explain;
+mod heat;
 mod lead;
+mod readers;
 mod required;
 
 use std::fmt;
 
 use latitude_types::{NodeId, RangeId};
 
-pub use cluster::{Cluster, Health, Keyspace, Node, Range};
+pub use cluster::{Cluster, Health, Keyspace, Node, Prefer, Range};
+pub use explain::{Explanation, explain};
 
 use crate::Replicas;
 use board::Board;
@@ -102,9 +108,13 @@ pub enum Reason {
     Spread,
     /// A disk is nearly full.
     Space,
-    /// A node has much more load than another.
+    /// A region reads much and has no replica.
+    Readers,
+    /// A node serves many more operations than another.
+    Load,
+    /// A node holds much more than another.
     Balance,
-    /// A node is the preferred leader of more ranges than another.
+    /// A node is the preferred leader of more ranges than another, or is in the wrong region.
     Lead,
 }
 
@@ -115,6 +125,8 @@ impl fmt::Display for Reason {
             Self::Policy => "policy",
             Self::Spread => "spread",
             Self::Space => "space",
+            Self::Readers => "readers",
+            Self::Load => "load",
             Self::Balance => "balance",
             Self::Lead => "lead",
         })
@@ -138,6 +150,8 @@ pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     required::propose(&mut board);
     even::spread(&mut board);
     even::space(&mut board);
+    readers::propose(&mut board);
+    heat::propose(&mut board);
     even::balance(&mut board);
     lead::propose(&mut board);
     board.into_plan()

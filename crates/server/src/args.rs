@@ -11,6 +11,7 @@ mod shell;
 mod steer;
 mod tips;
 mod tls;
+mod top;
 mod transfer;
 mod typed;
 mod url;
@@ -38,6 +39,7 @@ pub use shell::ShellArgs;
 pub use steer::{NodeCommand, PlanArgs, RangeCommand, RebalancerCommand, SetKeyspaceArgs};
 pub use tips::with_tip;
 pub use tls::TlsArgs;
+pub use top::TopArgs;
 pub use transfer::{ExportArgs, ImportArgs, OnError};
 pub use typed::{AddArgs, FlagAction, FlagArgs, MapAction, MapArgs, ResetArgs, SetAction, SetArgs};
 pub use url::{UrlArg, parse_with_url};
@@ -86,6 +88,9 @@ pub enum Command {
     /// Type commands and read answers: with history, completion, and a level and a keyspace that stay
     #[command(after_help = shell::EXAMPLES)]
     Shell(ShellArgs),
+    /// Watch nodes, regions, hot ranges and keys, and moves, until Ctrl-C
+    #[command(after_help = top::EXAMPLES)]
+    Top(TopArgs),
     /// Measure a cluster: throughput, latency, and what an operation costs the nodes
     #[command(after_help = bench::EXAMPLES)]
     Bench(Box<BenchArgs>),
@@ -163,6 +168,7 @@ impl Command {
             Self::Init(args) => args.output.output,
             Self::Ask(ask) => ask.format(),
             Self::Shell(args) => args.output.output,
+            Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
             Self::Session(args) => args.output.output,
             Self::Start(_)

@@ -9,6 +9,7 @@ mod export;
 mod import;
 mod limit;
 mod session;
+mod top;
 mod typed;
 mod waiting;
 
@@ -34,6 +35,7 @@ pub fn run(command: Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
         Command::Init(args) => wait_for(init(args, output)),
         Command::Ask(command) => wait_for(ask(command, &Context::of_command_line(), output)),
         Command::Shell(args) => shell::run(args, output),
+        Command::Top(args) => wait_for(top::run(args, output)),
         Command::Bench(args) => wait_for(bench::run(*args, output)),
         Command::Certs(args) => certs::run(&args, output),
         Command::Session(args) => session::run(&args, output),

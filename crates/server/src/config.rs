@@ -72,6 +72,10 @@ pub struct Node {
     pub rebalance: Entry<bool>,
     /// See [`StartFlags::replace_after`](crate::settings::StartFlags::replace_after).
     pub replace_after: Entry<Millis>,
+    pub auto_split: Entry<bool>,
+    pub split_size: Entry<ByteCount>,
+    pub hot_rate: Entry<u32>,
+    pub load_window: Entry<Millis>,
 }
 
 /// Who may connect to the node, and how.

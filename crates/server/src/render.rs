@@ -2,8 +2,11 @@
 
 mod admin;
 mod data;
+mod grid;
+mod load;
 mod moves;
 mod session;
+mod top;
 mod typed;
 mod users;
 
@@ -13,7 +16,9 @@ pub use admin::{
     ranges, status, status_json, value_type,
 };
 pub use data::{KeyForm, cas_json, receipt, receipt_line, row_json, row_line, write_json};
+pub use load::{explanation, explanation_json, hot, hot_json};
 pub use moves::{blocked_lines, count, move_json, moves, plan, plan_json};
 pub use session::{session, session_json};
+pub use top::{Screen, top, top_json};
 pub use typed::{add_json, value_json, value_lines, value_row};
 pub use users::{role_json, roles, user_json, users};

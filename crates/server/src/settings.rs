@@ -103,6 +103,25 @@ pub struct StartFlags {
     #[arg(long, value_name = "DURATION", help_heading = "Node")]
     pub replace_after: Option<Millis>,
 
+    /// Have large and hot ranges split by themselves [default: true]
+    ///
+    /// Ranges never merge. Each range's leader decides, so give the same to every node. `latitude admin rebalancer
+    /// pause` stops it while the cluster runs.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = "Node")]
+    pub auto_split: Option<bool>,
+
+    /// Split a range that takes more than this on disk [default: 512MiB]
+    #[arg(long, value_name = "BYTES", help_heading = "Node")]
+    pub split_size: Option<ByteCount>,
+
+    /// A range or a node is hot from so many operations a second [default: 2500]
+    #[arg(long, value_name = "N", help_heading = "Node")]
+    pub hot_rate: Option<u32>,
+
+    /// Split a range that is hot for so long; moves follow the load of several such windows [default: 1m]
+    #[arg(long, value_name = "DURATION", help_heading = "Node")]
+    pub load_window: Option<Millis>,
+
     /// Memory for blocks read from disk [default: 256MiB]
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     pub cache_size: Option<ByteCount>,
@@ -347,6 +366,15 @@ pub fn settle(
             .or(Millis::new(500));
     within(&max_clock_offset, file, Millis::new(1), Millis::new(60_000))?;
 
+    let split_size =
+        Setting::new("split_size", flags.split_size, node.split_size).or(ByteCount::mib(512));
+    within(&split_size, file, ByteCount::mib(1), ByteCount(1 << 40))?;
+    let hot_rate = Setting::new("hot_rate", flags.hot_rate, node.hot_rate).or(2500);
+    within(&hot_rate, file, 10, 1_000_000_000)?;
+    let load_window =
+        Setting::new("load_window", flags.load_window, node.load_window).or(Millis::new(60_000));
+    within(&load_window, file, Millis::new(1000), Millis::new(600_000))?;
+
     let read_mode = Setting::new("read_mode", flags.read_mode, raft.read_mode.take());
     let times = settle_times(
         [
@@ -388,6 +416,10 @@ pub fn settle(
         replace_after: Setting::new("replace_after", flags.replace_after, node.replace_after)
             .or(Millis::new(15 * 60 * 1000))
             .value,
+        auto_split: Setting::new("auto_split", flags.auto_split, node.auto_split).or(true).value,
+        split_size: split_size.value,
+        hot_rate: hot_rate.value,
+        load_window: load_window.value,
         log_format: Setting::new("format", flags.log_format, log.format).or(LogFormat::Text).value,
         log_level: Setting::new("level", flags.log_level, log.level).or(LogFilter::default()).value,
         adversary: flags.adversary,
@@ -501,6 +533,10 @@ pub fn to_toml(options: &StartOptions) -> String {
                 .and_then(entry),
             rebalance: entry(options.rebalance),
             replace_after: entry(options.replace_after),
+            auto_split: entry(options.auto_split),
+            split_size: entry(options.split_size),
+            hot_rate: entry(options.hot_rate),
+            load_window: entry(options.load_window),
         },
         security: Security {
             certs: options.certs.clone().and_then(entry),

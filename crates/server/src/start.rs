@@ -13,7 +13,7 @@ use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, Settings, SnapshotSettings, Step};
 use latitude_directory as directory;
 use latitude_node::adapters::{FlushThread, SystemClock, SystemSecrets};
-use latitude_node::{Limits, Node, NodeConfig, Ports, StartError};
+use latitude_node::{Limits, Node, NodeConfig, Ports, StartError, Thresholds};
 use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
 use latitude_storage_rocksdb::RocksEngine;
@@ -89,6 +89,14 @@ pub struct StartOptions {
     pub rebalance: bool,
     /// The replicas of a node that has not answered for so long are replaced.
     pub replace_after: Millis,
+    /// Whether ranges split by themselves.
+    pub auto_split: bool,
+    /// A larger range splits.
+    pub split_size: ByteCount,
+    /// A range or node is hot from so many operations a second.
+    pub hot_rate: u32,
+    /// A range must be hot for so long before it splits.
+    pub load_window: Millis,
     /// How log lines look.
     pub log_format: LogFormat,
     /// Which log lines are written.
@@ -264,6 +272,12 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
             bytes_per_second: options.snapshot_bytes_per_second.0,
         },
         rebalance: options.rebalance,
+        auto_split: options.auto_split,
+        thresholds: Thresholds {
+            bytes: options.split_size.0,
+            hot: options.hot_rate.into(),
+            window: options.load_window.0,
+        },
         replace_after: options.replace_after.0,
         adversary: options.adversary,
     };

@@ -326,6 +326,8 @@ impl Cluster {
                 limits: self.layout.limits,
                 snapshots: self.layout.snapshots,
                 rebalance: self.layout.rebalance,
+                auto_split: true,
+                thresholds: latitude_node::Thresholds::default(),
                 replace_after: self.layout.replace_after,
                 adversary: self.layout.adversary,
             },

@@ -180,6 +180,19 @@ impl Admin for FakeAdmin {
         Ok(Response::new(v1::PlanReply::default()))
     }
 
+    async fn load(&self, _: Request<v1::LoadRequest>) -> Result<Response<v1::LoadReply>, Status> {
+        self.asked("load")?;
+        Ok(Response::new(v1::LoadReply::default()))
+    }
+
+    async fn explain_range(
+        &self,
+        _: Request<v1::ExplainRangeRequest>,
+    ) -> Result<Response<v1::ExplainRangeReply>, Status> {
+        self.asked("explain_range")?;
+        Ok(Response::new(v1::ExplainRangeReply::default()))
+    }
+
     async fn set_rebalancer(
         &self,
         _: Request<v1::SetRebalancerRequest>,

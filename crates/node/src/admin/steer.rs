@@ -9,7 +9,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Level, NodeId, Reason};
 use tokio::time::Instant;
 
-use super::{from_wire, keyspace_status, node_status, nodes_with_load, per_region, value_len_max};
+use super::{done_but, from_wire, node_status, nodes_with_load, per_region, prefer, value_len_max};
 use crate::condition;
 use crate::liveness::is_live;
 use crate::moves;
@@ -91,11 +91,16 @@ pub(crate) async fn alter_keyspace(
     if request.value_len_max != 0 {
         changed.value_len_max = value_len_max(request.value_len_max)?;
     }
+    let policy = match &changed.place[..] {
+        [] => Policy::Spread,
+        place => Policy::PerRegion(per_region(place)?),
+    };
+    let preferred = match directory.prefer(known.id) {
+        Some(kept) if request.prefer.is_empty() && changed.place != known.place => kept,
+        _ => &request.prefer,
+    };
+    prefer::check(preferred, &policy, &directory)?;
     if (&changed.place, &changed.learners) != (&known.place, &known.learners) {
-        let policy = match &changed.place[..] {
-            [] => Policy::Spread,
-            place => Policy::PerRegion(per_region(place)?),
-        };
         // What the nodes there are cannot give is refused, as when a keyspace is made.
         place(&nodes_with_load(shared), &policy, &per_region(&changed.learners)?, 1)?;
     }
@@ -103,5 +108,7 @@ pub(crate) async fn alter_keyspace(
         let key = directory_key::keyspace(&known.name);
         moves::swap(shared, &key, Some(known.encode()), changed.encode()).await?;
     }
-    Ok(v1::AlterKeyspaceReply { keyspace: Some(keyspace_status(shared, &changed)) })
+    let status = prefer::set(shared, &changed, request.prefer, request.follow_readers).await;
+    let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
+    Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use latitude_directory::{
     Directory, KeyspaceRecord, NodeRecord, NodeState, Placement, RangeRecord, RegionReplicas, Stage,
 };
-use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Range};
+use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Prefer, Range};
 use latitude_placement::{Desired, PerRegion, Policy, Replicas};
-use latitude_types::{KeyspaceId, NodeId, RangeId};
+use latitude_types::{Epoch, KeyspaceId, NodeId, RangeId};
 
+use crate::admin::prefer::FOLLOW_LOAD;
 use crate::journal::now_ms;
 use crate::liveness::{is_live, silence};
 use crate::loads::Loads;
@@ -17,10 +18,13 @@ use crate::shared::Shared;
 
 /// A range is left alone for so long after its replicas have changed.
 const REST: Duration = Duration::from_secs(15);
+/// A larger range has many keys, so it can split.
+const DIVISIBLE_BYTES: u64 = 64 << 20;
 
 /// The cluster as this node sees it.
 pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> Cluster {
-    let moves = Moves::of(directory, now_ms(shared));
+    let thresholds = shared.config.thresholds;
+    let moves = Moves::of(directory, now_ms(shared), thresholds.rest());
     let node = |record: &NodeRecord| {
         let (disk_used, disk_size) = loads.disk(record.id);
         Node {
@@ -32,6 +36,12 @@ pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
             disk_size,
         }
     };
+    // A range does not split while it moves, and its halves move faster.
+    let splits_first = |record: &RangeRecord| {
+        shared.config.auto_split
+            && record.id != RangeId::META
+            && loads.bytes(record.id) > thresholds.bytes.max(DIVISIBLE_BYTES)
+    };
     let range = |record: &RangeRecord| Range {
         keyspace: record.keyspace,
         record: Desired {
@@ -42,17 +52,26 @@ pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
         },
         next_generation: record.next_generation(),
         bytes: loads.bytes(record.id),
-        rests: moves.lately.contains(&record.id),
+        traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
+        is_unmeasured: is_unmeasured(record, loads),
+        rests: moves.lately.contains(&record.id) || splits_first(record),
         ..Range::default()
     };
     let mut keyspaces: BTreeMap<_, _> =
-        directory.keyspaces().map(|record| (record.id, keyspace(record))).collect();
+        directory.keyspaces().map(|record| (record.id, keyspace(directory, record))).collect();
     keyspaces.insert(KeyspaceId::META, Keyspace { is_meta: true, ..Keyspace::default() });
     Cluster {
         nodes: directory.nodes().map(|record| (record.id, node(record))).collect(),
         keyspaces,
+        thresholds,
         ranges: directory.ranges().map(|record| (record.id, range(record))).collect(),
     }
+}
+
+fn is_unmeasured(record: &RangeRecord, loads: &Loads) -> bool {
+    let has_split_off =
+        record.epoch > Epoch(1) && loads.ranges.get(&record.id).is_none_or(|load| load.is_new);
+    has_split_off || record.replicas().any(|replica| !loads.nodes.contains_key(&replica.node))
 }
 
 /// What the rule must know of changes that were made before.
@@ -64,11 +83,12 @@ struct Moves {
 }
 
 impl Moves {
-    fn of(directory: &Directory, now_ms: u64) -> Self {
+    fn of(directory: &Directory, now_ms: u64, rest_after_load: Duration) -> Self {
         let (mut lately, mut replaced) = (BTreeSet::new(), BTreeSet::new());
         for noted in directory.moves() {
             if let Some((at, _)) = noted.ended {
-                if now_ms < at + REST.as_millis() as u64 {
+                let rest = if noted.reason == "load" { rest_after_load } else { REST };
+                if now_ms < at + rest.as_millis() as u64 {
                     lately.insert(noted.range);
                 }
                 continue;
@@ -101,10 +121,20 @@ fn per_region(regions: &[RegionReplicas]) -> PerRegion {
     PerRegion::new(regions).unwrap_or_default()
 }
 
-fn keyspace(record: &KeyspaceRecord) -> Keyspace {
+fn keyspace(directory: &Directory, record: &KeyspaceRecord) -> Keyspace {
     let voters = match record.place.is_empty() {
         true => Policy::Spread,
         false => Policy::PerRegion(per_region(&record.place)),
     };
-    Keyspace { voters, learners: per_region(&record.learners), is_meta: false }
+    let prefer = directory.prefer(record.id).map(|text| match text {
+        FOLLOW_LOAD => Prefer::FollowLoad,
+        region => Prefer::Region(region.into()),
+    });
+    Keyspace {
+        voters,
+        learners: per_region(&record.learners),
+        prefer,
+        follows_readers: directory.follows_readers(record),
+        is_meta: false,
+    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::Admin;
+use latitude_types::RangeId;
 use tonic::{Request, Response, Status};
 
 use super::{Doors, asker, status};
@@ -153,6 +154,22 @@ impl Admin for Doors {
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::PlanReply>, Status> {
         let reply = planner::answer(&self.shared, &request.into_inner()).await;
+        reply.map(Response::new).map_err(status)
+    }
+
+    async fn load(
+        &self,
+        request: Request<v1::LoadRequest>,
+    ) -> Result<Response<v1::LoadReply>, Status> {
+        let reply = admin::load::answer(&self.shared, &asker(&request)?, request.get_ref()).await;
+        reply.map(Response::new).map_err(status)
+    }
+
+    async fn explain_range(
+        &self,
+        request: Request<v1::ExplainRangeRequest>,
+    ) -> Result<Response<v1::ExplainRangeReply>, Status> {
+        let reply = planner::explain(&self.shared, RangeId(request.get_ref().range_id)).await;
         reply.map(Response::new).map_err(status)
     }
 

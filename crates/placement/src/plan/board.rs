@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
-use super::{Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason};
+use super::{Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, heat};
 use crate::Replicas;
 
 /// A disk is nearly full above this part of its size, in percent.
@@ -22,7 +22,6 @@ pub(super) struct Board<'a> {
     /// How many nodes are not to leave.
     pub(super) staying: usize,
     bytes_mean: f64,
-    operations_mean: f64,
     /// Ranges that change, or wait for room to do so.
     busy: BTreeSet<RangeId>,
     changes: usize,
@@ -38,8 +37,10 @@ pub(super) struct Tally<'a> {
     pub(super) region: usize,
     /// Equal numbers for nodes of the same zone of the same region.
     pub(super) zone: usize,
-    /// 1 for a replica with little data and no operations; 3 for one that has the mean of both.
+    /// 1 for a replica with little data; 2 for one that has the mean.
     pub(super) load: f64,
+    /// The operations of busy ranges that it works for in a second.
+    pub(super) heat: f64,
     /// Ranges that it is the preferred leader of.
     pub(super) leaders: usize,
     pub(super) disk_used: u64,
@@ -69,6 +70,7 @@ impl<'a> Board<'a> {
             region: regions.iter().position(|region| **region == node.region).unwrap_or(0),
             zone: zones.iter().position(|zone| *zone == (&node.region, &node.zone)).unwrap_or(0),
             load: 0.0,
+            heat: 0.0,
             leaders: 0,
             disk_used: node.disk_used,
             ranges: BTreeSet::new(),
@@ -76,14 +78,12 @@ impl<'a> Board<'a> {
         };
         let ranges = cluster.ranges.len().max(1) as f64;
         let bytes: f64 = cluster.ranges.values().map(|range| range.bytes as f64).sum();
-        let operations: f64 = cluster.ranges.values().map(|range| range.operations).sum();
         let mut board = Self {
             cluster,
             limits,
             nodes: cluster.nodes.iter().map(|(id, node)| (*id, tally(node))).collect(),
             staying: cluster.nodes.values().filter(|node| !node.is_leaving).count(),
             bytes_mean: (bytes / ranges).max(BYTES_LITTLE),
-            operations_mean: operations / ranges,
             busy: BTreeSet::new(),
             changes: 0,
             waits: false,
@@ -97,7 +97,7 @@ impl<'a> Board<'a> {
                     node.ranges.insert(*id);
                 }
             }
-            board.lead(&range.record.at_rest, 1);
+            board.count(range, &range.record.at_rest, 1);
             if let Some(next) = &range.record.next {
                 board.shift(*id, &range.record.at_rest, next);
             }
@@ -111,9 +111,7 @@ impl<'a> Board<'a> {
 
     /// What a replica of the range adds to its node.
     pub(super) fn load(&self, range: &Range) -> f64 {
-        let part = |one: f64, mean: f64| if mean > 0.0 { one / mean } else { 0.0 };
-        1.0 + part(range.bytes as f64, self.bytes_mean)
-            + part(range.operations, self.operations_mean)
+        1.0 + range.bytes as f64 / self.bytes_mean
     }
 
     /// How many of these replicas are in the region of a node, and how many in its zone.
@@ -176,11 +174,12 @@ impl<'a> Board<'a> {
         self.propose(range, Reason::Repair, Action::Cancel, 1.0);
     }
 
-    pub(super) fn prefer(&mut self, id: RangeId, node: NodeId, gain: f64) {
-        self.lead(&self.cluster.ranges[&id].record.at_rest, -1);
-        self.nodes.entry(node).and_modify(|node| node.leaders += 1);
+    pub(super) fn prefer(&mut self, id: RangeId, node: NodeId, reason: Reason, gain: f64) {
+        let range = &self.cluster.ranges[&id];
+        self.count(range, &range.record.at_rest, -1);
+        self.count(range, &range.led_by(node), 1);
         self.busy.insert(id);
-        self.propose(id, Reason::Lead, Action::Prefer(node), gain);
+        self.propose(id, reason, Action::Prefer(node), gain);
     }
 
     /// A change that moves no replica.
@@ -210,17 +209,27 @@ impl<'a> Board<'a> {
                 node.moves += 1;
             }
         }
-        self.lead(before, -1);
-        self.lead(after, 1);
+        self.count(range, before, -1);
+        self.count(range, after, 1);
         self.busy.insert(id);
         self.changes += 1;
     }
 
-    fn lead(&mut self, replicas: &Replicas, change: isize) {
+    /// Adds the heat and the leader of these replicas to their nodes, or takes them away.
+    fn count(&mut self, range: &Range, replicas: &Replicas, change: isize) {
+        for (node, heat) in heat::shares(self.cluster, range, replicas) {
+            self.nodes.entry(node).and_modify(|node| node.heat += heat * change as f64);
+        }
         let leader = replicas.voters.first().and_then(|leader| self.nodes.get_mut(&leader.node));
         if let Some(node) = leader {
             node.leaders = node.leaders.saturating_add_signed(change);
         }
+    }
+
+    /// The nodes of a region.
+    pub(super) fn nodes_in(&self, region: &str) -> Vec<NodeId> {
+        let there = self.nodes.iter().filter(|(_, tally)| tally.node.region == region);
+        there.map(|(id, _)| *id).collect()
     }
 
     /// Whether a node may give a replica away now. One that is dead does nothing for it.

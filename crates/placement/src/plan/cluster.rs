@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_types::{Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use super::{Action, Proposal};
+use crate::load::{Thresholds, Traffic};
 use crate::{Desired, PerRegion, Policy, Replicas};
 
 /// Nodes, keyspaces and ranges. A node that has left for ever is not among them.
@@ -16,6 +17,8 @@ pub struct Cluster {
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The ranges that may move.
     pub ranges: BTreeMap<RangeId, Range>,
+    /// What counts as hot.
+    pub thresholds: Thresholds,
 }
 
 /// A node.
@@ -58,6 +61,19 @@ pub struct Keyspace {
     pub voters: Policy,
     /// Its learners.
     pub learners: PerRegion,
+    /// Where its leaders should be, in place of the first region of `voters`.
+    pub prefer: Option<Prefer>,
+    /// Whether its ranges get learners in regions that read much.
+    pub follows_readers: bool,
+}
+
+/// Where leaders should be.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Prefer {
+    /// In this region.
+    Region(String),
+    /// For each range, in the region that sends most of what needs the leader.
+    FollowLoad,
 }
 
 /// A range.
@@ -73,13 +89,19 @@ pub struct Range {
     pub damaged: BTreeSet<ReplicaId>,
     /// The bytes of a replica.
     pub bytes: u64,
-    /// Its operations per second, over some minutes.
-    pub operations: f64,
-    /// Whether it changed so lately that it is changed only if it must be.
+    /// Its operations at all replicas together.
+    pub traffic: Traffic,
+    /// Whether `traffic` may lack much: the range has just split off, or a node has not reported.
+    pub is_unmeasured: bool,
+    /// Whether it is changed only if it must be: it has just moved, or is about to split.
     pub rests: bool,
 }
 
 impl Cluster {
+    pub(super) fn is_in(&self, node: NodeId, region: &str) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.region == region)
+    }
+
     /// Writes a proposal into the range's record.
     pub fn apply(&mut self, proposal: &Proposal) {
         let Some(range) = self.ranges.get_mut(&proposal.range) else { return };
@@ -94,12 +116,7 @@ impl Cluster {
                 let new = next.iter().filter(|new| old.iter().all(|old| old != *new));
                 range.record.leaving.extend(new);
             }
-            Action::Prefer(node) => {
-                let voters = &mut range.record.at_rest.voters;
-                if let Some(at) = voters.iter().position(|voter| voter.node == *node) {
-                    voters[..=at].rotate_right(1);
-                }
-            }
+            Action::Prefer(node) => range.record.at_rest = range.led_by(*node),
         }
     }
 
@@ -155,6 +172,26 @@ impl Range {
             }
         }
         next
+    }
+
+    /// The replicas at rest with a new one at the very place of an old one, so it leads if that did.
+    pub(super) fn with_replaced(&self, old: NodeId, new: NodeId) -> Replicas {
+        let mut next = self.record.at_rest.clone();
+        let all = next.voters.iter_mut().chain(&mut next.learners);
+        all.filter(|replica| replica.node == old).for_each(|replica| *replica = self.new_on(new));
+        next
+    }
+
+    /// The replicas at rest with another preferred leader.
+    pub(super) fn led_by(&self, node: NodeId) -> Replicas {
+        let mut next = self.record.at_rest.clone();
+        next.voters.sort_by_key(|voter| voter.node != node);
+        next
+    }
+
+    /// The node of the preferred leader.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        self.record.at_rest.voters.first().map(|leader| leader.node)
     }
 
     pub(super) fn new_on(&self, node: NodeId) -> ReplicaId {

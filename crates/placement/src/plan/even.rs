@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::board::{Board, DISK_FULL, Refusal};
-use super::{Range, Reason};
+use super::{Range, Reason, heat, lead, readers};
 use crate::{Policy, Replicas};
 
 /// How many neighbours a replica loses by a move: in its region, and in its zone.
@@ -51,7 +51,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
 }
 
 /// The node with the least load that can take a replica of the range; none while it is busy, as it is the best one.
-fn emptiest(board: &Board<'_>, range: &Range, nodes: &[NodeId]) -> Option<NodeId> {
+pub(super) fn emptiest(board: &Board<'_>, range: &Range, nodes: &[NodeId]) -> Option<NodeId> {
     let fit = nodes.iter().filter_map(|node| match board.can_take(*node, range) {
         Ok(()) => Some((*node, true)),
         Err(Refusal::Busy) => Some((*node, false)),
@@ -138,6 +138,10 @@ fn relieve(board: &Board<'_>, from: NodeId) -> Option<(RangeId, Replicas, f64)> 
         if gap <= mean / 10.0 || giver.load <= mean || taker.load >= mean {
             return None;
         }
+        // A node that is too busy to give is too busy to take, and the search through all replicas is saved.
+        if !board.can_give(to) {
+            return None;
+        }
         let (id, next) = fit(board, from, to, gap)?;
         let moved = board.load(&board.cluster.ranges[&id]);
         Some((id, next, gap - (gap - 2.0 * moved).abs()))
@@ -157,6 +161,7 @@ fn fit(board: &Board<'_>, from: NodeId, to: NodeId, gap: f64) -> Option<(RangeId
         if gap > 1.5 * load
             && is_better
             && let Some(next) = may_move(board, *id, from, to)
+            && !heat::grows(board, range, &next)
         {
             best = Some((left, *id, next));
         }
@@ -165,13 +170,22 @@ fn fit(board: &Board<'_>, from: NodeId, to: NodeId, gap: f64) -> Option<(RangeId
 }
 
 /// The range's replicas with one moved, if that leaves it sound and no more crowded.
-fn may_move(board: &Board<'_>, id: RangeId, from: NodeId, to: NodeId) -> Option<Replicas> {
+pub(super) fn may_move(
+    board: &Board<'_>,
+    id: RangeId,
+    from: NodeId,
+    to: NodeId,
+) -> Option<Replicas> {
     let range = &board.cluster.ranges[&id];
     let old = range.record.at_rest.iter().find(|replica| replica.node == from)?;
-    let is_fit = board.may_improve(id)
-        && relief(board, range, old, to)? >= (0, 0)
+    let is_fit = relief(board, range, old, to)? >= (0, 0)
+        && board.may_improve(id)
         && board.can_take(to, range).is_ok();
-    is_fit.then(|| range.with_moved(old, range.new_on(to)))
+    is_fit.then(|| match heat::is_busy(board.cluster, range) {
+        // The work of its leader must not fall to a third node.
+        true => range.with_replaced(from, to),
+        false => range.with_moved(old, range.new_on(to)),
+    })
 }
 
 /// How much less crowded a replica is elsewhere; none if it may not leave its region.
@@ -185,6 +199,15 @@ fn relief(board: &Board<'_>, range: &Range, old: ReplicaId, to: NodeId) -> Optio
     let kind = if votes { voters } else { learners };
     let others = || kind.iter().copied().filter(|other| *other != old);
     let (now, then) = (board.neighbours(old.node, others()), board.neighbours(to, others()));
+    // The last voter of a region stays if it would be called back.
+    let here = board.nodes[&old.node].node.region.as_str();
+    let is_wanted = || {
+        lead::region(board.cluster, range) == Some(here)
+            || readers::remain(board.cluster, range, here)
+    };
+    if now.0 == 0 && !board.cluster.is_in(to, here) && is_wanted() {
+        return None;
+    }
     Some((now.0 as isize - then.0 as isize, now.1 as isize - then.1 as isize))
 }
 
@@ -192,7 +215,8 @@ fn relief(board: &Board<'_>, range: &Range, old: ReplicaId, to: NodeId) -> Optio
 fn is_spread(board: &Board<'_>, range: &Range) -> bool {
     let Replicas { voters, learners } = &range.record.at_rest;
     [voters, learners].into_iter().all(|kind| {
-        let known = kind.iter().all(|replica| board.nodes.contains_key(&replica.node));
-        known && kind.iter().all(|one| board.neighbours(one.node, kind.iter().copied()).0 == 1)
+        let regions: Vec<_> =
+            kind.iter().map(|one| Some(board.nodes.get(&one.node)?.region)).collect();
+        regions.iter().enumerate().all(|(at, one)| one.is_some() && !regions[..at].contains(one))
     })
 }

@@ -2,48 +2,100 @@
 
 use std::cmp::Reverse;
 
-use latitude_types::{NodeId, RangeId, ReplicaId};
+use latitude_types::NodeId;
 
 use super::board::Board;
+use super::even::emptiest;
+use super::{Cluster, Prefer, Range, Reason, heat};
+use crate::load::Kind;
+use crate::{Policy, Replicas};
 
-/// Prefers leaders in the region that the keyspace names, and as many on one node as on another.
+/// A leader that follows load stays in its region while it serves so many operations a second.
+const IN_USE: f64 = 0.1;
+
+/// Prefers leaders in the region that the keyspace asks for, and as many on one node as on another.
 pub(super) fn propose(board: &mut Board<'_>) {
     let mut left = board.limits.changes;
-    let mut ranges: Vec<RangeId> = board.cluster.ranges.keys().copied().collect();
+    let mut ranges: Vec<_> = board.cluster.ranges.iter().collect();
     // From the node that has the most, first.
-    ranges.sort_by_key(|id| {
-        Reverse(leader(board, *id).and_then(|leader| Some(board.nodes.get(&leader)?.leaders)))
+    ranges.sort_by_cached_key(|(_, range)| {
+        Reverse(range.leader().and_then(|leader| Some(board.nodes.get(&leader)?.leaders)))
     });
-    for id in ranges {
+    for (id, range) in ranges {
         if left == 0 {
             return;
         }
-        if let Some((to, gain)) = better_leader(board, id).filter(|_| board.may_improve(id)) {
-            board.prefer(id, to, gain);
+        if board.has_room()
+            && let Some(next) = voter_for_region(board, range)
+            && board.may_improve(*id)
+        {
+            board.begin(*id, next, Reason::Lead, 1.0);
+        } else if let Some((to, gain)) = better_leader(board, range)
+            && board.may_improve(*id)
+        {
+            board.prefer(*id, to, Reason::Lead, gain);
             left -= 1;
         }
     }
 }
 
-fn leader(board: &Board<'_>, id: RangeId) -> Option<NodeId> {
-    board.cluster.ranges[&id].record.at_rest.voters.first().map(|leader| leader.node)
+/// The region that should lead a range; `None`: any.
+pub(super) fn region<'a>(cluster: &'a Cluster, range: &'a Range) -> Option<&'a str> {
+    let keyspace = &cluster.keyspaces[&range.keyspace];
+    match &keyspace.prefer {
+        Some(Prefer::Region(region)) => Some(region),
+        Some(Prefer::FollowLoad)
+            if range.is_unmeasured || range.traffic.total(Kind::LED).peak() >= IN_USE =>
+        {
+            let present = || Some(cluster.nodes.get(&range.leader()?)?.region.as_str());
+            range.traffic.dominant().filter(|_| !range.is_unmeasured).or_else(present)
+        }
+        _ => keyspace.voters.leads_in(),
+    }
 }
 
-fn better_leader(board: &Board<'_>, id: RangeId) -> Option<(NodeId, f64)> {
-    let range = &board.cluster.ranges[&id];
-    let region = board.cluster.keyspaces[&range.keyspace].voters.leads_in();
-    let is_there = |node: NodeId| {
-        let node = board.cluster.nodes.get(&node);
-        node.is_some_and(|node| Some(node.region.as_str()) == region)
-    };
+/// The voters in the region that should lead, or all if it has none.
+pub(super) fn candidates<'a>(
+    cluster: &'a Cluster,
+    range: &'a Range,
+) -> impl Iterator<Item = NodeId> + Clone + 'a {
+    let region = region(cluster, range).filter(|region| votes_in(cluster, range, region));
+    let voters = range.record.at_rest.voters.iter().map(|voter| voter.node);
+    voters.filter(move |node| region.is_none_or(|region| cluster.is_in(*node, region)))
+}
+
+pub(super) fn votes_in(cluster: &Cluster, range: &Range, region: &str) -> bool {
+    range.record.at_rest.voters.iter().any(|voter| cluster.is_in(voter.node, region))
+}
+
+fn better_leader(board: &Board<'_>, range: &Range) -> Option<(NodeId, f64)> {
     let leaders = |node: NodeId| board.nodes.get(&node).map_or(0, |tally| tally.leaders);
-    let voters = range.record.at_rest.voters.iter().map(|voter: &ReplicaId| voter.node);
-    let now = leader(board, id)?;
-    let best = voters.min_by_key(|node| (!is_there(*node), leaders(*node), *node))?;
-    let is_better = match (is_there(best), is_there(now)) {
-        (true, false) => true,
-        _ => leaders(best) + 2 <= leaders(now),
-    };
-    let gain = leaders(now).saturating_sub(leaders(best)) as f64;
-    is_better.then_some((best, gain))
+    let (now, candidates) = (range.leader()?, candidates(board.cluster, range));
+    let is_misplaced = candidates.clone().all(|node| node != now);
+    let most = leaders(now);
+    let evens = |node| leaders(node) + 2 <= most && !heat::grows(board, range, &range.led_by(node));
+    let better = candidates.filter(|node| is_misplaced || evens(*node));
+    let best = better.min_by_key(|node| (leaders(*node), *node))?;
+    Some((best, most.saturating_sub(leaders(best)) as f64))
+}
+
+/// Moves a voter into the region that should lead, if it has none and voters may be anywhere. A learner there gets the
+/// vote. Only a busy range is copied to follow its load.
+fn voter_for_region(board: &Board<'_>, range: &Range) -> Option<Replicas> {
+    let cluster = board.cluster;
+    let region = region(cluster, range).filter(|region| !votes_in(cluster, range, region))?;
+    let keyspace = &cluster.keyspaces[&range.keyspace];
+    let is_worth = keyspace.prefer != Some(Prefer::FollowLoad) || heat::is_busy(cluster, range);
+    let mut next = range.record.at_rest.clone();
+    let old = next.voters.pop()?;
+    if keyspace.voters != Policy::Spread || !is_worth || !board.can_give(old.node) {
+        return None;
+    }
+    let is_spare = keyspace.learners.iter().all(|(demanded, _)| demanded != region);
+    let learner = next.learners.iter().position(|one| is_spare && cluster.is_in(one.node, region));
+    next.voters.push(match learner {
+        Some(at) => next.learners.remove(at),
+        None => range.new_on(emptiest(board, range, &board.nodes_in(region))?),
+    });
+    Some(next)
 }

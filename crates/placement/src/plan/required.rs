@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::board::{Board, Refusal};
-use super::{Health, Range, Reason};
+use super::{Health, Range, Reason, readers};
 use crate::controller::{keeps_quorum, set};
 use crate::{Policy, REPLICAS_DEFAULT, Replicas, meta_replicas};
 
@@ -19,6 +19,16 @@ pub(super) fn propose(board: &mut Board<'_>) {
         propose_for(board, *id, range, Reason::Repair);
     }
     for (id, range) in sound {
+        // The common case is quick to see.
+        let (keyspace, record) = (&cluster.keyspaces[&range.keyspace], &range.record);
+        if keyspace.voters == Policy::Spread
+            && keyspace.learners.iter().next().is_none()
+            && record.next.is_none()
+            && record.at_rest.learners.is_empty()
+            && record.at_rest.voters.len() == (Need { board, range }).spread_over()
+        {
+            continue;
+        }
         propose_for(board, *id, range, Reason::Policy);
     }
 }
@@ -123,6 +133,14 @@ impl Need<'_> {
             let count = count as usize;
             let there = self.choose(Some(region), count, learners, voters, &next.voters)?;
             next.learners.extend(there);
+        }
+        for learner in learners.iter().filter(|one| self.board.is_sound(self.range, **one)) {
+            let (cluster, region) = (self.board.cluster, self.region(*learner));
+            if readers::remain(cluster, self.range, region)
+                && !readers::are_served(cluster, &next, region)
+            {
+                next.learners.push(*learner);
+            }
         }
         // Those that stay keep their order, so the preferred leader does.
         let order = |new: &mut Vec<ReplicaId>, old: &[ReplicaId]| {

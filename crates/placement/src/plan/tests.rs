@@ -2,7 +2,9 @@ use latitude_types::{Generation, KeyspaceId, ReplicaId};
 
 use super::*;
 use crate::Desired;
+use crate::load::{Kind, Rate, Traffic};
 
+mod load;
 mod properties;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(16);
@@ -214,7 +216,7 @@ fn load_moves_only_if_the_gap_is_wide() {
     assert_eq!(three().with_ranges(3, &[1]).plan(), ["r2 balance 2"]);
     // A hot range would only make the next node hot.
     let mut hot = three().with_ranges(1, &[1]);
-    hot.range(2).operations = 1e6;
+    hot.range(2).traffic.add("eu", Kind::LogWrite, Rate::constant(1e6));
     assert_eq!(hot.plan(), [""; 0]);
     // Nothing of the sort happens to a range that has just changed, or one of whose nodes is silent.
     let mut resting = three().with_ranges(3, &[1]);

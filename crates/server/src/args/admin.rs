@@ -21,6 +21,8 @@ Examples:
   latitude admin audit --keyspace users
   latitude admin origins --keyspace users
   latitude admin seal n2 --wait 5m
+  latitude admin hot
+  latitude admin explain-range r7
   latitude admin moves
   latitude admin plan --join eu:2
   latitude admin range move r7 --from-node n1 --to-node n4
@@ -89,6 +91,23 @@ pub enum AdminCommand {
     /// Make and drop roles: what users may do
     #[command(subcommand)]
     Role(RoleCommand),
+    /// The busiest ranges, and hot keys
+    ///
+    /// A key is named only to a user who may read it.
+    Hot {
+        /// Only this keyspace's
+        #[arg(long, short, value_name = "NAME")]
+        keyspace: Option<String>,
+        /// At most so many ranges and keys
+        #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        limit: u32,
+    },
+    /// Where a range is, why there, and what would improve it
+    ExplainRange {
+        /// The range, as `latitude admin ranges` prints it
+        #[arg(value_name = "RANGE", value_parser = parse_range)]
+        range: RangeId,
+    },
     /// Replicas that move, and those that have moved lately
     Moves,
     /// What would move now, or if nodes came or left
@@ -101,7 +120,7 @@ pub enum AdminCommand {
     /// Have a node leave the cluster, or stay
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Pause or resume the moves that the cluster makes by itself
+    /// Pause or resume the moves and splits that the cluster makes by itself
     #[command(subcommand)]
     Rebalancer(RebalancerCommand),
     /// The same as `range transfer-leader`
@@ -248,4 +267,10 @@ pub struct CreateKeyspaceArgs {
     /// The longest value, at most 8MiB [default: 1MiB]
     #[arg(long, value_name = "BYTES")]
     pub value_limit: Option<ByteCount>,
+    /// Where leaders go: a region, `follow-load` for the region that sends most strict requests, or `none`
+    #[arg(long, value_name = "REGION")]
+    pub prefer: Option<PlaceName>,
+    /// Give a range a learner in a region for as long as that reads it much [default: true without --place]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub follow_readers: Option<bool>,
 }

@@ -7,7 +7,7 @@ use latitude_types::{Level, NodeId, RangeId};
 
 use super::admin::{MoveReplicaArgs, PlaceArg};
 use super::level;
-use crate::address::by_region;
+use crate::address::{PlaceName, by_region};
 use crate::text::{parse_node, parse_range};
 use crate::units::{ByteCount, duration};
 
@@ -136,6 +136,12 @@ pub struct SetKeyspaceArgs {
     /// The longest value, at most 8MiB; longer values that are there stay
     #[arg(long, value_name = "BYTES")]
     pub value_limit: Option<ByteCount>,
+    /// Where leaders go: a region, `follow-load` for the region that sends most strict requests, or `none`
+    #[arg(long, value_name = "REGION")]
+    pub prefer: Option<PlaceName>,
+    /// Give a range a learner in a region for as long as that reads it much
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub follow_readers: Option<bool>,
 }
 
 #[cfg(test)]

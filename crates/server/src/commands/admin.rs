@@ -100,6 +100,22 @@ pub(super) async fn run(
                 }
             }
         }
+        AdminCommand::Hot { keyspace, limit } => {
+            let mut load = admin.load(&keyspace.unwrap_or_default(), limit).await?;
+            load.ranges.retain(|range| !range.regions.is_empty());
+            match output.format() {
+                Format::Text if load.ranges.is_empty() => output.note("no range has load")?,
+                Format::Text => output.line(&render::hot(&load))?,
+                Format::Json => output.json(&render::hot_json(&load))?,
+            }
+        }
+        AdminCommand::ExplainRange { range } => {
+            let reply = admin.explain_range(range).await?;
+            match output.format() {
+                Format::Text => output.line(&render::explanation(&reply))?,
+                Format::Json => output.json(&render::explanation_json(&reply))?,
+            }
+        }
         AdminCommand::Plan(args) => plan::run(args, &admin, output).await?,
         AdminCommand::Node(command) => return nodes::run(command, &admin, output).await,
         AdminCommand::Rebalancer(command) => {
@@ -319,6 +335,8 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
         learners: args.learners.map(|place| placement(&place, "none")).transpose()?,
         default_level: args.default_level.map_or(0, |level| level.to_wire()),
         value_len_max: value_len_max(args.value_limit)?,
+        prefer: args.prefer.map(String::from).unwrap_or_default(),
+        follow_readers: args.follow_readers,
     })
 }
 
@@ -346,6 +364,8 @@ fn create_request(args: CreateKeyspaceArgs) -> Result<CreateKeyspaceRequest, Fai
         log_only: args.log_only,
         default_level: args.default_level.map_or(0, |level| level.to_wire()),
         value_len_max,
+        prefer: args.prefer.map(String::from).unwrap_or_default(),
+        follow_readers: args.follow_readers,
     })
 }
 

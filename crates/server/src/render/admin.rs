@@ -493,6 +493,8 @@ pub fn keyspaces(keyspaces: &[KeyspaceStatus]) -> String {
         "LOG ONLY",
         "LEVEL",
         "VALUE LIMIT",
+        "PREFER",
+        "FOLLOW READERS",
     ];
     let row = |keyspace: &KeyspaceStatus| {
         [
@@ -505,6 +507,8 @@ pub fn keyspaces(keyspaces: &[KeyspaceStatus]) -> String {
             yes(keyspace.log_only),
             level(keyspace).map_or("-", Level::name).to_string(),
             ByteCount(keyspace.value_len_max.into()).to_string(),
+            if keyspace.prefer.is_empty() { "-".into() } else { keyspace.prefer.clone() },
+            yes(keyspace.follow_readers),
         ]
     };
     table(header, keyspaces.iter().map(row))
@@ -532,6 +536,8 @@ pub fn keyspace_json(keyspace: &KeyspaceStatus) -> Json {
         "log_only": keyspace.log_only,
         "default_level": level(keyspace).map(Level::name),
         "value_len_max": keyspace.value_len_max,
+        "prefer": (!keyspace.prefer.is_empty()).then_some(&keyspace.prefer),
+        "follow_readers": keyspace.follow_readers,
     })
 }
 
@@ -763,12 +769,14 @@ n4g1  eu      -         -     -     -                 not compared: n4 is gone"
             log_only: true,
             default_level: latitude_client::wire::Level::Strict as i32,
             value_len_max: 1 << 20,
+            prefer: "us".to_string(),
+            follow_readers: false,
         };
         assert_eq!(
             keyspaces(std::slice::from_ref(&keyspace)),
             "\
-KEYSPACE  ID   TYPE      RANGES  PLACE      LEARNERS  LOG ONLY  LEVEL   VALUE LIMIT
-users     k16  register  4       eu=2,us=1  ap=1      yes       strict  1MiB"
+KEYSPACE  ID   TYPE      RANGES  PLACE      LEARNERS  LOG ONLY  LEVEL   VALUE LIMIT  PREFER  FOLLOW READERS
+users     k16  register  4       eu=2,us=1  ap=1      yes       strict  1MiB         us      no"
         );
         assert_eq!(keyspace_json(&keyspace)["default_level"], "strict");
     }

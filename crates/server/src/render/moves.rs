@@ -13,12 +13,12 @@ pub fn count(number: u64, of: &str) -> String {
     if number == 1 { format!("1 {of}") } else { format!("{number} {of}s") }
 }
 
-fn node(id: u32) -> String {
+pub(super) fn node(id: u32) -> String {
     if id == 0 { "-".into() } else { NodeId(id).to_string() }
 }
 
 /// A size for people: `-` if it is not known.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     match bytes {
         0 => "-".into(),
         bytes if bytes < 1 << 20 => format!("{} KiB", bytes.div_ceil(1 << 10)),
@@ -28,7 +28,7 @@ fn size(bytes: u64) -> String {
 }
 
 /// A time for people: `12 s`, `3 min`, `5 h`.
-fn span(ms: u64) -> String {
+pub(super) fn span(ms: u64) -> String {
     match ms / 1000 {
         0..10 => format!("{:.1} s", ms as f64 / 1000.0),
         seconds @ 10..120 => format!("{seconds} s"),

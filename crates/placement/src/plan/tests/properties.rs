@@ -47,7 +47,13 @@ fn clusters() -> impl Strategy<Value = Cluster> {
             for (id, (voters, learners)) in (0..).zip(policies) {
                 let learners = learners.parse().unwrap_or_default();
                 let voters = voters.parse().unwrap();
-                let keyspace = Keyspace { voters, learners, ..Keyspace::default() };
+                let prefer = match id {
+                    0 => Some(Prefer::FollowLoad),
+                    1 => Some(Prefer::Region("us".into())),
+                    _ => None,
+                };
+                let keyspace =
+                    Keyspace { voters, learners, prefer, follows_readers: id != 3, is_meta: false };
                 cluster.keyspaces.insert(KeyspaceId(id), keyspace);
             }
             for (id, (voters, learners, seed, keyspace, bytes, operations)) in (1..).zip(ranges) {
@@ -65,13 +71,19 @@ fn clusters() -> impl Strategy<Value = Cluster> {
                     cluster.nodes.get_mut(&replica.node).unwrap().disk_used += bytes;
                 }
                 let damaged = at_rest.iter().filter(|_| seed % 9 == 0).take(1).collect();
+                let mut traffic = Traffic::default();
+                for bits in [seed >> 8, seed >> 24].map(|bits| bits as usize) {
+                    let rate = Rate::constant(f64::from(operations.pow(3)) / 4.0);
+                    traffic.add(REGIONS[bits % 3], Kind::ALL[bits % 4], rate);
+                }
                 let range = Range {
                     keyspace: KeyspaceId(keyspace as u32),
                     record: Desired { at_rest, ..Desired::default() },
                     next_generation: Generation(2),
                     damaged,
                     bytes,
-                    operations: f64::from(operations),
+                    traffic,
+                    is_unmeasured: false,
                     rests: false,
                 };
                 cluster.ranges.insert(RangeId(id), range);

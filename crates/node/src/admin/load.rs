@@ -1,0 +1,125 @@
+//! The load of the cluster, for operators.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use latitude_directory::{Directory, NodeRecord, RangeRecord};
+use latitude_placement::load::{Kind, Rate, Traffic};
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, RangeId};
+
+use crate::access::{Asker, may_see};
+use crate::loads::{Loads, add_traffic};
+use crate::planner::name_of_keyspace;
+use crate::shared::Shared;
+
+/// The most ranges and keys in an answer, and how many if the request names no limit.
+const LISTED: (usize, usize) = (1000, 10);
+
+pub(crate) async fn answer(
+    shared: &Shared,
+    asker: &Asker,
+    request: &v1::LoadRequest,
+) -> Result<v1::LoadReply, Error> {
+    shared.node()?;
+    let directory = shared.catalog.current();
+    let wanted = match request.keyspace.as_str() {
+        "" => None,
+        name => Some(directory.keyspace(name, None)?.id),
+    };
+    let is_wanted = |record: &RangeRecord| wanted.is_none_or(|wanted| record.keyspace == wanted);
+    let limit = if request.limit == 0 { LISTED.1 } else { LISTED.0.min(request.limit as usize) };
+    let loads = Loads::ask(shared).await;
+    let mut ranges: Vec<_> = directory.ranges().filter(|record| is_wanted(record)).collect();
+    ranges.sort_by_cached_key(|record| {
+        let load = loads.ranges.get(&record.id);
+        Reverse(load.map(|load| (load.traffic.total(Kind::ALL).recent.round() as u64, load.bytes)))
+    });
+    let mut all = Traffic::default();
+    loads.nodes.values().flat_map(|node| &node.ranges).for_each(|load| add_traffic(&mut all, load));
+    let keys = hot_keys(&loads).into_iter().filter_map(|((range, key), rate)| {
+        directory.range(range).filter(|record| is_wanted(record))?;
+        let keyspace = name_of_keyspace(&directory, range);
+        let key = may_see(asker, &keyspace, &key, &directory).then_some(key);
+        Some(v1::HotKey { range_id: range.0, keyspace, key, rate })
+    });
+    Ok(v1::LoadReply {
+        nodes: directory.nodes().map(|record| node_load(record, &loads)).collect(),
+        regions: by_region(&all),
+        ranges: ranges.iter().take(limit).map(|of| range_load(&directory, of, &loads)).collect(),
+        keys: keys.take(limit).collect(),
+        range_count: ranges.len() as u64,
+    })
+}
+
+pub(crate) fn range_load(
+    directory: &Directory,
+    record: &RangeRecord,
+    loads: &Loads,
+) -> v1::RangeLoad {
+    let load = loads.ranges.get(&record.id);
+    let (_, leader, heat) = load.and_then(|load| load.leader).unwrap_or_default();
+    v1::RangeLoad {
+        range_id: record.id.0,
+        keyspace: name_of_keyspace(directory, record.id),
+        start: Bytes::copy_from_slice(record.span.start()),
+        end: record.span.end().map(Bytes::copy_from_slice),
+        leader: leader.0,
+        bytes: loads.bytes(record.id),
+        regions: load.map(|load| by_region(&load.traffic)).unwrap_or_default(),
+        heat: heat as i32,
+    }
+}
+
+/// The rates of keys at all their replicas together, the highest first.
+fn hot_keys(loads: &Loads) -> Vec<((RangeId, Bytes), f64)> {
+    let mut rates: BTreeMap<_, f64> = BTreeMap::new();
+    for hot in loads.nodes.values().flat_map(|node| &node.keys) {
+        *rates.entry((RangeId(hot.range_id), hot.key.clone())).or_default() += hot.rate;
+    }
+    let mut keys: Vec<_> = rates.into_iter().collect();
+    keys.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    keys
+}
+
+fn node_load(record: &NodeRecord, loads: &Loads) -> v1::NodeLoad {
+    let silent =
+        v1::NodeLoad { node: record.id.0, region: record.region.clone(), ..Default::default() };
+    let Some(report) = loads.nodes.get(&record.id) else { return silent };
+    let mut served = Traffic::default();
+    report.ranges.iter().for_each(|load| add_traffic(&mut served, load));
+    let replicas = || report.ranges.iter().filter(|load| load.applied > 0);
+    let lags = replicas().map(|load| loads.ranges[&RangeId(load.range_id)].applied - load.applied);
+    v1::NodeLoad {
+        answered: true,
+        replicas: replicas().count() as u32,
+        leaders: replicas().filter(|load| load.leads).count() as u32,
+        bytes: report.ranges.iter().map(|load| load.bytes).sum(),
+        served: Some(rates(|kind| served.total(kind))),
+        lag_entries: lags.max().unwrap_or(0),
+        unfolded_writes: report.unfolded_writes,
+        unfolded_age_ms: report.unfolded_age_ms,
+        ..silent
+    }
+}
+
+/// The regions that send something now.
+fn by_region(traffic: &Traffic) -> Vec<v1::RegionLoad> {
+    let sending =
+        traffic.regions().filter(|region| traffic.sent_by(region, Kind::ALL).recent >= 0.5);
+    let load = |region: &str| v1::RegionLoad {
+        region: region.into(),
+        sent: Some(rates(|kind| traffic.sent_by(region, kind))),
+    };
+    sending.map(load).collect()
+}
+
+fn rates(of: impl Fn(&[Kind]) -> Rate) -> v1::Rates {
+    v1::Rates {
+        log_writes: of(&[Kind::LogWrite]).recent,
+        strict_reads: of(&[Kind::StrictRead]).recent,
+        local_writes: of(&[Kind::LocalWrite]).recent,
+        local_reads: of(&[Kind::LocalRead]).recent,
+    }
+}

@@ -1,0 +1,64 @@
+//! How a keyspace's leaders and learners follow load. These are rows beside its record, which older nodes read past.
+
+use std::sync::Arc;
+
+use latitude_directory::{Directory, KeyspaceRecord, key};
+use latitude_placement::Policy;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, KeyspaceId, Reason};
+
+use super::keyspace_status;
+use crate::moves;
+use crate::shared::Shared;
+
+pub(crate) const FOLLOW_LOAD: &str = "follow-load";
+const NONE: &str = "none";
+
+/// Refuses a region in which no voter can be.
+pub(super) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Result<(), Error> {
+    let mut regions: Vec<&str> = match voters {
+        Policy::Spread => directory.nodes().map(|node| node.region.as_str()).collect(),
+        Policy::PerRegion(regions) => regions.iter().map(|(region, _)| region).collect(),
+    };
+    if ["", NONE, FOLLOW_LOAD].contains(&prefer) || regions.contains(&prefer) {
+        return Ok(());
+    }
+    regions.sort_unstable();
+    regions.dedup();
+    let (named, regions) = (&prefer[..prefer.floor_char_boundary(64)], regions.join(", "));
+    let message = format!(
+        "the keyspace can have no leader in {named:?}: prefer {regions}, {FOLLOW_LOAD} or {NONE}"
+    );
+    Err(Error::new(Reason::ArgumentInvalid, message))
+}
+
+/// Writes what a request names, and returns the keyspace's status with that.
+pub(super) async fn set(
+    shared: &Arc<Shared>,
+    record: &KeyspaceRecord,
+    prefer: String,
+    follow_readers: Option<bool>,
+) -> Result<v1::KeyspaceStatus, Error> {
+    let mut status = keyspace_status(shared, record);
+    if prefer == NONE {
+        moves::delete(shared, &key::prefer(record.id)).await?;
+        status.prefer.clear();
+    } else if !prefer.is_empty() {
+        moves::put(shared, &key::prefer(record.id), prefer.clone().into()).await?;
+        status.prefer = prefer;
+    }
+    if let Some(follows) = follow_readers {
+        moves::put(shared, &key::readers(record.id), follows.to_string().into()).await?;
+        status.follow_readers = follows;
+    }
+    Ok(status)
+}
+
+/// Removes the rows of a dropped keyspace. Rows that stay do no harm, because its number is never used again.
+pub(super) async fn forget(shared: &Arc<Shared>, keyspace: KeyspaceId) {
+    for row in [key::prefer(keyspace), key::readers(keyspace)] {
+        if let Err(error) = moves::delete(shared, &row).await {
+            tracing::debug!(?row, %error, "a row of a dropped keyspace stays");
+        }
+    }
+}

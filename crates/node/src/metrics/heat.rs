@@ -1,0 +1,73 @@
+//! Hot keys and automatic splits.
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::access::{Asker, may_see};
+use crate::planner::name_of_keyspace;
+use crate::shared::Shared;
+
+/// Each key is a series of its own, so only a few are named, by their first bytes.
+const KEYS_MAX: usize = 3;
+const LABEL_BYTES_MAX: usize = 64;
+/// What would end a label or its line.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
+
+#[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct KeyLabels {
+    keyspace: String,
+    range: String,
+    key: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Heat {
+    pub(crate) size_splits: Counter,
+    pub(crate) load_splits: Counter,
+    keys: Family<KeyLabels, Gauge>,
+}
+
+impl Heat {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let heat = Self::default();
+        registry.register(
+            "size_splits",
+            "Large ranges that this node has split",
+            heat.size_splits.clone(),
+        );
+        registry.register(
+            "load_splits",
+            "Hot ranges that this node has split",
+            heat.load_splits.clone(),
+        );
+        registry.register(
+            "hot_key_rate",
+            "Operations a second on the hottest keys here",
+            heat.keys.clone(),
+        );
+        heat
+    }
+
+    pub(super) fn refresh(&self, shared: &Shared, asker: Option<&Asker>) {
+        let directory = shared.catalog.current();
+        let hot = shared.meters.hot_keys(&shared.config.thresholds, KEYS_MAX);
+        self.keys.clear();
+        if hot.is_empty() {
+            self.keys.get_or_create(&KeyLabels::default()).set(0);
+        }
+        // Of keys with equal labels the hottest is set last.
+        for (range, key, rate) in hot.iter().rev() {
+            let (keyspace, key) = (name_of_keyspace(&directory, *range), key.as_bytes());
+            let key = match asker.is_some_and(|asker| may_see(asker, &keyspace, key, &directory)) {
+                true => percent_encode(&key[..key.len().min(LABEL_BYTES_MAX)], ESCAPED).to_string(),
+                false => "(hidden)".into(),
+            };
+            let labels = KeyLabels { keyspace, range: range.to_string(), key };
+            self.keys.get_or_create(&labels).set(*rate as i64);
+        }
+    }
+}

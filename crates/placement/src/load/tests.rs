@@ -1,0 +1,98 @@
+use latitude_types::Key;
+
+use super::*;
+
+fn key(number: u64) -> Key {
+    Key::new(format!("{number:09}").as_bytes()).unwrap()
+}
+
+/// A meter on a node that serves `others` requests for each one of this range.
+#[derive(Default)]
+struct Run {
+    meter: Meter,
+    others: u64,
+    sent: u64,
+}
+
+impl Run {
+    fn send(&mut self, periods: usize, rate: u64, keys: impl Fn(u64) -> u64) -> Verdict {
+        let thresholds = Thresholds::default();
+        for _ in 0..periods {
+            for _ in 0..thresholds.period().as_secs() {
+                for _ in 0..rate {
+                    self.sent += 1;
+                    self.meter.count("eu", Kind::LogWrite, || Some(key(keys(self.sent))));
+                }
+                self.meter.tick(Duration::from_secs(1), &thresholds);
+            }
+            self.meter.end_period(thresholds.period(), self.meter.requests() * (1 + self.others));
+        }
+        self.meter.verdict(&thresholds)
+    }
+}
+
+#[test]
+fn a_hot_range_splits_after_a_whole_window_at_the_key_that_halves_its_load() {
+    // Three quarters go to the keys below 300, so half goes to those below 200.
+    let skewed = |n| if n % 4 == 0 { 1000 + n % 9973 } else { n / 4 % 300 };
+    let mut run = Run::default();
+    assert_eq!(run.send(3, 3000, skewed), Verdict::Calm);
+    let verdict = run.send(1, 3000, skewed);
+    let is_near = |at| (key(170)..key(230)).contains(at);
+    assert!(matches!(&verdict, Verdict::SplitAt(at) if is_near(at)), "{verdict:?}");
+    assert_eq!(run.meter.hot_keys(&Thresholds::default()), []);
+    run.meter.halve();
+    assert_eq!(run.send(3, 3000, skewed), Verdict::Calm);
+}
+
+#[test]
+fn little_load_a_fair_share_and_a_burst_split_nothing() {
+    let even = |n| n % 1000;
+    assert_eq!(Run::default().send(8, 2400, even), Verdict::Calm);
+    assert_eq!(Run { others: 4, ..Run::default() }.send(8, 3000, even), Verdict::Calm);
+    let mut burst = Run::default();
+    burst.send(3, 30_000, even);
+    assert_eq!(burst.send(1, 1000, even), Verdict::Calm);
+}
+
+#[test]
+fn appends_split_nothing() {
+    assert_eq!(Run::default().send(4, 3000, |n| n), Verdict::Moving);
+    assert_eq!(Run::default().send(4, 3000, |n| 999_999 - n + n % 5000), Verdict::Moving);
+}
+
+#[test]
+fn a_hot_key_is_named_and_not_split() {
+    let mut run = Run::default();
+    assert_eq!(run.send(4, 3000, |n| if n % 3 == 0 { n % 1000 } else { 500 }), Verdict::OneKey);
+    let [(hot, rate)] = &run.meter.hot_keys(&Thresholds::default())[..] else { panic!() };
+    assert!(*hot == key(500) && (1600.0..2400.0).contains(rate), "{hot:?} {rate}");
+}
+
+#[test]
+fn rates_approach_the_load_and_are_forgotten_without_it() {
+    let mut run = Run::default();
+    run.send(20, 100, |_| panic!("a range that is not busy samples nothing"));
+    let rate = run.meter.traffic().sent_by("eu", Kind::LED);
+    assert_eq!((rate.recent.round(), rate.mean.round()), (100.0, 63.0));
+    run.send(200, 0, |n| n);
+    assert!(run.meter.is_idle());
+}
+
+#[test]
+fn made_up_regions_take_bounded_memory() {
+    let mut meter = Meter::default();
+    let odd = ["x".repeat(65), "\x1b[2J".into()];
+    for region in odd.into_iter().chain((0..1000).map(|n| n.to_string())) {
+        meter.count(&region, Kind::LocalRead, || None);
+    }
+    assert_eq!(meter.traffic().regions().count(), 32);
+    assert!(meter.traffic().regions().all(|region| region.len() <= 2));
+}
+
+#[test]
+fn load_leaves_only_so_many_small_ranges() {
+    let thresholds = Thresholds::default();
+    assert!(thresholds.has_room(0, 95, 3) && !thresholds.has_room(0, 96, 3));
+    assert!(thresholds.has_room(64 << 20, 96, 3) && !thresholds.has_room(64 << 20, 1, 1));
+}

@@ -1,0 +1,71 @@
+//! Whether a split would relieve a range. A split cannot be undone, so every period of the window must agree.
+
+use latitude_types::Key;
+
+use super::{PERIODS, Thresholds};
+
+/// A range has more than its share above this part of its node's requests. So an even load stops at a few ranges.
+const SHARE: f64 = 0.25;
+/// Each side of a split must have had this part of the requests.
+const SIDE_MIN: f64 = 0.2;
+/// Fewer keys than this say nothing.
+const KEYS_MIN: usize = 8;
+
+/// What the load of a range asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// It has not been hot for a whole window.
+    Calm,
+    /// This key halves its load. It is the first of the upper half, and never the range's first.
+    SplitAt(Key),
+    /// One key has half of its load or more, and a key cannot be split.
+    OneKey,
+    /// Its load moves through the keys, as appends do. One side of a split would get all of it.
+    Moving,
+}
+
+/// What a replica has served in a part of the window.
+#[derive(Debug)]
+pub(super) struct Period {
+    pub(super) rate: f64,
+    /// Its part of the node's requests.
+    pub(super) share: f64,
+    /// A sample, in key order.
+    pub(super) keys: Vec<Key>,
+}
+
+impl Period {
+    pub(super) fn hot_keys(&self, thresholds: &Thresholds) -> Vec<(Key, f64)> {
+        let all = self.keys.len();
+        let runs = self.keys.chunk_by(PartialEq::eq);
+        runs.filter(|run| run.len() >= KEYS_MIN && run.len() * 8 >= all)
+            .map(|run| (run[0].clone(), self.rate * run.len() as f64 / all as f64))
+            .filter(|(_, rate)| *rate >= thresholds.busy())
+            .collect()
+    }
+
+    fn is_divided_by(&self, at: &Key) -> bool {
+        let below = self.keys.partition_point(|key| key < at) as f64 / self.keys.len() as f64;
+        (SIDE_MIN..=1.0 - SIDE_MIN).contains(&below)
+    }
+}
+
+pub(super) fn of(periods: &[Period], thresholds: &Thresholds) -> Verdict {
+    let is_hot = |period: &Period| {
+        period.rate >= thresholds.hot && period.share > SHARE && period.keys.len() >= KEYS_MIN
+    };
+    if periods.len() < PERIODS || !periods.iter().all(is_hot) {
+        return Verdict::Calm;
+    }
+    let mut keys: Vec<&Key> = periods.iter().flat_map(|period| &period.keys).collect();
+    keys.sort_unstable();
+    if keys.chunk_by(PartialEq::eq).any(|run| run.len() * 2 >= keys.len()) {
+        return Verdict::OneKey;
+    }
+    let cuts = (1..keys.len()).filter(|at| keys[at - 1] != keys[*at]);
+    let middle = cuts.min_by_key(|at| at.abs_diff(keys.len() / 2)).map(|at| keys[at]);
+    match middle.filter(|at| periods.iter().all(|period| period.is_divided_by(at))) {
+        Some(at) => Verdict::SplitAt(at.clone()),
+        None => Verdict::Moving,
+    }
+}

@@ -1,0 +1,118 @@
+//! Why a range is where it is, in words for an operator.
+
+use std::collections::BTreeSet;
+
+use latitude_types::RangeId;
+
+use super::{Action, Cluster, Limits, Prefer, Proposal, Range, lead, plan, readers};
+use crate::Policy;
+use crate::load::Kind;
+
+/// Sentences about one range.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Explanation {
+    /// Why its replicas and its leader are where they are.
+    pub reasons: Vec<String>,
+    /// What the planner does next, and what an operator could do.
+    pub improvements: Vec<String>,
+}
+
+/// Explains a range of the keyspace `name`; `None`: there is no such range.
+pub fn explain(cluster: &Cluster, id: RangeId, name: &str) -> Option<Explanation> {
+    let range = cluster.ranges.get(&id)?;
+    let plan = plan(cluster, &Limits::default());
+    let next = plan.next.iter().filter(|one| one.range == id).map(proposed);
+    let blocked = plan.blocked.iter().filter(|one| one.range == id);
+    let blocked =
+        blocked.map(|one| format!("A change for {} is blocked: {}.", one.reason, one.why));
+    let improvements = next.chain(blocked).chain(advice(cluster, range, name)).collect();
+    Some(Explanation { reasons: reasons(cluster, range), improvements })
+}
+
+fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
+    let keyspace = &cluster.keyspaces[&range.keyspace];
+    let voters = match &keyspace.voters {
+        Policy::Spread => {
+            "Voters are spread over regions, then zones, on nodes that hold little.".into()
+        }
+        Policy::PerRegion(regions) => format!("The keyspace places voters at {regions}."),
+    };
+    let leader = match (&keyspace.prefer, range.traffic.dominant(), lead::region(cluster, range)) {
+        (Some(Prefer::FollowLoad), Some(region), _) => {
+            format!("The leader follows load, and {region} sends most of what needs it.")
+        }
+        (Some(Prefer::FollowLoad), None, _) => {
+            "The leader follows load, and no region sends 60 % of what needs it.".into()
+        }
+        (_, _, Some(region)) => format!("The keyspace prefers leaders in {region}."),
+        (_, _, None) => "Any voter may lead: leaders are spread by load and number.".into(),
+    };
+    let mut reasons = vec![voters, leader];
+    for node in range.record.at_rest.learners.iter().map(|learner| learner.node) {
+        let Some(region) = cluster.nodes.get(&node).map(|node| &node.region) else { continue };
+        if keyspace.learners.iter().any(|(demanded, _)| demanded == region) {
+            reasons.push(format!("{node} is a learner that the keyspace places in {region}."));
+        } else if readers::remain(cluster, range, region) {
+            reasons.push(format!("{node} is a learner for as long as {region} reads much."));
+        }
+    }
+    if range.record.next.is_some() || !range.record.leaving.is_empty() {
+        reasons.push("Its replicas are changing: see `latitude admin moves`.".into());
+    } else if range.rests {
+        reasons.push("It stays for now: it has just moved, or is about to split.".into());
+    }
+    reasons
+}
+
+fn proposed(proposal: &Proposal) -> String {
+    let what = match (&proposal.action, proposal.from, proposal.to) {
+        (Action::Cancel, ..) => "cancel its move".into(),
+        (Action::Prefer(node), ..) => format!("have {node} lead"),
+        (_, Some(from), Some(to)) => format!("move a replica from {from} to {to}"),
+        (_, None, Some(to)) => format!("add a replica on {to}"),
+        (_, Some(from), None) => format!("remove the replica on {from}"),
+        (_, None, None) => "change which replicas vote".into(),
+    };
+    format!("The rebalancer's next step is to {what} ({}).", proposal.reason)
+}
+
+fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
+    let (keyspace, at_rest) = (&cluster.keyspaces[&range.keyspace], &range.record.at_rest);
+    let set = |flag: &str| format!("`latitude admin keyspace set {name} {flag}`");
+    let has_node = |region: &str| cluster.nodes.values().any(|node| node.region == region);
+    let mut advice = Vec::new();
+    for node in at_rest.iter().map(|replica| replica.node) {
+        if cluster.nodes.get(&node).is_some_and(|node| !node.health.answers()) {
+            advice.push(format!(
+                "{node} does not answer, so only repairs move it: start {node} again."
+            ));
+        }
+    }
+    let leads_in = |region: &str| range.leader().is_some_and(|node| cluster.is_in(node, region));
+    if let Some(region) = range.traffic.dominant().filter(|region| !leads_in(region)) {
+        let share =
+            range.traffic.sent_by(region, Kind::LED).mean / range.traffic.total(Kind::LED).mean;
+        let fact = format!("{region} sends {:.0} % of what needs the leader", share * 100.0);
+        if !has_node(region) {
+            advice.push(format!("{fact}: start a node there."));
+        } else if !lead::votes_in(cluster, range, region) {
+            advice.push(format!("{fact}, and has no voter: name it in {}.", set("--place")));
+        } else if lead::region(cluster, range) != Some(region) {
+            advice.push(format!("{fact}: {}.", set("--prefer follow-load")));
+        }
+    }
+    for (region, reads) in readers::far(cluster, range) {
+        let fact = format!("{region} reads {reads:.0} times a second from other regions");
+        if !has_node(region) {
+            advice.push(format!("{fact}: start a node there."));
+        } else if !keyspace.follows_readers {
+            advice.push(format!("{fact}: {}.", set("--follow-readers true")));
+        }
+    }
+    let voters = at_rest.voters.iter().filter_map(|voter| cluster.nodes.get(&voter.node));
+    let zones: BTreeSet<_> = voters.map(|node| (&node.region, &node.zone)).collect();
+    if zones.len() < 3 {
+        advice.push("The loss of one zone can stop it: it needs voters in three zones.".into());
+    }
+    advice
+}

@@ -1,0 +1,85 @@
+//! The live view. It draws over the screen and changes no mode of the terminal, so no exit can leave that broken.
+
+use std::time::Duration;
+
+use console::{Term, truncate_str};
+use latitude_client::Admin;
+use latitude_client::wire::{ListMovesReply, LoadReply, MoveState};
+use tokio::time::sleep;
+
+use super::{Context, interrupted};
+use crate::args::TopArgs;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Format, Output};
+use crate::render::{self, Screen};
+
+/// Each view asks every node.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The ranges of a view that is printed, and the most that a screen shows.
+const RANGES: (u32, u32) = (20, 200);
+const HOME: &str = "\x1b[H";
+const CLEAR_LINE: &str = "\x1b[2K";
+const CLEAR_BELOW: &str = "\x1b[J";
+
+pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    if args.interval < INTERVAL_MIN {
+        return Err(Failure::Usage("--interval is at least 100ms".into()));
+    }
+    let admin = Context::of_command_line().client(&args.connect)?.admin();
+    let can_draw = Term::stdout().is_term() && std::env::var("TERM").as_deref() != Ok("dumb");
+    if can_draw && args.count.is_none() && output.format() == Format::Text {
+        tokio::select! {
+            failed = draw(&admin, args.interval, output) => failed?,
+            () = interrupted() => {}
+        }
+        output.line("")?;
+        return Ok(Exit::Success);
+    }
+    for left in (0..args.count.unwrap_or(1)).rev() {
+        let (load, moves) = look(&admin, RANGES.0).await?;
+        let columns =
+            Term::stdout().size_checked().map_or(usize::MAX, |(_, columns)| columns.into());
+        let screen = Screen { columns, lines: usize::MAX, is_styled: false };
+        match output.format() {
+            Format::Text => output.line(&(render::top(&load, &moves, screen).join("\n") + "\n"))?,
+            Format::Json => output.json(&render::top_json(&load, &moves))?,
+        }
+        output.flush()?;
+        if left > 0 {
+            sleep(args.interval).await;
+        }
+    }
+    Ok(Exit::Success)
+}
+
+/// Draws for ever. After the first view, a failure takes the place of the summary line.
+async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Result<(), Failure> {
+    let (mut view, mut trouble) = (look(admin, RANGES.1).await?, None::<String>);
+    // What the screen showed goes to its history.
+    output.raw("\n".repeat(Term::stdout().size().0.into()).as_bytes())?;
+    loop {
+        let (lines, columns) = Term::stdout().size();
+        let (lines, columns) = (usize::from(lines).saturating_sub(1), usize::from(columns));
+        let screen = Screen { columns, lines, is_styled: console::colors_enabled() };
+        let mut lines = render::top(&view.0, &view.1, screen);
+        if let Some((first, trouble)) = lines.first_mut().zip(trouble.take()) {
+            *first = truncate_str(&trouble, columns, "…").into();
+        }
+        let lines: String = lines.iter().flat_map(|line| [CLEAR_LINE, line, "\n"]).collect();
+        output.raw([HOME, &lines, CLEAR_BELOW].concat().as_bytes())?;
+        output.flush()?;
+        sleep(interval).await;
+        match look(admin, RANGES.1).await {
+            Ok(new) => view = new,
+            Err(error) => trouble = Some(format!("OLD VIEW: {error}")),
+        }
+    }
+}
+
+/// The load, and the moves under way.
+async fn look(admin: &Admin, ranges: u32) -> latitude_types::Result<(LoadReply, ListMovesReply)> {
+    let (load, mut moves) = futures::try_join!(admin.load("", ranges), admin.moves())?;
+    moves.moves.retain(|of| matches!(of.state(), MoveState::Joining | MoveState::Leaving));
+    Ok((load, moves))
+}

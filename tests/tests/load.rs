@@ -1,0 +1,175 @@
+//! Size and load decide where ranges split and live, on real processes.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
+use latitude_client::Level;
+use latitude_client::wire::{Heat, RangeStatus};
+use latitude_testbed::{AP, EU, RoundTrips, US};
+use latitude_tests::bed::binary;
+use latitude_tests::raw::http;
+use latitude_tests::{Bed, eventually};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::sleep;
+
+const FLAGS: &str = "--round-trip-max 100ms --split-size 10MiB --hot-rate 40 --load-window 2s";
+/// The places of two nodes in the testbed.
+const IN_US: usize = 2;
+const IN_AP: usize = 3;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn size_and_load_decide_where_ranges_split_and_live() -> Result<()> {
+    let far = Duration::from_millis(20);
+    let wan = RoundTrips::default().with(EU, US, far).with(US, AP, far).with(EU, AP, far);
+    let bed = Bed::start("load", |builder| {
+        builder.nodes_in(&[EU, EU, US, AP]).wan(wan).flags(FLAGS.split(' '))
+    })
+    .await?;
+    readers_get_a_learner(&bed).await?;
+    the_leader_follows_a_hot_key_that_is_named_and_not_split(&bed).await?;
+    a_hot_spot_is_split_and_led_by_several_nodes(&bed).await?;
+    a_large_range_splits_and_spreads(&bed).await?;
+    until(&bed, "read", "the learner has left", |ranges| ranges[0].replicas.len() == 1).await?;
+    bed.passed();
+    Ok(())
+}
+
+async fn readers_get_a_learner(bed: &Bed) -> Result<()> {
+    run(bed, "admin keyspace create read --place eu=1 --follow-readers")?;
+    let (read, ap) =
+        (bed.client(AP).keyspace("read").with_level(Level::Eventual), bed.number(IN_AP).await?);
+    let is_near =
+        |ranges: &[RangeStatus]| ranges[0].replicas.iter().any(|one| one.node == ap && one.learner);
+    let check = async {
+        let range = until(bed, "read", "ap has a learner", is_near).await?[0].range_id;
+        says(bed, &format!("admin explain-range r{range}"), "as long as ap reads much").await
+    };
+    under_load(1, async |_| Ok(read.get("k").await.map(drop)?), check).await
+}
+
+async fn the_leader_follows_a_hot_key_that_is_named_and_not_split(bed: &Bed) -> Result<()> {
+    const KEY: &str = "the \"star\"";
+    run(bed, "admin keyspace create one --place eu=1,us=1,ap=1 --prefer follow-load")?;
+    let refused = run(bed, "admin keyspace set one --prefer mars").err().context("mars leads")?;
+    ensure!(refused.to_string().contains("prefer ap, eu, us"), "{refused}");
+    let (client, us) = (bed.client(US), bed.number(IN_US).await?);
+    let one = client.keyspace("one");
+    let check = async {
+        until(bed, "one", "us leads", |ranges| ranges[0].leader == us).await?;
+        eventually("the key has been hot for a whole window", async || {
+            let load = client.admin().load("one", 0).await?;
+            ensure!(load.range_count == 1 && load.ranges[0].heat() == Heat::OneKey, "{load:?}");
+            let (_, metrics) = http(bed.cluster().node(IN_US).address(), "/metrics").await?;
+            ensure!(metrics.contains("key=\"the %22star%22\"}"), "{metrics}");
+            Ok(())
+        })
+        .await?;
+        says(bed, "admin hot", KEY).await?;
+        says(bed, "top", KEY).await?;
+        ensure!(!run(bed, "top")?.contains('\x1b'), "a pipe gets plain text");
+        run(bed, "admin keyspace set one --prefer ap")?;
+        let ap = bed.number(IN_AP).await?;
+        until(bed, "one", "ap leads", |ranges| ranges.len() == 1 && ranges[0].leader == ap).await
+    };
+    let key = |n: u64| if n.is_multiple_of(4) { (n % 1000).to_string() } else { KEY.into() };
+    under_load(17, async |n| Ok(one.put(key(n), "v").await.map(drop)?), check).await.map(drop)
+}
+
+async fn a_hot_spot_is_split_and_led_by_several_nodes(bed: &Bed) -> Result<()> {
+    ensure!(bed.keyspace("spot", 1).await?.ranges == 1);
+    let spot = bed.client(EU).keyspace("spot");
+    let check = until(bed, "spot", "two nodes lead the hot spot", |ranges| {
+        ranges
+            .iter()
+            .map(|range| range.leader)
+            .filter(|node| *node != 0)
+            .collect::<BTreeSet<_>>()
+            .len()
+            > 1
+    });
+    let get = async |n| Ok(spot.get(format!("hot/{:02}", n * 37 % 100)).await.map(drop)?);
+    let ranges = under_load(17, get, check).await?;
+    let is_middle = |range: &RangeStatus| range.start > "hot/30" && range.start < "hot/70";
+    ensure!(ranges.iter().any(is_middle), "{ranges:?}");
+    Ok(())
+}
+
+async fn a_large_range_splits_and_spreads(bed: &Bed) -> Result<()> {
+    run(bed, "admin keyspace create large --place eu=1")?;
+    let large = bed.client(EU).keyspace("large");
+    // Sizes are those on disk: it takes more than a write buffer of bytes that cannot be compressed.
+    let value = |n| {
+        let mut value = vec![0; 512 << 10];
+        SmallRng::seed_from_u64(n).fill_bytes(&mut value);
+        value
+    };
+    for n in 0..70 {
+        large.put(format!("row/{n:02}"), value(n)).await?;
+    }
+    until(bed, "large", "both nodes in eu have some of its ranges", |ranges| {
+        let nodes: BTreeSet<_> = ranges.iter().map(|range| range.replicas[0].node).collect();
+        (4..=6).contains(&ranges.len()) && nodes.len() == 2
+    })
+    .await?;
+    for n in 0..70 {
+        let read = large.get(format!("row/{n:02}")).await?.value;
+        ensure!(read.is_some_and(|read| read.bytes == value(n)), "row {n}");
+    }
+    Ok(())
+}
+
+/// Runs `check` while clients send numbered requests, none of which may fail.
+async fn under_load<T>(
+    clients: u64,
+    request: impl AsyncFn(u64) -> Result<()>,
+    check: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let client = async |first: u64| {
+        for n in (first..).step_by(clients as usize) {
+            request(n).await?;
+            sleep(Duration::from_millis(30 + n % 20)).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::select! {
+        Err(error) = try_join_all((0..clients).map(|first| Box::pin(client(first)))) => Err(error),
+        checked = Box::pin(check) => checked,
+    }
+}
+
+async fn until(
+    bed: &Bed,
+    keyspace: &str,
+    what: &str,
+    holds: impl Fn(&[RangeStatus]) -> bool,
+) -> Result<Vec<RangeStatus>> {
+    let admin = bed.client(EU).admin();
+    eventually(what, async || {
+        let ranges = admin.ranges(keyspace).await?;
+        ensure!(holds(&ranges), "{ranges:?}");
+        Ok(ranges)
+    })
+    .await
+}
+
+async fn says(bed: &Bed, line: &str, words: &str) -> Result<()> {
+    eventually(&format!("`{line}` says {words}"), async || {
+        let printed = run(bed, line)?;
+        ensure!(printed.contains(words), "{printed}");
+        Ok(())
+    })
+    .await
+}
+
+/// Runs a command line, which must succeed, and returns what it prints.
+fn run(bed: &Bed, line: &str) -> Result<String> {
+    let mut command = Command::new(binary()?);
+    command.args(line.split(' ')).env("LATITUDE_TO", bed.cluster().node(0).address().to_string());
+    let ended = tokio::task::block_in_place(|| command.output())?;
+    ensure!(ended.status.success(), "{line}: {}", String::from_utf8_lossy(&ended.stderr));
+    Ok(String::from_utf8(ended.stdout)?)
+}
