@@ -1,8 +1,11 @@
-//! openraft's runtime: tokio, with randomness that can be seeded.
+//! openraft's runtime: tokio, with smaller channels and with randomness that can be seeded.
 //!
 //! openraft draws its election timeouts from its runtime. A simulation must be able to repeat them, so they
 //! come from a thread-local generator that [`seed_thread_rng`] seeds. (openraft has a seedable runtime of its
 //! own, but that one panics in any task not spawned through it.)
+
+mod latest;
+mod queue;
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -36,8 +39,8 @@ impl AsyncRuntime for NodeRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Mpsc = queue::Queue;
+    type Watch = latest::Latest;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -135,5 +138,47 @@ impl AsyncRuntime for NodeRuntime {
         T: Send + 'static,
     {
         TokioRuntime::spawn_blocking(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft_rt::testing::Suite;
+
+    use super::*;
+
+    /// Time is paused, so the suite's waits do not depend on the machine.
+    #[tokio::test(start_paused = true)]
+    async fn the_channels_pass_the_suite_of_openraft() {
+        type Of = Suite<NodeRuntime>;
+        Of::test_mpsc_recv_empty().await;
+        Of::test_mpsc_recv_channel_closed().await;
+        Of::test_mpsc_weak_sender_wont_prevent_channel_close().await;
+        Of::test_mpsc_weak_sender_upgrade().await;
+        Of::test_mpsc_send().await;
+        Of::test_mpsc_send_to_closed_channel().await;
+        Of::test_mpsc_backpressure().await;
+        Of::test_mpsc_peek_preserves_order().await;
+        Of::test_mpsc_peek_empty().await;
+        Of::test_mpsc_peek_closed().await;
+        Of::test_mpsc_peek_cancelled_receive().await;
+        Of::test_mpsc_peek_cancelled_pending_receive().await;
+        Of::test_mpsc_peek_non_sync().await;
+        Of::test_mpsc_peek_non_send().await;
+        Of::test_watch_init_value().await;
+        Of::test_watch_overwrite_init_value().await;
+        Of::test_watch_send_error_no_receiver().await;
+        Of::test_watch_send_if_modified().await;
+        Of::test_watch_wait_until_ge().await;
+        Of::test_watch_wait_until().await;
+        Of::test_watch_changed_marks_as_seen().await;
+        Of::test_watch_borrow_and_update_marks_seen().await;
+        Of::test_watch_changed_returns_immediately_when_unseen().await;
+        Of::test_watch_multiple_borrow_then_changed().await;
+        Of::test_watch_wait_loop_pattern().await;
+        Of::test_watch_multiple_receivers().await;
+        Of::test_watch_subscribe().await;
+        Of::test_watch_send_if_different().await;
+        Of::test_watch_send_if_greater().await;
     }
 }
