@@ -79,6 +79,7 @@ fn messages_of_replicas() {
             Request::Vote(body) | Request::PreVote(body) => {
                 let _ = openraft::raft::VoteRequest::from(body);
             }
+            Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {}
             Request::Snapshot(part) => {
                 if let Part::Chunk { rows, .. } = part.part {
                     let _ = wire::decode::<Vec<(Bytes, Bytes)>>(&rows);

@@ -31,6 +31,7 @@ use crate::log::RangeLog;
 use crate::machine::{self, ClosedUsed, Progress, StateMachine, Watched};
 use crate::members::{Configuration, Made, Origins};
 use crate::network::{Network, Transport};
+use crate::quiet::Activity;
 use crate::settings::Settings;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::{self, Place};
@@ -113,7 +114,8 @@ pub struct GroupStatus {
     /// On the leader: the replicas whose log is known to equal the leader's.
     pub caught_up: BTreeSet<ReplicaId>,
     /// On the leader: the other replicas, including learners, that have not answered for more than two
-    /// heartbeats, or not since this replica began to lead, if that was as long ago.
+    /// heartbeats, or not since this replica began to lead, if that was as long ago. While the range is quiet: those
+    /// whose nodes are not live.
     pub silent: BTreeSet<ReplicaId>,
 }
 
@@ -228,6 +230,7 @@ pub struct Group {
     /// Until then it keeps silent: see [`GroupContext::silent_until`].
     silent_until: Option<TokioInstant>,
     pub(crate) network: Network,
+    pub(crate) activity: Arc<Activity>,
     /// The leadership last seen here, and since when.
     leads_since: Arc<Mutex<Option<(LeaderToken, TokioInstant)>>>,
     /// The leadership that was last transferred, and the target.
@@ -328,6 +331,7 @@ impl Group {
             receiver: Receiver::new(place),
             silent_until,
             network,
+            activity: Arc::new(Activity::new()),
             leads_since: Arc::default(),
             handed_over: Arc::default(),
         })
@@ -387,7 +391,7 @@ impl Group {
         }
     }
 
-    fn leads_since(&self) -> MutexGuard<'_, Option<(LeaderToken, TokioInstant)>> {
+    pub(crate) fn leads_since(&self) -> MutexGuard<'_, Option<(LeaderToken, TokioInstant)>> {
         self.leads_since.lock().expect("nothing panics while it holds this")
     }
 
@@ -423,7 +427,7 @@ impl Group {
         let mut silent = BTreeSet::new();
         for (replica, acked) in metrics.heartbeat.iter().flatten() {
             let heard = acked.as_ref().map_or(!leads_long, |at| at.elapsed() <= patience);
-            if *replica != self.replica && !heard {
+            if *replica != self.replica && !heard && !self.activity.excuses(*replica, patience) {
                 silent.insert(*replica);
             }
         }
@@ -485,6 +489,7 @@ impl Group {
         entry: Bytes,
     ) -> Result<impl Future<Output = Result<Appended, ProposeError>> + Send + use<>, ProposeError>
     {
+        self.wake_to_append().await;
         let (responder, complete) = ProgressResponder::complete_only();
         self.raft
             .write(Proposal(entry))
@@ -512,6 +517,7 @@ impl Group {
     pub async fn lease_index(&self, age_max: Duration) -> Result<Option<u64>, ReadError> {
         let leadership = self.leadership();
         let token = leadership.token.ok_or(ReadError::NotLeader(leadership.leader))?;
+        self.wake();
         let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
         // Only openraft knows whether a transfer is in progress.
         match self.raft.get_read_linearizer(option).await {
@@ -670,6 +676,7 @@ impl Group {
             return Ok(());
         }
         Mark::LeaderSucceeded.hit();
+        self.wake_to_elect();
         let request = TransferLeaderRequest::new(vote, self.replica, last);
         let begun = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
         begun.map_err(|error| io::Error::other(error.to_string()))
@@ -682,6 +689,7 @@ impl Group {
     ) -> Result<(), TransferError> {
         // Noted before the transfer begins: after that openraft's leader accepts nothing and must become silent.
         *self.handed_over() = status.leadership.token.map(|leadership| (leadership, target));
+        self.wake_to_elect();
         self.raft.trigger().transfer_leader(target).await.map_err(|_| TransferError::Stopped)
     }
 
@@ -716,20 +724,33 @@ impl Group {
     /// The message takes its place in Raft's queue when the future is first polled, so the order of first
     /// polls is the order of messages.
     pub(crate) fn handle(
-        &self,
+        self: &Arc<Self>,
         body: &[u8],
     ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
         let request = wire::decode::<Request>(body)?;
-        let (raft, receiver) = (self.raft.clone(), self.receiver.clone());
-        let silent = self.is_silent();
+        let mut agreed = true;
+        match &request {
+            Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),
+            Request::Leads { vote } => agreed = self.leads_by(*vote),
+            Request::Vote(_) | Request::TransferLeader { .. } => self.wake_to_elect(),
+            Request::Append { .. } | Request::PreVote(_) | Request::Snapshot(_) | Request::Wake => {
+                self.wake()
+            }
+        }
+        let (group, silent) = (Arc::clone(self), self.is_silent());
         let answer = async move {
+            let Self { raft, receiver, activity, .. } = &*group;
             let response = match request {
+                Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {
+                    Response::Agreed(agreed)
+                }
                 // This includes the vote of a transfer: it makes voters break their promise to the leader
                 // that began it, which may have been another life of that leader (pitfall 9).
                 Request::Vote(_) | Request::PreVote(_) if silent => {
                     Mark::SilentVoteRefused.hit();
-                    refuse_vote(&raft).await?
+                    refuse_vote(raft).await?
                 }
+                Request::PreVote(_) if group.trusts_leader() => refuse_vote(raft).await?,
                 Request::TransferLeader { .. } if silent => {
                     return Err(io::Error::other("the node has just started and keeps silent"));
                 }
@@ -748,8 +769,14 @@ impl Group {
                         raft.handle_transfer_leader(wire::transfer_request(from, to, last)).await;
                     Response::TransferLeader(result.map_err(io::Error::other)?.map_err(Into::into))
                 }
-                Request::Snapshot(part) => Response::Snapshot(receiver.take(&raft, part).await?),
+                // Boxed, or every message would carry the room for it.
+                Request::Snapshot(part) => {
+                    Response::Snapshot(Box::pin(receiver.take(raft, part)).await?)
+                }
             };
+            if response.acknowledges() {
+                activity.heard_leader();
+            }
             Ok(wire::encode(&response))
         };
         // Outside tokio's budget: if the first poll were delayed because the task that reads the connection
@@ -759,6 +786,9 @@ impl Group {
 
     /// Resolves when the group stops by itself, with the reason: a fault of its store or of ours.
     pub async fn failed(&self) -> String {
+        // These change rarely, and end with the group. The others change with every message.
+        let mut rare = self.raft.server_metrics();
+        while rare.changed().await.is_ok() {}
         let mut metrics = self.raft.metrics();
         loop {
             let state = metrics.borrow_watched().running_state.clone();
@@ -776,6 +806,7 @@ impl Group {
     /// Stops the replica. It receives and sends nothing more; once this returns it also writes nothing, and
     /// what it has written is durable, so it can be opened again.
     pub async fn stop(&self) {
+        self.wake_members();
         // A group that is gone has stopped.
         let _ = self.raft.shutdown().await;
         // openraft does not wait for its state machine, which may be applying a last batch: the sender of the

@@ -23,7 +23,7 @@
 //!   entries.
 //! * A replication stream to an unreachable peer takes its first request before it reports an error: openraft's backoff
 //!   is in that request stream, and a stream that failed at once would be made again at once.
-//! * Who ticks and beats a range is decided in one place: [`settings`].
+//! * One task sends the heartbeats of all ranges and decides which of them tick: [`Registry::drive`].
 //!
 //! This crate knows nothing of gRPC, of what operations do, or of clients.
 
@@ -36,6 +36,7 @@ mod committer;
 #[cfg(test)]
 mod conformance;
 mod creation;
+mod driver;
 #[cfg(test)]
 mod fuzz;
 mod group;
@@ -45,6 +46,7 @@ mod log;
 mod machine;
 mod members;
 mod network;
+mod quiet;
 mod read_index;
 mod registry;
 mod runtime;
@@ -67,6 +69,7 @@ pub use group::{
 };
 pub use members::{Configuration, MembersError, Origins};
 pub use network::{Class, Transport, TransportError, carry_time};
+pub use quiet::LiveNodes;
 pub use registry::{DispatchError, Registry};
 pub use runtime::seed_thread_rng;
 pub use settings::Settings;

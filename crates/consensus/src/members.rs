@@ -135,6 +135,7 @@ impl Group {
             Precondition::LastMembershipLogId { last_membership_log_id: seen.id },
         ];
         let membership = Membership::new_with_defaults(voters, members);
+        self.wake_to_append().await;
         let appended = self.raft.append_membership(membership, EntryPayload::Blank, conditions);
         match appended.await {
             Ok(_) => Ok(()),
@@ -153,6 +154,7 @@ impl Group {
         leadership: LeaderToken,
         replica: ReplicaId,
     ) -> io::Result<()> {
+        self.wake();
         let vote = Vote { leader_id: leadership.leader_id(), committed: true };
         let applied = self.progress.borrow().index;
         self.made.lock().insert(replica, (applied, Instant::now()));

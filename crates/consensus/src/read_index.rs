@@ -50,6 +50,7 @@ impl Group {
     /// Confirms with a quorum that this replica leads, and resolves with the index that must be applied for a
     /// linearizable read which began before this call. Waits at most `wait`.
     pub async fn read_index(&self, wait: Duration) -> Result<u64, ReadError> {
+        self.wake();
         let deadline = Instant::now() + wait;
         let ticket = self.network.acks.ticket();
         let Some(Standing { leadership, configs, index }) = self.standing().await? else {

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::child;
 use crate::creation::Creation;
 use crate::group::Group;
+use crate::quiet::{LiveNodes, Roster};
 
 /// How long the request for a child's first vote waits for the replica.
 const OPENED_WITHIN: Duration = Duration::from_millis(500);
@@ -20,7 +21,8 @@ const OPENED_WITHIN: Duration = Duration::from_millis(500);
 /// The replicas of a node, by range. Cheap to clone; clones share the registry.
 #[derive(Clone, Default)]
 pub struct Registry {
-    groups: Arc<RwLock<BTreeMap<RangeId, Group>>>,
+    groups: Arc<RwLock<BTreeMap<RangeId, Arc<Group>>>>,
+    roster: Arc<Roster>,
     /// Replicas that snapshots are to create here.
     expected: Arc<RwLock<BTreeMap<RangeId, Creation>>>,
     inserted: Arc<Notify>,
@@ -40,9 +42,10 @@ pub enum DispatchError {
 impl Registry {
     /// Adds a replica; returns the previous one of its range, if there is one.
     pub fn insert(&self, group: Group) -> Option<Group> {
-        let before = self.write().insert(group.range(), group);
+        group.join(&self.roster);
+        let before = self.write().insert(group.range(), Arc::new(group));
         self.inserted.notify_waiters();
-        before
+        before.map(Arc::unwrap_or_clone)
     }
 
     /// Calls `find` now and after each new replica, until it finds something.
@@ -58,22 +61,43 @@ impl Registry {
 
     /// Removes a replica.
     pub fn remove(&self, range: RangeId) -> Option<Group> {
-        self.write().remove(&range)
+        self.roster.awake().remove(&range);
+        self.write().remove(&range).map(Arc::unwrap_or_clone)
     }
 
     /// The node's replica of a range.
     pub fn get(&self, range: RangeId) -> Option<Group> {
-        self.groups.read().expect("nothing panics while it holds the registry").get(&range).cloned()
+        self.shared(range).map(Arc::unwrap_or_clone)
+    }
+
+    /// The same, without a clone of each of its parts.
+    pub(crate) fn shared(&self, range: RangeId) -> Option<Arc<Group>> {
+        self.read().get(&range).cloned()
     }
 
     /// Every replica, by range.
     pub fn all(&self) -> Vec<Group> {
-        self.groups
-            .read()
-            .expect("nothing panics while it holds the registry")
-            .values()
-            .cloned()
-            .collect()
+        self.read().values().map(|group| Group::clone(group)).collect()
+    }
+
+    /// The ranges whose replicas are not quiet, in order. One may have been removed.
+    pub fn awake(&self) -> Vec<RangeId> {
+        self.roster.awake().iter().copied().collect()
+    }
+
+    /// The quiet replicas of the wanted ranges.
+    pub(crate) fn quiet(&self, is_wanted: impl Fn(RangeId) -> bool) -> Vec<Arc<Group>> {
+        let groups = self.read();
+        let quiet = groups.iter().filter(|(range, group)| is_wanted(**range) && group.is_quiet());
+        quiet.map(|(_, group)| Arc::clone(group)).collect()
+    }
+
+    /// Notes which other nodes are live, and wakes the replicas that a change concerns.
+    pub fn set_live(&self, now: LiveNodes) {
+        let before = std::mem::replace(&mut *self.roster.live(), now.clone());
+        if before != now {
+            self.quiet(|_| true).iter().for_each(|group| group.follow_nodes(&before, &now));
+        }
     }
 
     /// Allows a snapshot to create a replica from now on.
@@ -108,7 +132,7 @@ impl Registry {
     ) -> Result<impl Future<Output = Result<Bytes, DispatchError>> + Send + use<>, DispatchError>
     {
         // A message to an earlier or later replica of this node is not for the one that is here.
-        let group = self.get(range).filter(|group| group.replica().generation == generation);
+        let group = self.shared(range).filter(|group| group.replica().generation == generation);
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let answer = match group {
             Some(group) => group.handle(body).map_err(failed)?.boxed(),
@@ -116,7 +140,9 @@ impl Registry {
                 let (registry, body) = (self.clone(), body.to_vec());
                 async move {
                     let find = || {
-                        registry.get(range).filter(|group| group.replica().generation == generation)
+                        registry
+                            .shared(range)
+                            .filter(|group| group.replica().generation == generation)
                     };
                     timeout(OPENED_WITHIN, registry.wait_for(find)).await?.handle(&body)?.await
                 }
@@ -135,7 +161,11 @@ impl Registry {
         })
     }
 
-    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<RangeId, Group>> {
+    fn read(&self) -> std::sync::RwLockReadGuard<'_, BTreeMap<RangeId, Arc<Group>>> {
+        self.groups.read().expect("nothing panics while it holds the registry")
+    }
+
+    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<RangeId, Arc<Group>>> {
         self.groups.write().expect("nothing panics while it holds the registry")
     }
 }

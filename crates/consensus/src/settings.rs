@@ -1,4 +1,4 @@
-//! Timing of Raft, derived from round trips. Only this module decides who ticks and beats a range.
+//! Timing of Raft, derived from round trips.
 //!
 //! ```text
 //!   round trip ──×2──▶ heartbeat interval ──×4──▶ shortest election timeout ──×1.75──▶ longest (= lease)
@@ -7,9 +7,6 @@
 //! openraft also uses the heartbeat interval as the deadline of each heartbeat: with an interval below the round trip
 //! no heartbeat is ever acknowledged, the leader has no quorum, and it refuses writes whenever it is idle. Hence the
 //! factor two. The longest election timeout is the leader's lease and a constant of the cluster.
-//!
-//! For now openraft's own ticker drives each range. A node-level driver (quiet ranges, coalesced heartbeats)
-//! would only change [`Settings::raft_config`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,8 +92,8 @@ impl Settings {
             // A restarted leader would forget a transfer that it had begun, and continue to lead: the marked
             // votes of that transfer bypass all leases (pitfall 9).
             enable_leader_restore: Some(false),
-            // Without this, two halves of a partial partition can wait for each other for ever (openraft issue 2080).
-            quorum_loss_probe_interval: Some(2 * ms(self.election_timeout_max)),
+            // The driver pauses the heartbeats of a leader without a quorum.
+            quorum_loss_probe_interval: None,
             removed_leader_step_down: StepDownPolicy::Never,
             // Both count entries, but bytes matter. See `trim`.
             snapshot_policy: SnapshotPolicy::Never,

@@ -74,6 +74,12 @@ pub(crate) enum Request {
     PreVote(VoteBody),
     TransferLeader { from: Vote, to: ReplicaId, last: Option<LogId> },
     Snapshot(SnapshotPart),
+    // The leader sends no more heartbeats. Older versions cannot decode this request and the next two.
+    Quiet { vote: Vote, last_index: u64 },
+    // Ends the receiver's quiet time.
+    Wake,
+    // Asks whether the receiver still leads, and does not wake it.
+    Leads { vote: Vote },
 }
 
 /// A part of a snapshot, in order.
@@ -125,6 +131,7 @@ impl Request {
             Self::Append { vote, .. } => {
                 Some(types::LeaderToken { term: vote.term, replica: vote.replica })
             }
+            Self::Quiet { .. } | Self::Wake | Self::Leads { .. } => None,
             // Parts of a snapshot do not reach Raft, so a replica that accepts them makes no promise.
             Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader { .. } | Self::Snapshot(_) => {
                 None
@@ -140,6 +147,7 @@ pub(crate) enum Response {
     Vote { vote: Vote, granted: bool, last: Option<LogId> },
     TransferLeader(Result<(), TransferRefused>),
     Snapshot(SnapshotAnswer),
+    Agreed(bool),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

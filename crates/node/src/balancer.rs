@@ -12,19 +12,22 @@ use tokio::time::{Instant, sleep};
 use crate::admin::node_info;
 use crate::liveness::is_live;
 use crate::range_handle::RangeHandle;
-use crate::shared::Shared;
+use crate::shared::{NO_PANIC, Shared};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
 const REST: u32 = 3;
 /// Transfers begun at once.
 const TRANSFERS_MAX: usize = 4;
+/// While no leader moves, one look is left out for each so many replicas: a look visits the quiet ones too.
+const REPLICAS_PER_LOOK: usize = 256;
 
 /// Balances for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
     let rest = shared.config.settings.election_timeout_max * REST;
     let mut resting: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut fenced = false;
+    let mut left_out = 0;
     loop {
         tokio::select! {
             biased;
@@ -54,6 +57,12 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             continue;
         }
         resting.retain(|_, since| since.elapsed() < rest);
+        let replicas = shared.ranges.read().expect(NO_PANIC).len();
+        if resting.is_empty() && left_out < replicas / REPLICAS_PER_LOOK {
+            left_out += 1;
+            continue;
+        }
+        left_out = 0;
         balance(&shared, &mut resting).await;
     }
 }

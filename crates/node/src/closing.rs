@@ -27,6 +27,9 @@ use crate::shared::{NO_PANIC, Shared};
 const REFRESH_EVERY: Duration = Duration::from_millis(150);
 /// A range is in use for so long after it was read or written.
 const IN_USE: Duration = Duration::from_secs(10);
+/// Ranges that were written and not read are refreshed only while there are at most this many. A refresh costs as much
+/// as a write, and only saves a first read its question.
+const UNREAD_MAX: usize = 16;
 
 /// The closed times of one replica. Cheap to clone; all clones are the same.
 #[derive(Clone)]
@@ -42,6 +45,15 @@ struct State {
     read: Option<Instant>,
     /// The last stamp seen applied, and when.
     written: Option<(Stamp, Instant)>,
+}
+
+/// Why a replica's closed time may be wanted.
+enum Usage {
+    Read,
+    /// Written lately, but not since the last look.
+    Written,
+    /// Unused; or writes flow, and each applied stamp is closed by itself.
+    None,
 }
 
 impl Closing {
@@ -84,20 +96,13 @@ impl Closing {
         self.state().read = Some(Instant::now());
     }
 
-    /// Asks for a newer closed time if the replica is in use.
-    fn refresh(&self, last_stamp: Stamp) {
-        if self.state().is_due(last_stamp, Instant::now()) {
-            self.questions.nudge();
-        }
-    }
-
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().expect(NO_PANIC)
     }
 }
 
 impl State {
-    fn is_due(&mut self, last_stamp: Stamp, now: Instant) -> bool {
+    fn usage(&mut self, last_stamp: Stamp, now: Instant) -> Usage {
         let recent = |at: Instant| now.saturating_duration_since(at) < IN_USE;
         // What a replica finds applied when it first looks was written some time.
         let moved = self.written.is_none_or(|(stamp, _)| stamp != last_stamp);
@@ -105,10 +110,15 @@ impl State {
             self.written = Some((last_stamp, now));
         }
         if self.read.is_some_and(recent) {
-            return true;
+            Usage::Read
+        } else if !moved
+            && last_stamp > Stamp::ZERO
+            && self.written.is_some_and(|(_, at)| recent(at))
+        {
+            Usage::Written
+        } else {
+            Usage::None
         }
-        // While writes flow each applied stamp is closed by itself.
-        !moved && last_stamp > Stamp::ZERO && self.written.is_some_and(|(_, at)| recent(at))
     }
 }
 
@@ -124,9 +134,18 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => return,
             () = sleep(REFRESH_EVERY) => {}
         }
-        for handle in shared.all_ranges() {
+        let (now, mut unread) = (Instant::now(), Vec::new());
+        for handle in shared.awake_ranges() {
             let (_, last_stamp) = handle.group.applied_position();
-            handle.closing.refresh(last_stamp);
+            let usage = handle.closing.state().usage(last_stamp, now);
+            match usage {
+                Usage::Read => handle.closing.nudge(),
+                Usage::Written => unread.push(handle),
+                Usage::None => {}
+            }
+        }
+        if unread.len() <= UNREAD_MAX {
+            unread.iter().for_each(|handle| handle.closing.nudge());
         }
     }
 }

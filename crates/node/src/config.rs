@@ -89,6 +89,9 @@ pub struct Limits {
     pub unsent_bytes_max: usize,
     /// A node that cannot confirm its users and roles with the meta range for this long serves only `root`.
     pub permissions_age_max: Duration,
+    /// This many of the ranges that the node leads, those used last, do not become quiet. They cost heartbeats, and
+    /// their next write takes one round trip instead of two.
+    pub leaders_kept_awake: usize,
 }
 
 impl Default for Limits {
@@ -102,6 +105,7 @@ impl Default for Limits {
             connections_max: 10_000,
             unsent_bytes_max: 256 << 20,
             permissions_age_max: Duration::from_secs(86_400),
+            leaders_kept_awake: 16,
         }
     }
 }

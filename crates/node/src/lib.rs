@@ -21,6 +21,7 @@ pub mod adapters;
 mod admin;
 mod adversary;
 mod audit;
+mod awake;
 mod balancer;
 mod bootstrap;
 mod catalog;

@@ -33,22 +33,21 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = sleep(LOOK_EVERY) => {}
         }
         tell_silent(&shared, &mut silent);
-        let (mut now_led, mut elected) = (BTreeMap::new(), Vec::new());
+        let mut elected = Vec::new();
         let mut unled = BTreeSet::new();
-        for handle in shared.all_ranges() {
+        for handle in shared.awake_ranges() {
             let range = handle.id();
-            if let Some(token) = handle.group.leadership().token {
-                if led.get(&range) != Some(&token) {
-                    elected.push(range);
-                }
-                now_led.insert(range, token);
+            if let Some(token) = handle.group.leadership().token
+                && led.insert(range, token) != Some(token)
+            {
+                elected.push(range);
             }
             if !is_led(&shared, &handle) {
                 unled.insert(range);
             }
         }
-        led = now_led;
         if !elected.is_empty() {
+            led.retain(|range, _| shared.range(*range).is_some());
             tracing::info!(count = elected.len(), ranges = names(elected.iter()), "elected leader");
         }
         leaderless.retain(|range, _| unled.contains(range));

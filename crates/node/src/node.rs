@@ -38,8 +38,8 @@ use crate::ports::Ports;
 use crate::repeated::Repeated;
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
 use crate::{
-    access, balancer, bootstrap, closing, disk_watch, liveness, lives, loads, local, narrator,
-    reconciler, service, succession, wall_clock,
+    access, awake, balancer, bootstrap, closing, disk_watch, liveness, lives, loads, local,
+    narrator, reconciler, service, succession, wall_clock,
 };
 
 /// How long a stopping node waits for others to take over its ranges.
@@ -192,6 +192,11 @@ impl Node {
     /// What the node holds true of local writes at this moment; `None` while it is in no cluster.
     pub fn local_marks(&self) -> Option<LocalMarks> {
         self.shared.local.get().map(Local::marks)
+    }
+
+    /// How many of the node's replicas are quiet.
+    pub fn quiet_replicas(&self) -> usize {
+        self.shared.all_ranges().iter().filter(|handle| handle.group.is_quiet()).count()
     }
 
     /// Resolves when the node must stop by itself, with the reason.
@@ -425,6 +430,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(catalog::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep_noted(Arc::clone(shared)));
     tokio::spawn(liveness::keep(Arc::clone(shared)));
+    tokio::spawn(awake::keep(Arc::clone(shared)));
     tokio::spawn(succession::keep(Arc::clone(shared)));
     tokio::spawn(narrator::keep(Arc::clone(shared)));
     tokio::spawn(closing::keep(Arc::clone(shared)));

@@ -64,6 +64,8 @@ pub(crate) struct PeerState {
     pub(crate) round_trip: Option<Duration>,
     /// The feature level it has named; 0: none yet.
     pub(crate) level: u32,
+    /// How often its store has started, by its greetings; 0: there was none yet.
+    pub(crate) starts: u32,
     /// When it last sent something of its own.
     spoke: Option<Instant>,
     /// Nothing listened at its address when it was last called: its process has ended.
@@ -611,7 +613,10 @@ impl Peers {
 
     /// A node has said who it is, and where.
     pub(crate) fn met(&self, node: NodeId, greeting: &Greeting) {
-        self.note(node, |state| state.level = greeting.feature_level);
+        self.note(node, |state| {
+            state.level = greeting.feature_level;
+            state.starts = state.starts.max(greeting.store_starts);
+        });
         if greeting.address.is_empty() {
             return;
         }

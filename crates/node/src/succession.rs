@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
-use crate::liveness;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
+use crate::{awake, liveness};
 
 /// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
 const SILENT_AFTER: Duration = Duration::from_millis(800);
@@ -25,6 +26,8 @@ const SILENT_AFTER: Duration = Duration::from_millis(800);
 const LATE: Duration = Duration::from_millis(150);
 /// The next voter in line waits for so long, and two round trips.
 const NEXT_AFTER: Duration = Duration::from_millis(200);
+/// It waits this much longer for each lost range: the voter before it has many elections to win.
+const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
 
 /// Looks for lost leaders for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
@@ -42,12 +45,16 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             awake_since = Instant::now();
         }
         report(&shared, awake_since);
+        awake::follow_nodes(&shared);
         // A leader may answer reads by its lease where every voter promises one.
         if shared.leases.promised_us() > 0 || *shared.draining.borrow() {
             continue;
         }
-        let ranges = shared.all_ranges();
-        lost.retain(|range, _| ranges.iter().any(|handle| handle.id() == *range));
+        let ranges = shared.awake_ranges();
+        lost.retain(|range, _| ranges.binary_search_by_key(range, RangeHandle::id).is_ok());
+        let turn =
+            NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * shared.peers().round_trip_max();
+        let mut campaigns = Vec::new();
         for handle in &ranges {
             let Some(leader) = lost_leader(&shared, handle) else {
                 lost.remove(&handle.id());
@@ -58,15 +65,19 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 (*known, *since) = (leader, Instant::now());
             }
             let Some(place) = place_in_line(&shared, handle) else { continue };
-            let wait = (NEXT_AFTER + 2 * shared.peers().round_trip_max()) * place;
-            if since.elapsed() >= wait {
+            if since.elapsed() >= turn * place {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
-                if let Err(error) = handle.group.succeed(leader).await {
-                    tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
-                }
+                campaigns.push(succeed(handle, leader));
             }
         }
+        join_all(campaigns).await;
+    }
+}
+
+async fn succeed(handle: &RangeHandle, lost: ReplicaId) {
+    if let Err(error) = handle.group.succeed(lost).await {
+        tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
     }
 }
 

@@ -105,7 +105,11 @@ async fn hand_over(group: &Group, parts: &[Part]) -> Vec<SnapshotAnswer> {
     for part in parts {
         let part = SnapshotPart { vote: (&vote()).into(), transfer: 5, part: part.clone() };
         let request = wire::encode(&Request::Snapshot(part));
-        let answer = group.handle(&request).expect("it parses").await.expect("the group runs");
+        let answer = Arc::new(group.clone())
+            .handle(&request)
+            .expect("it parses")
+            .await
+            .expect("the group runs");
         match wire::decode::<Response>(&answer).expect("it was just encoded") {
             Response::Snapshot(answer) => answers.push(answer),
             other => panic!("{other:?}"),

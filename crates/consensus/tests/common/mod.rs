@@ -213,7 +213,7 @@ pub(crate) struct Up {
     pub(crate) context: GroupContext,
     pub(crate) registry: Registry,
     pub(crate) group: Group,
-    run: [tokio::task::JoinHandle<()>; 4],
+    run: [tokio::task::JoinHandle<()>; 5],
 }
 
 /// A running node whose replica is not open.
@@ -376,6 +376,7 @@ impl Cluster {
             run,
             tokio::spawn(group.keep_log_short()),
             tokio::spawn(group.make_audits()),
+            tokio::spawn(registry.clone().drive(self.settings, 0)),
             tokio::spawn(async move { silent.end_silence().await }),
         ];
         registry.insert(group.clone());

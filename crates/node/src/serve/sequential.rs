@@ -34,6 +34,7 @@ struct Lack {
 impl Serving<'_> {
     pub(super) async fn sequential_read(&self) -> Result<Answer, Error> {
         self.handle.closing.note_read();
+        self.handle.group.wake();
         let give_up = self.soon();
         let mut waited = false;
         // How long the last question to the leader took.

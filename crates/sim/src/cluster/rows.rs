@@ -60,6 +60,11 @@ impl Cluster {
         Some(counts)
     }
 
+    /// How many replicas of a node are quiet; `None` while it is down.
+    pub fn quiet_replicas(&self, node: u32) -> Option<usize> {
+        Some(self.site(node).node.lock().expect(NO_PANIC).upgrade()?.quiet_replicas())
+    }
+
     /// The applied position of each range of a node, as its store encodes it.
     pub fn applied_rows(&self, node: u32) -> BTreeMap<RangeId, Vec<u8>> {
         let Some(engine) = self.site(node).engine.lock().expect(NO_PANIC).upgrade() else {

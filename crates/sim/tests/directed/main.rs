@@ -14,6 +14,7 @@ mod learners;
 mod leases;
 mod moves;
 mod nodes;
+mod quiet;
 mod restarts;
 mod sequential;
 mod splits;

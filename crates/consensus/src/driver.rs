@@ -1,0 +1,155 @@
+//! One timer for all replicas of a node. Each heartbeat interval it visits those that are [awake](crate::quiet).
+//!
+//! | replica | the driver |
+//! | --- | --- |
+//! | leader | sends its heartbeat, in one frame with the others; or makes it quiet |
+//! | follower that hears its leader | does nothing |
+//! | any other | wakes its leader, and starts openraft's ticker |
+//!
+//! That ticker wakes a replica five times in each interval, so it runs only while an election may be due. Elections
+//! stay openraft's task, with its leases, its random timeouts and the silence after a start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use latitude_types::RangeId;
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver;
+use tokio::task::coop::{consume_budget, unconstrained};
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::group::Group;
+use crate::quiet::{State, is_within};
+use crate::registry::Registry;
+use crate::settings::Settings;
+
+/// A leader may become quiet after this many heartbeat intervals without use.
+const QUIET_AFTER: u32 = 10;
+/// Each quiet follower checks its leader once in this many intervals ...
+const CHECK_EVERY: u64 = 128;
+/// ... in one of this many batches.
+const CHECK_BATCHES: u64 = 8;
+
+type Asked = FuturesUnordered<BoxFuture<'static, ()>>;
+
+impl Registry {
+    /// Drives the replicas, and never ends. The node must run this.
+    ///
+    /// The `kept_awake` leaders that were used last do not become quiet, which saves their next write a round trip.
+    pub async fn drive(self, settings: Settings, kept_awake: usize) {
+        let mut rounds = interval(settings.heartbeat_interval);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut asked = Asked::new();
+        let mut round = 0;
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = asked.next() => continue,
+                _ = rounds.tick() => round = (round + 1) % CHECK_EVERY,
+            }
+            self.visit_awake(settings, kept_awake, &mut asked).await;
+            let apart = CHECK_EVERY / CHECK_BATCHES;
+            if round.is_multiple_of(apart) {
+                let check = |group: Arc<Group>| async move { group.check_leader().await }.boxed();
+                let due = self.quiet(|range| range.0 % CHECK_BATCHES == round / apart);
+                asked.extend(due.into_iter().map(check));
+            }
+        }
+    }
+
+    async fn visit_awake(&self, settings: Settings, kept_awake: usize, asked: &mut Asked) {
+        let mut leaders = Vec::new();
+        for group in self.awake().into_iter().filter_map(|range| self.shared(range)) {
+            if group.leadership().token.is_some() {
+                let used = group.activity.state().used;
+                leaders.push((used, group));
+            } else {
+                group.drive_follower();
+            }
+            consume_budget().await;
+        }
+        leaders.sort_by_key(|(used, _)| *used);
+        let surplus = leaders.len().saturating_sub(kept_awake);
+        for (place, (used, group)) in leaders.into_iter().enumerate() {
+            let is_unused = used.elapsed() >= settings.heartbeat_interval * QUIET_AFTER;
+            let may_rest = place < surplus && is_unused && group.range() != RangeId::META;
+            match may_rest.then(|| group.begin_quiet(used)).flatten() {
+                Some(answers) => asked.push(answers.boxed()),
+                None => group.drive_leader(),
+            }
+            consume_budget().await;
+        }
+    }
+}
+
+impl Group {
+    fn drive_leader(&self) {
+        let Some((token, elected)) = *self.leads_since() else { return };
+        let mut state = self.activity.state();
+        self.set_ticks(&mut state, false);
+        let asks_for = state.woke.map_or(elected, |woke| woke.max(elected)).elapsed();
+        drop(state);
+        let unanswered = self.since_quorum().map_or(asks_for, |age| age.min(asks_for));
+        if self.handed_over_to(token).is_some() {
+            // If the transfer was lost, the members must notice that there are no heartbeats.
+            self.wake_members();
+        } else if may_send_heartbeat(unanswered, self.settings().election_timeout_max)
+            || self.raft.voter_ids().eq([self.replica()])
+        {
+            self.send_heartbeat();
+        }
+    }
+
+    fn drive_follower(&self) {
+        let Settings { heartbeat_interval, election_timeout_min, election_timeout_max } =
+            *self.settings();
+        let mut state = self.activity.state();
+        let is_led = state.is_quiet || is_within(state.heard, 2 * heartbeat_interval);
+        let trusts = is_within(state.trusted, election_timeout_max + election_timeout_min);
+        self.set_ticks(&mut state, !is_led && !trusts);
+        drop(state);
+        if !is_led && let Some(leader) = self.leadership().leader {
+            self.wake_other(leader);
+        }
+    }
+
+    pub(crate) fn set_ticks(&self, state: &mut State, ticks: bool) {
+        if std::mem::replace(&mut state.ticks, ticks) != ticks {
+            self.raft.runtime_config().tick(ticks);
+        }
+    }
+
+    pub(crate) fn send_heartbeat(&self) {
+        // A replica with a full queue misses this heartbeat, and delays no other replica.
+        let _ = unconstrained(self.raft.trigger().heartbeat()).now_or_never();
+    }
+
+    /// On the leader: the age of the last message that a quorum acknowledged, as openraft counts it.
+    pub(crate) fn since_quorum(&self) -> Option<Duration> {
+        self.raft.metrics().borrow_watched().last_quorum_acked.as_ref().map(|at| at.elapsed())
+    }
+}
+
+/// Whether a leader sends heartbeats that no quorum has answered for so long.
+///
+/// The followers that it still reaches vote for no other replica, so two halves of a partial partition could wait for
+/// each other for ever (openraft issue 2080). After its lease it therefore pauses and sends in turns, each long enough
+/// for an election. openraft's `quorum_loss_probe_interval` does the same, but would count a quiet time as unanswered.
+fn may_send_heartbeat(unanswered: Duration, lease: Duration) -> bool {
+    matches!(unanswered.as_nanos() / lease.as_nanos() % 4, 0 | 3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_without_a_quorum_pauses_for_two_leases_and_sends_for_two() {
+        let lease = Duration::from_secs(1);
+        let sends = (0..9).filter(|leases| may_send_heartbeat(lease * *leases + lease / 2, lease));
+        assert_eq!(sends.collect::<Vec<_>>(), [0, 3, 4, 7, 8]);
+    }
+}

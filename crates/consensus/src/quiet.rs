@@ -1,0 +1,286 @@
+//! Quiet ranges: an unused range sends no heartbeats, and its replicas rely on the liveness of each other's nodes.
+//!
+//! ```text
+//!            the leader is unused, and each member on a live node has applied its whole log
+//!   awake ───────────────────────────────────────────────────────────────────────────────▶ quiet
+//!         ◀───────────────────────────────────────────────────────────────────────────────
+//!            a request, a message of Raft, or a node that is lost, returns or restarts
+//! ```
+//!
+//! Safety does not depend on this module. It delays heartbeats and campaigns, and refuses pre-votes. Leases, read
+//! indexes and closed timestamps count only acknowledged appends.
+//!
+//! Raft's lease ends while a range is quiet, so one replica that is cut off could depose a healthy leader. Therefore a
+//! replica that wakes *trusts* its leader, as if a heartbeat had just arrived.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
+
+use latitude_types::{NodeId, RangeId, ReplicaId};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{LinearizerOption, RPCTypes};
+use tokio::time::Instant;
+
+use crate::group::Group;
+use crate::network::Class;
+use crate::wire::{self, Request, Response};
+
+const NO_PANIC: &str = "nothing panics while it holds this";
+
+/// The other nodes that are live, each with the number of its starts.
+pub type LiveNodes = BTreeMap<NodeId, u32>;
+
+/// Shared by the replicas of a node. The order of locks: `live`, a replica's state, `awake`.
+#[derive(Default)]
+pub(crate) struct Roster {
+    /// Held while a replica becomes quiet, so that it misses no change.
+    live: Mutex<LiveNodes>,
+    awake: Mutex<BTreeSet<RangeId>>,
+}
+
+impl Roster {
+    pub(crate) fn live(&self) -> MutexGuard<'_, LiveNodes> {
+        self.live.lock().expect(NO_PANIC)
+    }
+
+    pub(crate) fn awake(&self) -> MutexGuard<'_, BTreeSet<RangeId>> {
+        self.awake.lock().expect(NO_PANIC)
+    }
+}
+
+/// Whether one replica is in use.
+pub(crate) struct Activity {
+    /// Set once the replica is in a registry. Before that it stays awake.
+    roster: OnceLock<Arc<Roster>>,
+    state: Mutex<State>,
+}
+
+pub(crate) struct State {
+    pub(crate) is_quiet: bool,
+    /// The last request or message.
+    pub(crate) used: Instant,
+    /// The last append that was accepted from a leader.
+    pub(crate) heard: Option<Instant>,
+    /// The end of the last quiet time.
+    pub(crate) woke: Option<Instant>,
+    /// The same, until an append or an election restarts Raft's own timers.
+    pub(crate) trusted: Option<Instant>,
+    /// Whether openraft's ticker runs.
+    pub(crate) ticks: bool,
+    /// On the leader: the members whose nodes were not live in the last quiet time.
+    absent: BTreeSet<ReplicaId>,
+}
+
+impl Activity {
+    pub(crate) fn new() -> Self {
+        let state = State {
+            is_quiet: false,
+            used: Instant::now(),
+            heard: None,
+            woke: None,
+            trusted: None,
+            ticks: true,
+            absent: BTreeSet::new(),
+        };
+        Self { roster: OnceLock::new(), state: Mutex::new(state) }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect(NO_PANIC)
+    }
+
+    /// Notes that an append was accepted.
+    pub(crate) fn heard_leader(&self) {
+        let mut state = self.state();
+        (state.heard, state.trusted) = (Some(Instant::now()), None);
+    }
+
+    /// Whether a member is silent only because the leader has not asked it, or only within `patience`.
+    pub(crate) fn excuses(&self, member: ReplicaId, patience: Duration) -> bool {
+        let state = self.state();
+        (state.is_quiet || is_within(state.woke, patience)) && !state.absent.contains(&member)
+    }
+}
+
+/// Whether something happened less than `span` ago.
+pub(crate) fn is_within(happened: Option<Instant>, span: Duration) -> bool {
+    happened.is_some_and(|at| at.elapsed() < span)
+}
+
+impl Group {
+    /// Whether the replica is quiet: it neither sends nor expects heartbeats.
+    pub fn is_quiet(&self) -> bool {
+        self.activity.state().is_quiet
+    }
+
+    /// Notes that the replica is in use, and ends its quiet time. The driver then wakes the other replicas.
+    pub fn wake(&self) {
+        let now = Instant::now();
+        let mut state = self.activity.state();
+        state.used = now;
+        if std::mem::take(&mut state.is_quiet) {
+            (state.woke, state.trusted) = (Some(now), Some(now));
+            if let Some(roster) = self.activity.roster.get() {
+                roster.awake().insert(self.range());
+            }
+        }
+    }
+
+    pub(crate) fn join(&self, roster: &Arc<Roster>) {
+        self.activity.roster.get_or_init(|| Arc::clone(roster)).awake().insert(self.range());
+    }
+
+    /// Wakes the replica for an election: it no longer trusts its leader.
+    pub(crate) fn wake_to_elect(&self) {
+        self.wake();
+        self.activity.state().trusted = None;
+    }
+
+    /// Wakes the leader for an entry. openraft refuses entries without a lease, so the first one waits for a heartbeat.
+    pub(crate) async fn wake_to_append(&self) {
+        self.wake();
+        let lease = self.settings().election_timeout_max;
+        let Some(woke) = self.activity.state().woke else { return };
+        let wait = lease.saturating_sub(woke.elapsed());
+        if wait.is_zero() || self.since_quorum().is_some_and(|age| age < lease / 2) {
+            return;
+        }
+        let option = LinearizerOption::new(Some(lease / 2), true).with_wait_timeout(wait);
+        // If this fails, the entry is refused with the reason.
+        let _ = Box::pin(self.raft.get_read_linearizer(option)).await;
+    }
+
+    /// Whether the replica refuses pre-votes, because its leader has had no time to send a heartbeat.
+    pub(crate) fn trusts_leader(&self) -> bool {
+        is_within(self.activity.state().trusted, self.settings().election_timeout_max)
+    }
+
+    /// Makes this leader quiet, unless it has work left or was used after `used`. The future collects the answers of
+    /// the members, and wakes the leader if one does not agree. A node of an older version never agrees.
+    pub(crate) fn begin_quiet(&self, used: Instant) -> Option<impl Future<Output = ()> + use<>> {
+        let status = self.status();
+        let token =
+            status.leadership.token.filter(|token| self.handed_over_to(*token).is_none())?;
+        let is_settled = !status.joint && status.applied_index == status.last_index;
+        if !is_settled || !status.voters.contains(&self.replica()) {
+            return None;
+        }
+        let others = self.other_members();
+        let roster = self.activity.roster.get()?;
+        let live = roster.live();
+        let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
+            others.into_iter().partition(|member| live.contains_key(&member.node));
+        let follow = present.is_subset(&status.caught_up) && present.is_disjoint(&status.silent);
+        let mut state = self.activity.state();
+        if !follow || !leaves_quorum(&status.voters, &absent) || state.used != used {
+            return None;
+        }
+        state.absent = absent;
+        self.become_quiet(&mut state, roster);
+        drop((state, live));
+        let request = Request::Quiet { vote: token.into(), last_index: status.last_index };
+        let answers: Vec<_> = present.iter().map(|member| self.agrees(*member, &request)).collect();
+        let group = self.clone();
+        Some(async move {
+            if futures::future::join_all(answers).await.contains(&false) {
+                group.wake();
+                group.send_heartbeat();
+            }
+        })
+    }
+
+    /// Makes this follower quiet, if it follows that leader, has applied its log, and would notice its loss.
+    pub(crate) fn accept_quiet(&self, vote: wire::Vote, last_index: u64) -> bool {
+        let Some(roster) = self.activity.roster.get() else { return false };
+        let own = self.raft.metrics().borrow_watched().vote;
+        let (applied, _) = self.applied_position();
+        let live = roster.live();
+        let agrees = wire::Vote::from(&own) == vote
+            && applied.index == last_index
+            && live.contains_key(&own.leader_id.node_id.node);
+        if agrees {
+            self.become_quiet(&mut self.activity.state(), roster);
+        }
+        agrees
+    }
+
+    fn become_quiet(&self, state: &mut State, roster: &Roster) {
+        state.is_quiet = true;
+        self.set_ticks(state, false);
+        roster.awake().remove(&self.range());
+    }
+
+    /// Wakes a quiet replica that a change of the live nodes concerns.
+    pub(crate) fn follow_nodes(&self, before: &LiveNodes, now: &LiveNodes) {
+        let has_changed = |member: &ReplicaId| before.get(&member.node) != now.get(&member.node);
+        let leadership = self.leadership();
+        let wakes = if leadership.token.is_some() {
+            let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
+                self.other_members().into_iter().partition(|member| now.contains_key(&member.node));
+            let wakes = present.iter().any(has_changed) || !leaves_quorum(&self.voters(), &absent);
+            self.activity.state().absent.extend(absent);
+            wakes
+        } else {
+            leadership.leader.as_ref().is_none_or(has_changed)
+        };
+        if wakes {
+            self.wake();
+        }
+    }
+
+    /// Wakes a quiet follower whose leader no longer leads. Its node may be live, and the message about it lost.
+    pub(crate) async fn check_leader(&self) {
+        let vote = self.raft.metrics().borrow_watched().vote;
+        let (leader, vote) = (vote.leader_id.node_id, wire::Vote::from(&vote));
+        let leads = match leader == self.replica() {
+            true => self.leads_by(vote),
+            false => self.agrees(leader, &Request::Leads { vote }).await,
+        };
+        if !leads {
+            self.wake();
+        }
+    }
+
+    /// Whether this replica leads by that vote, and has begun no transfer.
+    pub(crate) fn leads_by(&self, vote: wire::Vote) -> bool {
+        let token = self.leadership().token.filter(|token| self.handed_over_to(*token).is_none());
+        token.map(wire::Vote::from) == Some(vote)
+    }
+
+    /// Wakes the other members, if this leader may have left them quiet. Unlike a heartbeat it delays no election.
+    pub(crate) fn wake_members(&self) {
+        let state = self.activity.state();
+        let was_quiet = state.is_quiet || state.woke.is_some();
+        drop(state);
+        if was_quiet && self.leadership().token.is_some() {
+            self.other_members().into_iter().for_each(|member| self.wake_other(member));
+        }
+    }
+
+    /// Wakes another replica on a live node. The message may be lost.
+    pub(crate) fn wake_other(&self, other: ReplicaId) {
+        if self.activity.roster.get().is_some_and(|roster| roster.live().contains_key(&other.node))
+        {
+            drop(self.agrees(other, &Request::Wake));
+        }
+    }
+
+    /// Sends at once. A missing answer is a refusal.
+    fn agrees(&self, other: ReplicaId, request: &Request) -> impl Future<Output = bool> + use<> {
+        let (class, wait) = (Class::Heartbeat, self.settings().vote_timeout());
+        let answer =
+            self.network.peer(other, class).call(RPCTypes::AppendEntries, class, request, wait);
+        async move { matches!(answer.await, Ok(Response::Agreed(true))) }
+    }
+
+    fn other_members(&self) -> BTreeSet<ReplicaId> {
+        let mut members = self.configuration.borrow().members();
+        members.remove(&self.replica());
+        members
+    }
+}
+
+fn leaves_quorum(voters: &BTreeSet<ReplicaId>, absent: &BTreeSet<ReplicaId>) -> bool {
+    voters.difference(absent).count() * 2 > voters.len()
+}
