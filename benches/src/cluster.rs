@@ -127,7 +127,8 @@ impl Subject {
         Ok(Self { label, addresses, regions, own: Some(own), client: Client::builder() })
     }
 
-    fn cluster(&self) -> Option<&Cluster> {
+    /// Its processes, if it is a cluster of Latitude that we started.
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match &self.own.as_ref()?.nodes {
             Nodes::Latitude(cluster) => Some(cluster),
             Nodes::Peer(_) => None,

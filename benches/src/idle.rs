@@ -1,17 +1,20 @@
 //! The cost of a node with many idle ranges.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use latitude_client::Client;
 use latitude_client::wire::{CreateKeyspaceRequest, RangeStatus};
+use latitude_testbed::Cluster;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
 use crate::run::{Idle, Own, Say};
 
-const KEYSPACE: &str = "idle";
+/// More ranges are spread over several keyspaces, so that a busy machine creates each in time.
+const KEYSPACE_RANGES_MAX: u32 = 250;
 /// Creating hundreds of ranges takes a while.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long leaders must not change before the measurement ...
@@ -26,8 +29,9 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
     let dir = own.dir.as_ref();
     let subject = Subject::start(binary, String::new(), dir, own.nodes, Wiring::Counted).await?;
     let client = Client::builder().seeds(&subject.addresses).timeout(CREATE_TIMEOUT).build();
-    if ranges > 0 {
-        let request = CreateKeyspaceRequest { name: KEYSPACE.into(), ranges, ..Default::default() };
+    for first in (0..ranges).step_by(KEYSPACE_RANGES_MAX as usize) {
+        let (name, ranges) = (format!("idle{first}"), KEYSPACE_RANGES_MAX.min(ranges - first));
+        let request = CreateKeyspaceRequest { name, ranges, ..Default::default() };
         client.admin().create_keyspace(request).await.map_err(|error| anyhow!("{error}"))?;
     }
     say(&format!("{ranges} ranges: waiting until their leaders stay"));
@@ -54,7 +58,37 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
             .collect(),
         resident: after.iter().map(|usage| usage.resident).collect(),
         sent_per_second: sent.map(|(before, after)| (after - before) as f64 / seconds).collect(),
+        led_again: kill_one(&subject).await?,
     })
+}
+
+/// Kills the last node, and returns the time until the first one knows another leader of each range. `None` unless
+/// there are three nodes and each leads a range: with more nodes the first does not hold every range.
+async fn kill_one(subject: &Subject) -> Result<Option<Duration>> {
+    let Some([first, _, last]) = subject.cluster().map(Cluster::nodes) else { return Ok(None) };
+    let client =
+        Client::builder().seeds([first.address().to_string()]).timeout(CREATE_TIMEOUT).build();
+    let leaders = async || {
+        let ranges = client.admin().ranges("").await.map_err(|error| anyhow!("{error}"))?;
+        anyhow::Ok(ranges.iter().map(|range| range.leader).collect::<BTreeSet<_>>())
+    };
+    let before = leaders().await?;
+    if before.len() < 3 {
+        return Ok(None);
+    }
+    let killed = Instant::now();
+    last.kill9().await?;
+    loop {
+        sleep(Duration::from_millis(200)).await;
+        let now = leaders().await?;
+        if now.len() < 3 && !now.contains(&0) {
+            return Ok(Some(killed.elapsed()));
+        }
+        ensure!(
+            killed.elapsed() < QUIET_WITHIN,
+            "ranges have no leader {QUIET_WITHIN:?} after a kill"
+        );
+    }
 }
 
 /// Waits until every range has had the same leader for a while. Returns the number of ranges.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value as Json, json};
@@ -92,6 +93,8 @@ pub(crate) struct IdleRow {
     pub(crate) resident: Vec<u64>,
     /// Bytes sent to other nodes.
     pub(crate) sent_per_second: Vec<f64>,
+    /// From the kill of a node until every range had a leader again.
+    pub(crate) led_again: Option<Duration>,
 }
 
 impl Report {
@@ -212,7 +215,14 @@ impl Report {
         if self.idle.is_empty() {
             return None;
         }
-        let header = ["IDLE RANGES", "IN ALL", "CPU % OF A CORE", "RSS MiB", "SENT KiB/s"];
+        let header = [
+            "IDLE RANGES",
+            "IN ALL",
+            "CPU % OF A CORE",
+            "RSS MiB",
+            "SENT KiB/s",
+            "LED AFTER A KILL s",
+        ];
         let rows = self.idle.iter().map(|row| {
             let resident: Vec<f64> =
                 row.resident.iter().map(|bytes| *bytes as f64 / 1_048_576.0).collect();
@@ -223,6 +233,7 @@ impl Report {
                 list(&row.cpu_percent, 1),
                 list(&resident, 0),
                 list(&sent, 1),
+                list(row.led_again.map(|after| after.as_secs_f64()).as_slice(), 1),
             ]
         });
         Some(table(&header, rows))
@@ -311,6 +322,7 @@ impl IdleRow {
             "cpu_percent_by_node": self.cpu_percent,
             "resident_bytes_by_node": self.resident,
             "sent_bytes_per_second_by_node": self.sent_per_second,
+            "led_after_kill_seconds": self.led_again.map(|after| after.as_secs_f64()),
         })
     }
 }
@@ -391,6 +403,7 @@ mod tests {
                 cpu_percent: vec![1.25, 2.0],
                 resident: vec![100 << 20, 1 << 20],
                 sent_per_second: vec![2048.0, 0.0],
+                led_again: None,
             }],
         }
     }
