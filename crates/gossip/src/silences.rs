@@ -29,6 +29,11 @@ impl Silences {
         self.by.get(&by).is_some_and(|nodes| nodes.contains(&silent))
     }
 
+    /// Whether no node reports another one.
+    pub fn is_empty(&self) -> bool {
+        self.by.values().all(BTreeSet::is_empty)
+    }
+
     /// What a node has reported last.
     pub fn reported_by(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.by.get(&node).cloned().unwrap_or_default()

@@ -1,7 +1,10 @@
 //! How much of each origin's stream a node holds, range by range (INV-6).
 
+mod column;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use column::Column;
 use latitude_types::{NodeId, RangeId, Timestamp};
 
 /// W of every range and origin at one node: every delta of the origin in the range positioned up to there is
@@ -26,7 +29,8 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 /// may be admitted again, and accept more, before that is known here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Watermarks {
-    ranges: BTreeMap<RangeId, BTreeMap<NodeId, Mark>>,
+    /// No column is empty.
+    origins: BTreeMap<NodeId, Column>,
 }
 
 /// `above` ≤ `streamed` ≤ `up_to`.
@@ -45,123 +49,172 @@ impl Watermarks {
     /// Notes that the base of a range has folded an origin up to there. The first call for an origin adds it
     /// to the range.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
-        let new = Mark { above: up_to, streamed: up_to, up_to, sealed: false };
-        let mark = self.ranges.entry(range).or_default().entry(origin).or_insert(new);
-        mark.up_to = mark.up_to.max(up_to);
+        let column = self.origins.entry(origin).or_default();
+        column.add(range, Mark { above: up_to, streamed: up_to, up_to, sealed: false });
+        column.change(range, |mark| mark.up_to = mark.up_to.max(up_to));
     }
 
     /// Sets whether an origin that a range knows is sealed there.
     pub fn seal(&mut self, range: RangeId, origin: NodeId, sealed: bool) {
-        if let Some(mark) = self.mark(range, origin) {
-            mark.sealed = sealed;
-        }
+        self.change(range, origin, |mark| mark.sealed = sealed);
     }
 
     /// Notes that the store may lack deltas of an origin in a range up to there, because they were folded and dropped.
     pub fn dropped(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
-        if let Some(mark) = self.mark(range, origin) {
+        self.change(range, origin, |mark| {
             // Only deltas that are held can have been dropped.
             mark.above = mark.above.max(up_to.min(mark.up_to));
             mark.streamed = mark.streamed.max(mark.above);
-        }
+        });
     }
 
     /// Notes that every delta of the origin in the range in (`from`, `to`] is held durably, and stored as far
     /// as it is above the end of [`Watermarks::kept`]. Returns `false`, without effect, if there is a gap
     /// between the mark and `from`, or if the range does not know the origin.
     pub fn lift(&mut self, range: RangeId, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
-        match self.mark(range, origin) {
-            Some(mark) if from <= mark.up_to => {
-                mark.go_on_from(from);
-                mark.streamed = mark.streamed.max(to);
-                mark.up_to = mark.up_to.max(to);
-                true
-            }
-            _ => false,
+        self.change(range, origin, |mark| mark.lift(from, to)).unwrap_or(false)
+    }
+
+    /// The same for those of `ranges` that know the origin, in one pass. Returns `false` if one has a gap.
+    pub fn lift_all(
+        &mut self,
+        ranges: &BTreeSet<RangeId>,
+        origin: NodeId,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> bool {
+        let (mut is_named, mut whole) = (among(ranges), true);
+        if let Some(column) = self.origins.get_mut(&origin) {
+            column.change_all(|range, mark| whole &= !is_named(range) || mark.lift(from, to));
         }
+        whole
     }
 
     /// Continues a stream from `from`, because its sender no longer has the part from where it ends here. The
     /// base must have that part. Returns `false`, without effect, if it does not.
     pub fn go_on_from(&mut self, range: RangeId, origin: NodeId, from: Timestamp) -> bool {
-        match self.mark(range, origin) {
-            Some(mark) if mark.streamed < from && from <= mark.up_to => {
-                mark.go_on_from(from);
-                true
-            }
-            _ => false,
+        let goes_on =
+            self.mark(range, origin).is_some_and(|mark| mark.streamed < from && from <= mark.up_to);
+        if goes_on {
+            self.change(range, origin, |mark| mark.go_on_from(from));
         }
+        goes_on
     }
 
-    fn mark(&mut self, range: RangeId, origin: NodeId) -> Option<&mut Mark> {
-        self.ranges.get_mut(&range)?.get_mut(&origin)
+    fn mark(&self, range: RangeId, origin: NodeId) -> Option<&Mark> {
+        self.origins.get(&origin)?.get(range)
+    }
+
+    fn marks_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, &Mark)> {
+        self.origins.iter().filter_map(move |(origin, column)| Some((*origin, column.get(range)?)))
+    }
+
+    fn change<T>(
+        &mut self,
+        range: RangeId,
+        origin: NodeId,
+        change: impl FnOnce(&mut Mark) -> T,
+    ) -> Option<T> {
+        self.origins.get_mut(&origin)?.change(range, change)
     }
 
     /// Notes that a range's log names only these origins. The base has everything of a removed one; its mark
     /// would not advance, and would limit what is shown of its stream in every range.
     pub fn retain_origins(&mut self, range: RangeId, is_origin: impl Fn(NodeId) -> bool) {
-        if let Some(marks) = self.ranges.get_mut(&range) {
-            marks.retain(|origin, _| is_origin(*origin));
-        }
+        self.origins.retain(|origin, column| {
+            if !is_origin(*origin) {
+                column.remove(range);
+            }
+            !column.all().is_empty()
+        });
     }
 
     /// Notes that the range is no longer served here.
     pub fn forget(&mut self, range: RangeId) {
-        self.ranges.remove(&range);
+        self.retain_origins(range, |_| false);
     }
 
     /// W; `None` if the range is not served here, or does not know the origin.
     pub fn of(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
-        Some(self.ranges.get(&range)?.get(&origin)?.up_to)
+        Some(self.mark(range, origin)?.up_to)
     }
 
     /// The part of an origin's stream in a range that is stored completely, and can be relayed: (`above`,
     /// `streamed`] (INV-6: nothing is sent from below a dropped delta). The subscription continues from its
     /// end. `None` if the range is not here, or does not know the origin.
     pub fn kept(&self, range: RangeId, origin: NodeId) -> Option<(Timestamp, Timestamp)> {
-        let Mark { above, streamed, .. } = *self.ranges.get(&range)?.get(&origin)?;
+        let Mark { above, streamed, .. } = *self.mark(range, origin)?;
         Some((above, streamed))
     }
 
     /// The least mark of an origin over all ranges served here that know it: its stream is complete up to there.
     pub fn least(&self, origin: NodeId) -> Option<Timestamp> {
-        self.ranges.values().filter_map(|marks| marks.get(&origin)).map(|mark| mark.up_to).min()
+        self.origins.get(&origin).map(Column::least)
     }
 
     /// The same for every origin that some range here knows.
     pub fn all_least(&self) -> BTreeMap<NodeId, Timestamp> {
-        let mut least = BTreeMap::new();
-        for (origin, mark) in self.ranges.values().flatten() {
-            let of_origin = least.entry(*origin).or_insert(mark.up_to);
-            *of_origin = mark.up_to.min(*of_origin);
-        }
-        least
+        self.origins.iter().map(|(origin, column)| (*origin, column.least())).collect()
+    }
+
+    /// The least mark of an origin in these ranges; `None` if there are none, or one does not know the origin.
+    pub fn least_in(&self, ranges: &BTreeSet<RangeId>, origin: NodeId) -> Option<Timestamp> {
+        let (mut is_named, mut found) = (among(ranges), 0);
+        let named = self.of_origin(origin).filter(|(range, _)| is_named(*range));
+        let least = named.map(|(_, up_to)| up_to).inspect(|_| found += 1).min();
+        least.filter(|_| found == ranges.len())
+    }
+
+    /// The ranges that know an origin, in order, with their marks.
+    pub fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (RangeId, Timestamp)> {
+        let marks = self.origins.get(&origin).map(Column::all).unwrap_or_default();
+        marks.iter().map(|(range, mark)| (*range, mark.up_to))
     }
 
     /// The origins that may accept more in some range here.
     pub fn taking(&self) -> BTreeSet<NodeId> {
-        let marks = self.ranges.values().flatten().filter(|(_, mark)| !mark.sealed);
-        marks.map(|(origin, _)| *origin).collect()
+        let takes = |column: &Column| column.all().iter().any(|(_, mark)| !mark.sealed);
+        self.origins.iter().filter(|(_, column)| takes(column)).map(|(origin, _)| *origin).collect()
     }
 
     /// The origins of a range that may accept more there, with their marks.
     pub fn taking_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        let marks = self.ranges.get(&range).into_iter().flatten();
-        marks.filter(|(_, mark)| !mark.sealed).map(|(origin, mark)| (*origin, mark.up_to))
+        self.marks_in(range)
+            .filter(|(_, mark)| !mark.sealed)
+            .map(|(origin, mark)| (origin, mark.up_to))
     }
 
     /// Every origin that some range here knows.
     pub fn origins(&self) -> BTreeSet<NodeId> {
-        self.ranges.values().flat_map(|marks| marks.keys().copied()).collect()
+        self.origins.keys().copied().collect()
     }
 
     /// The origins of a range with their marks.
     pub fn of_range(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        self.ranges.get(&range).into_iter().flatten().map(|(origin, mark)| (*origin, mark.up_to))
+        self.marks_in(range).map(|(origin, mark)| (origin, mark.up_to))
+    }
+}
+
+/// Tells whether ranges are in a set, without a search. They must be asked for in order.
+fn among(ranges: &BTreeSet<RangeId>) -> impl FnMut(RangeId) -> bool {
+    let mut rest = ranges.iter().copied().peekable();
+    move |range| {
+        while rest.next_if(|next| *next < range).is_some() {}
+        rest.peek() == Some(&range)
     }
 }
 
 impl Mark {
+    fn lift(&mut self, from: Timestamp, to: Timestamp) -> bool {
+        let follows = from <= self.up_to;
+        if follows {
+            self.go_on_from(from);
+            self.streamed = self.streamed.max(to);
+            self.up_to = self.up_to.max(to);
+        }
+        follows
+    }
+
     /// The next stored deltas begin there. If that leaves a gap, the part before it is no longer relayed.
     fn go_on_from(&mut self, from: Timestamp) {
         if self.streamed < from {
@@ -193,7 +246,35 @@ mod tests {
 
     proptest! {
         /// INV-6 by its definition, with stretches that arrive in any order, repeatedly, or not at all.
+        proptest::proptest! {
         #[test]
+        fn passes_over_many_ranges_agree_with_single_steps(
+            steps in proptest::collection::vec((0..3u8, 0..32u64, 0..9u64, 0..9u64), 0..60),
+        ) {
+            let mut marks = Watermarks::default();
+            for (kind, bits, from, to) in steps {
+                let (from, to) = (Timestamp(from), Timestamp(to));
+                let named: BTreeSet<_> = (0..5).filter(|at| (bits >> at) & 1 == 1).map(RangeId).collect();
+                match kind {
+                    0 => marks.folded(RangeId(bits % 5), ORIGIN, to),
+                    1 => marks.forget(RangeId(bits % 9)),
+                    _ => {
+                        let (mut single, mut whole) = (marks.clone(), true);
+                        for range in &named {
+                            whole &= single.lift(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
+                        }
+                        assert_eq!(marks.lift_all(&named, ORIGIN, from, to), whole);
+                        assert_eq!(marks, single);
+                    }
+                }
+                let of = |range| marks.of(range, ORIGIN);
+                assert_eq!(marks.least(ORIGIN), (0..5).map(RangeId).filter_map(of).min());
+                assert_eq!(marks.least_in(&named, ORIGIN), named.iter().copied().map(of).min().flatten());
+            }
+        }
+    }
+
+    #[test]
         fn every_delta_up_to_the_mark_is_held(
             deltas in prop::collection::btree_set(1u64..50, 0..20),
             messages in prop::collection::vec((0u64..50, 0u64..20, act()), 1..30),

@@ -26,6 +26,7 @@ use latitude_rpc::pb::peer::MemberAnswer;
 use latitude_types::{Generation, RangeId, ReplicaId, Stamp, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::awake::Visits;
 use crate::catalog;
 use crate::liveness::is_live;
 use crate::members;
@@ -86,6 +87,7 @@ struct Changing {
 
 /// Changes what is to be changed, for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut visits = Visits::default();
     let mut ranges: BTreeMap<RangeId, Changing> = BTreeMap::new();
     let mut working: FuturesUnordered<Working> = FuturesUnordered::new();
     loop {
@@ -103,14 +105,17 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         if *shared.draining.borrow() {
             continue;
         }
+        // First: the directory below must not be older than the one that chose them.
+        let handles = visits.next(&shared);
         let directory = shared.catalog.current();
         let mut led = BTreeSet::new();
-        for handle in shared.all_ranges() {
+        for handle in handles {
             let Some(record) = directory.range(handle.id()) else { continue };
             let Some(token) = handle.group.leadership().token else { continue };
             if is_at_rest(record, &handle) {
                 continue;
             }
+            handle.group.wake();
             led.insert(handle.id());
             let changing = ranges.entry(handle.id()).or_insert_with(|| Changing::new(token));
             if changing.token != token {

@@ -118,6 +118,8 @@ struct State {
     marks: Watermarks,
     visible: Visible,
     overlays: BTreeMap<RangeId, Overlay>,
+    /// Every range whose overlay holds deltas. The folder removes the others.
+    unfolded: BTreeSet<RangeId>,
     /// The keys of each range here.
     keys: BTreeMap<RangeId, (KeyspaceId, KeySpan)>,
     /// The same by key, and the gaps.
@@ -144,6 +146,10 @@ struct State {
     fresh: freshness::Fresh,
     /// Of this node's own writes in a range the store has what is positioned above this.
     own_above: BTreeMap<RangeId, Timestamp>,
+    /// Counts the changes of `owners` and `own_above`, from 1.
+    ///
+    /// HAZARD: a change that is not counted lets this node send its stream with a gap.
+    own_changes: u64,
     /// An origin keeps of a range only what is positioned above this, it has said.
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
     unclaimed: Unclaimed,
@@ -197,6 +203,7 @@ impl Local {
             marks: Watermarks::default(),
             visible,
             overlays: BTreeMap::new(),
+            unfolded: BTreeSet::new(),
             keys: BTreeMap::new(),
             owners,
             splits: 0,
@@ -210,6 +217,7 @@ impl Local {
             followed: BTreeMap::new(),
             fresh: freshness::Fresh::new(clock.hybrid().peek()),
             own_above: BTreeMap::new(),
+            own_changes: 1,
             refused_below: BTreeMap::new(),
             unclaimed,
             kept: keeper::Kept::default(),
@@ -295,6 +303,7 @@ impl Local {
         // What this node takes in it comes after all that it has taken so far.
         kept.expect(here, range, last_write.next());
         folded.remove(&range);
+        state.unfolded.insert(range);
         self.fold(state, range, origins);
         // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
         // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
@@ -337,6 +346,7 @@ impl Local {
         state.marks.forget(range);
         state.visible.forget(range);
         state.own_above.remove(&range);
+        state.own_changes += 1;
         state.stopped.forget(range);
         state.refused_below.retain(|(_, refused), _| *refused != range);
         state.standing.take_former(range);

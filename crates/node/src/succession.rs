@@ -50,6 +50,10 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         if shared.leases.promised_us() > 0 || *shared.draining.borrow() {
             continue;
         }
+        if shared.peers().silences().is_empty() {
+            lost.clear();
+            continue;
+        }
         let ranges = shared.awake_ranges();
         lost.retain(|range, _| ranges.binary_search_by_key(range, RangeHandle::id).is_ok());
         let turn =

@@ -8,7 +8,7 @@
 //! range's replicas as origins, and writes to the log that one has left once all of it is folded: the next leader finds
 //! the origin sealing and goes on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
 use latitude_probe::Plant;
-use latitude_range::{Body, FoldCursor, Origin, OriginState};
+use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
 use latitude_types::{Error, NodeId, Positions, RangeId, Reason};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::{Local, State};
+use crate::awake::Visits;
 use crate::proposer::not_leader;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
@@ -30,6 +31,8 @@ use crate::shared::Shared;
 const GATHER: Duration = Duration::from_millis(5);
 /// How often to look for what nothing announces: a new leadership, a replica that is no origin yet.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// While more ranges have deltas, these gather until the next look: otherwise each would get an entry of its own.
+const PROMPT_MAX: usize = 32;
 /// Pause after a proposal that failed: a node that cannot propose learns so at once.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Deltas of one proposal, about.
@@ -54,6 +57,8 @@ struct Folds {
     failed: Option<Instant>,
     /// A change of the range's origins is under way.
     changing: bool,
+    /// The last proposal was large, so more deltas may wait.
+    is_behind: bool,
     needs: Vec<Need>,
 }
 
@@ -92,6 +97,7 @@ impl Folder {
         let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
         let mut settling = FuturesUnordered::new();
         let mut changes = shared.local().changes();
+        let mut visits = Visits::default();
         let mut looked = Instant::now();
         loop {
             tokio::select! {
@@ -110,24 +116,22 @@ impl Folder {
             }
             changes.mark_unchanged();
             let look_at_all = looked.elapsed() >= LOOK_EVERY;
+            let mut due =
+                shared.local().unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
+            due.extend(
+                ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
+            );
             if look_at_all {
                 looked = Instant::now();
+                due.extend(visits.next(&shared).iter().map(RangeHandle::id));
             }
-            for handle in shared.all_ranges() {
-                let range = handle.id();
-                let has_deltas = shared.local().has_unfolded(range);
-                if !look_at_all
-                    && !has_deltas
-                    && ranges.get(&range).is_none_or(|f| f.needs.is_empty())
-                {
-                    continue;
-                }
-                let folds = ranges.entry(range).or_default();
-                for settled in folds.step(&shared, &handle) {
-                    settling.push(settled);
-                }
+            for handle in due.iter().filter_map(|range| shared.range(*range)) {
+                settling.extend(ranges.entry(handle.id()).or_default().step(&shared, &handle));
             }
-            ranges.retain(|_, folds| folds.is_in_use());
+            let is_quiet = |range: &RangeId| look_at_all && !due.contains(range);
+            ranges.retain(|range, folds| {
+                folds.is_in_use() || folds.token.is_some() && !is_quiet(range)
+            });
         }
     }
 }
@@ -157,7 +161,11 @@ type Settling = futures::future::BoxFuture<'static, Settled>;
 
 impl Folds {
     fn is_in_use(&self) -> bool {
-        self.token.is_some() || self.under_way > 0 || self.changing || !self.needs.is_empty()
+        self.under_way > 0 || self.changing || !self.needs.is_empty()
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_behind || !self.needs.is_empty()
     }
 
     /// Proposes what there is to propose.
@@ -165,7 +173,7 @@ impl Folds {
         let range = handle.id();
         let leadership = handle.group.leadership();
         if leadership.token != self.token {
-            self.token = leadership.token;
+            (self.token, self.is_behind) = (leadership.token, false);
             self.cursor.reset();
         }
         if self.token.is_none() {
@@ -190,6 +198,7 @@ impl Folds {
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
             // An origin that is to stop reports by its stream when it has.
             let of = origin.admission();
+            handle.group.wake();
             match shared.local().stopped_at(range, of) {
                 Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
                 Some(at) => need.raise(origin.node, at),
@@ -207,6 +216,7 @@ impl Folds {
             let local = shared.local();
             let segments =
                 local.next_segments(&mut self.cursor, handle, &origins, &need, BYTES_MAX);
+            self.is_behind = segments.iter().map(Segment::size).sum::<usize>() > BYTES_MAX / 2;
             if !segments.is_empty() {
                 self.under_way += 1;
                 let folded = handle.proposer.fold(segments);
@@ -243,9 +253,14 @@ fn missing_origin(handle: &RangeHandle, origins: &[Origin]) -> Option<NodeId> {
 }
 
 impl Local {
-    /// Whether a range has deltas here that its base does not have.
-    fn has_unfolded(&self, range: RangeId) -> bool {
-        self.state().overlays.get(&range).is_some_and(|overlay| !overlay.is_empty())
+    /// The ranges with deltas here that their bases do not have; none if there may be more than `most`.
+    fn unfolded(&self, most: usize) -> BTreeSet<RangeId> {
+        let State { overlays, unfolded, .. } = &mut *self.state();
+        if unfolded.len() > most {
+            return BTreeSet::new();
+        }
+        unfolded.retain(|range| overlays.get(range).is_some_and(|overlay| !overlay.is_empty()));
+        unfolded.clone()
     }
 
     fn next_segments(
@@ -255,7 +270,7 @@ impl Local {
         origins: &[Origin],
         need: &Positions,
         bytes_max: usize,
-    ) -> Vec<latitude_range::Segment> {
+    ) -> Vec<Segment> {
         let range = handle.id();
         if need.highest() > latitude_types::Timestamp::ZERO {
             // This node's own stream stands still while nothing is written here.

@@ -238,6 +238,7 @@ impl State {
     pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
         let above = self.own_above.entry(range).or_default();
         *above = up_to.max(*above);
+        self.own_changes += 1;
     }
 
     /// An origin's rows in a range up to there are about to go.

@@ -92,6 +92,7 @@ impl Local {
             });
         }
         if !over.is_empty() {
+            state.own_changes += 1;
             state.count_gaps();
         }
     }
@@ -122,6 +123,7 @@ impl State {
         }
         let fills_gap = self.owners.overlapping(keyspace, span).next().is_some();
         self.owners.set(keyspace, span, Owner::Range(range));
+        self.own_changes += 1;
         self.keys.insert(range, (keyspace, span.clone()));
         self.kept.share(NOWHERE, range);
         if fills_gap {
@@ -151,6 +153,7 @@ impl State {
         // A refusal may have been about the other keys, and then no fold of this range would end it.
         self.refused_below.retain(|(_, refused), _| *refused != range);
         self.splits += 1;
+        self.own_changes += 1;
         self.count_gaps();
     }
 
@@ -158,6 +161,7 @@ impl State {
     pub(super) fn release(&mut self, range: RangeId) {
         let Some((keyspace, span)) = self.keys.remove(&range) else { return };
         self.owners.clear(keyspace, &span);
+        self.own_changes += 1;
         for delta in self.unclaimed.take(keyspace, &span) {
             self.kept.stored(delta.origin, NOWHERE, delta.position);
         }

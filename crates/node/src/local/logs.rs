@@ -34,6 +34,8 @@ pub(super) struct Logs {
     /// What was told.
     told: Applied,
     by_all: Arc<AppliedByAll>,
+    /// The version of the directory by which `by_all` was worked out; `None`: reports or members have changed since.
+    concluded: Option<u64>,
 }
 
 /// What the replicas of each range here have all applied of its log.
@@ -75,6 +77,10 @@ impl Logs {
 
     /// It is noted.
     pub(super) fn noted(&mut self, news: BTreeMap<RangeId, Stamp>) {
+        if news.is_empty() {
+            return;
+        }
+        self.conclude_again();
         self.number += 1;
         let number = self.number;
         self.noted.extend(news.into_iter().map(|(range, at)| (range, (number, at))));
@@ -82,13 +88,22 @@ impl Logs {
 
     /// The replica of a range has left this node. What was told of its log holds for one that comes again.
     pub(super) fn leave(&mut self, range: RangeId) {
+        self.conclude_again();
         if let Some((_, told)) = self.noted.remove(&range) {
             self.behind.insert(range, told);
         }
     }
 
+    /// Notes that what all replicas have may have changed.
+    pub(super) fn conclude_again(&mut self) {
+        self.concluded = None;
+    }
+
     /// Works out what all replicas have, from what was told and who they are.
     fn conclude(&mut self, here: NodeId, directory: &Directory, members: &Members) {
+        if self.concluded.replace(directory.version()) == Some(directory.version()) {
+            return;
+        }
         let Self { noted, behind, told, by_all, .. } = self;
         noted.retain(|range, _| directory.range(*range).is_some());
         // Of what is not noted here yet others tell once, too.
@@ -141,6 +156,7 @@ impl Local {
         for log in logs {
             let stamp = Stamp { time: Timestamp(log.time), node: NodeId(log.node) };
             state.standing.logs.told.hear(RangeId(log.range_id), from, stamp);
+            state.standing.logs.conclude_again();
         }
     }
 
@@ -153,6 +169,9 @@ impl Local {
     ) -> (u64, Vec<pb::AppliedLog>) {
         let state = self.state();
         let Logs { noted, number: last, .. } = &state.standing.logs;
+        if *last == after {
+            return (after, Vec::new());
+        }
         let news = ranges.iter().filter_map(|range| {
             let (number, Stamp { time, node }) = *noted.get(range)?;
             let log = pb::AppliedLog { range_id: range.0, time: time.0, node: node.0 };

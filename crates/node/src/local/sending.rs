@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use latitude_gossip::{Spans, Told};
@@ -38,6 +39,8 @@ pub(super) struct Subscriber {
     by_key: Arc<Spans<RangeId>>,
     /// Sent up to here. The holder of the lock answers the next pull: pulls are answered in their order.
     sent: Mutex<Timestamp>,
+    /// [`State::own_changes`] when all that it wants of this node's own stream was last found kept; 0: never.
+    checked: AtomicU64,
 }
 
 /// A range as its subscriber knows it. This node may have its keys in several ranges, or in a larger one.
@@ -146,6 +149,7 @@ impl Local {
             sent: Mutex::new(wanted.iter().map(|wanted| wanted.after).min()?),
             wanted,
             by_key: Arc::new(by_key),
+            checked: AtomicU64::new(0),
         });
         subscribers.insert((from, origin), Arc::clone(&new));
         Some(new)
@@ -250,13 +254,20 @@ impl Local {
         let view = self.inner.engine.snapshot();
         let mut refused = Vec::new();
         let state = self.state();
-        for wanted in &subscriber.wanted {
+        // `from` never falls, so a check holds until less is kept.
+        let is_checked = origin == self.inner.node
+            && subscriber.checked.load(Ordering::Relaxed) == state.own_changes;
+        let unchecked = if is_checked { &[] } else { &subscriber.wanted[..] };
+        for wanted in unchecked {
             // A range that is not here, or not yet, is refused for the moment.
             let above = state.sends_above(self.inner.node, origin, wanted);
             let is_kept = |above| from.max(wanted.after) >= above || Plant::RelayForgets.is_on();
             if !above.is_some_and(is_kept) {
                 refused.push(wanted.refused(above.unwrap_or_default()));
             }
+        }
+        if refused.is_empty() {
+            subscriber.checked.store(state.own_changes, Ordering::Relaxed);
         }
         drop(state);
         if !refused.is_empty() {

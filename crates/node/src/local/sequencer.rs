@@ -156,6 +156,7 @@ impl Local {
         (*active, *last_write) = (Some(Instant::now()), position);
         let (answer, written) = oneshot::channel();
         queue.push(Queued { delta, answer });
+        state.unfolded.insert(draft.range);
         Ok(Attempt::Queued(position, written))
     }
 

@@ -26,6 +26,7 @@ use tokio::time::sleep;
 
 use super::logs::{self, Logs};
 use super::{Local, State};
+use crate::awake::Visits;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
 
@@ -98,6 +99,7 @@ impl Standing {
     /// The members of a range are not known here.
     pub(super) fn expect(&mut self, range: RangeId) {
         self.members.expect(range);
+        self.logs.conclude_again();
         self.sharers = None;
     }
 
@@ -110,6 +112,7 @@ impl Standing {
     /// The replica of a range has left this node.
     pub(super) fn leave(&mut self, range: RangeId) {
         self.members.forget(range);
+        self.logs.conclude_again();
         self.sharers = self.members.sharers(|_| true);
     }
 
@@ -127,6 +130,7 @@ impl Standing {
 
 /// Notes and tells how far this node stands, for as long as it runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut visits = Visits::default();
     loop {
         tokio::select! {
             biased;
@@ -135,11 +139,12 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         }
         let directory = shared.catalog.current();
         let shares = |handle: &RangeHandle| handle.has_streams() && handle.replica_count() > 1;
-        let here = shared.all_ranges().into_iter().filter(shares);
+        let here = visits.next(&shared).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
         // What cannot be noted now is not told yet.
         if let Err(error) = shared.local().note(logs).await {
             tracing::warn!(%error, "how far local writes of other nodes are held cannot be noted");
+            visits = Visits::default();
         }
         shared.local().conclude_applied(&directory);
     }
@@ -154,7 +159,8 @@ impl Local {
         at: u64,
         nodes: impl IntoIterator<Item = NodeId>,
     ) {
-        let Standing { members, sharers, .. } = &mut self.state().standing;
+        let Standing { members, sharers, logs, .. } = &mut self.state().standing;
+        logs.conclude_again();
         if members.applied(range, at, nodes) {
             *sharers = members.sharers(|_| true);
         }
@@ -191,7 +197,9 @@ impl Local {
             let is_told = |origin: NodeId| shown.iter().any(|(told, _)| *told == origin);
             let of_told =
                 |range: &&RangeId| state.marks.of_range(**range).any(|(origin, _)| is_told(origin));
-            risen.extend(state.overlays.keys().filter(of_told).copied());
+            if !shown.is_empty() {
+                risen.extend(state.overlays.keys().filter(of_told).copied());
+            }
             let logs = state.standing.logs.news(logs);
             if shown.is_empty() && risen.is_empty() && logs.is_empty() {
                 return Ok(());
@@ -320,8 +328,7 @@ impl Local {
         ranges: &BTreeSet<RangeId>,
     ) -> (Timestamp, Timestamp) {
         let state = self.state();
-        let held = ranges.iter().map(|range| state.marks.of(*range, origin).unwrap_or_default());
-        (held.min().unwrap_or_default(), state.standing.noted.of(origin))
+        (state.marks.least_in(ranges, origin).unwrap_or_default(), state.standing.noted.of(origin))
     }
 }
 

@@ -117,8 +117,7 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
 /// The ranges here of which the node is an origin, as far as their bases say, and whose stream it can send from
 /// where they are: below what it still has the base must come first, by the log.
 fn wanted(shared: &Shared, origin: NodeId) -> BTreeSet<RangeId> {
-    let state = shared.local().state();
-    state.overlays.keys().copied().filter(|range| state.can_follow(origin, *range)).collect()
+    shared.local().state().followable(origin).collect()
 }
 
 /// The other nodes that are heard and have some of these ranges, with those ranges; the nearest first.
@@ -166,8 +165,8 @@ impl Stream {
     /// - `risen`: the stream last came further.
     fn is_wanted(&self, shared: &Shared, since: Instant, risen: Instant) -> bool {
         let Self { origin, via, ranges, skipped } = self;
-        let mut wanted = wanted(shared, *origin);
         if via != origin {
+            let wanted = wanted(shared, *origin);
             // Others have their turns too: a relay may be in need of one itself, or lack some of the ranges.
             return ranges.is_subset(&wanted)
                 && !is_live(shared, *origin)
@@ -177,8 +176,11 @@ impl Stream {
         if !skipped.is_empty() && since.elapsed() > SKIPPED_FOR {
             return false;
         }
-        wanted.retain(|range| !skipped.contains(range));
-        wanted == *ranges
+        let state = shared.local().state();
+        state
+            .followable(*origin)
+            .filter(|range| !skipped.contains(range))
+            .eq(ranges.iter().copied())
     }
 }
 
@@ -344,7 +346,8 @@ impl Local {
         let placed =
             |delta: Arc<Delta>| (state.range_of(delta.keyspace, delta.key.as_bytes()), delta);
         let deltas: Vec<_> = deltas.into_iter().map(placed).collect();
-        let State { overlays, marks, visible, active, standing, folded, kept, .. } = &mut *state;
+        let State { overlays, marks, visible, active, standing, folded, kept, unfolded, .. } =
+            &mut *state;
         if !deltas.is_empty() {
             *active = Some(Instant::now());
         }
@@ -367,14 +370,11 @@ impl Local {
                 };
                 visible.hold(range, origin, delta.position, past);
                 overlay.insert(delta);
+                unfolded.insert(range);
             }
         }
-        let mut whole = true;
         let from = if Plant::LiftOverGap.is_on() { Timestamp::ZERO } else { from };
-        for range in ranges {
-            let lifted = marks.lift(*range, origin, from, to);
-            whole &= lifted || marks.of(*range, origin).is_none();
-        }
+        let whole = marks.lift_all(ranges, origin, from, to);
         if visible.of(origin) < to {
             Mark::HeldAndNotShown.hit();
         }
@@ -399,8 +399,19 @@ pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Past {
 impl State {
     /// Whether the base of a range knows an origin, and is not behind what the origin has said that it keeps.
     pub(super) fn can_follow(&self, origin: NodeId, range: RangeId) -> bool {
-        let least = self.refused_below.get(&(origin, range)).copied().unwrap_or_default();
-        self.marks.of(range, origin).is_some_and(|mark| mark >= least)
+        self.marks.of(range, origin).is_some_and(|mark| self.is_offered(origin, range, mark))
+    }
+
+    /// The ranges that can follow an origin, in order.
+    fn followable(&self, origin: NodeId) -> impl Iterator<Item = RangeId> {
+        let marks = self.marks.of_origin(origin);
+        marks
+            .filter(move |(range, mark)| self.is_offered(origin, *range, *mark))
+            .map(|(range, _)| range)
+    }
+
+    fn is_offered(&self, origin: NodeId, range: RangeId, from: Timestamp) -> bool {
+        self.refused_below.get(&(origin, range)).is_none_or(|least| from >= *least)
     }
 
     /// Whether a delta of another node is news to the store: its range is here, knows the origin, and its stream has

@@ -19,8 +19,9 @@ use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
 use latitude_types::{Positions, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
+use crate::awake::Visits;
 use crate::range_handle::RangeHandle;
-use crate::shared::Shared;
+use crate::shared::{NO_PANIC, Shared};
 
 /// How often to see whether there is something to sweep.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -48,6 +49,7 @@ enum Settled {
 /// origin's stream.
 pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> Positions + Send) {
     let mut ranges: BTreeMap<RangeId, Sweeps> = BTreeMap::new();
+    let mut visits = Visits::default();
     let mut settling = FuturesUnordered::new();
     loop {
         let in_pass = |sweeps: &Sweeps| sweeps.cursor.is_in_pass() && !sweeps.waiting;
@@ -62,7 +64,13 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> Positions + S
             () = sleep(pause) => {}
         }
         let stable = stable();
-        for handle in shared.all_ranges() {
+        let mut handles = visits.next(&shared);
+        // A pass only reads until it finds something, so its range may stay quiet.
+        let passing = ranges.iter().filter(|(_, sweeps)| in_pass(sweeps)).map(|(range, _)| *range);
+        handles.extend(passing.filter_map(|range| shared.range(range)));
+        handles.sort_by_key(RangeHandle::id);
+        handles.dedup_by_key(|handle| handle.id());
+        for handle in handles {
             let (range, token) = (handle.id(), handle.group.leadership().token);
             if token.is_none() {
                 ranges.remove(&range);
@@ -80,7 +88,8 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> Positions + S
                 settling.push(async move { (range, token, step.await) });
             }
         }
-        ranges.retain(|range, _| shared.range(*range).is_some());
+        let here = shared.ranges.read().expect(NO_PANIC);
+        ranges.retain(|range, _| here.contains_key(range));
     }
 }
 

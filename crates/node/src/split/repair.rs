@@ -13,6 +13,7 @@ use latitude_directory::Directory;
 use latitude_types::{Epoch, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::awake::Visits;
 use crate::liveness::is_live;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
@@ -30,6 +31,7 @@ enum Lack {
 
 /// Repairs for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut visits = Visits::default();
     let mut suspected: BTreeSet<(RangeId, Lack)> = BTreeSet::new();
     let (mut under_way, mut done) = (BTreeSet::new(), BTreeSet::new());
     let mut working = FuturesUnordered::new();
@@ -52,10 +54,11 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             continue;
         }
         let before = std::mem::take(&mut suspected);
-        for handle in shared.all_ranges() {
+        for handle in visits.next(&shared) {
             for lack in lacks(&shared, &directory, &handle) {
                 let work = (handle.id(), lack);
                 suspected.insert(work);
+                handle.group.wake();
                 if before.contains(&work) && !done.contains(&work) && under_way.insert(work) {
                     let (shared, handle) = (&shared, handle.clone());
                     working.push(async move {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_client::{Level, wire};
+use latitude_client::{Level, NodeId, RangeId, wire};
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
@@ -180,4 +180,21 @@ fn one_follower_that_misses_its_leader_does_not_depose_it() {
     cluster.cut(3, 2);
     cluster.run_for(3 * ELECTION).unwrap();
     assert_eq!(leaders(&mut cluster, 1), before);
+}
+
+/// Only the directory changes, and the leader must notice that.
+#[test]
+fn a_replica_of_a_quiet_range_moves() {
+    let mut cluster = founded(Layout { nodes: 4, ..Layout::small(12) }, 0);
+    cluster.run_for(Duration::from_secs(20)).unwrap();
+    let quiet: usize = (1..=4).filter_map(|node| cluster.quiet_replicas(node)).sum();
+    assert_eq!(quiet, 3 * ALL);
+    let range = RangeId(ranges(&mut cluster, 1)[0].range_id);
+    let node = |holds| NodeId((1..=4).find(|node| cluster.holds(*node, range) == holds).unwrap());
+    let (from, to) = (node(true), node(false));
+    let moved = cluster.run_client(WITHIN, |host| async move {
+        host.client.admin().move_replica(range, from, to, Duration::from_secs(20)).await
+    });
+    let moved = moved.unwrap().unwrap();
+    assert!(moved.done, "{}", moved.waits_for);
 }

@@ -71,8 +71,8 @@ pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "m16-watermark-kept",
         file: "crates/gossip/src/watermarks.rs",
-        right: "|origin, _| is_origin(*origin)",
-        wrong: "|_, _| true",
+        right: "if !is_origin(*origin)",
+        wrong: "if false",
         program: "-p latitude-gossip --lib",
         test: "the_mark_of_a_removed_origin_holds_back_nothing_of_other_ranges",
     },
