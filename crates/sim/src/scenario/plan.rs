@@ -170,6 +170,10 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
     };
     let tick = *ticks.choose(&mut random_of(seed, "tick")).unwrap_or(&1);
     layout.tick = ms(tick);
+    if seed % 2 == 1 {
+        // Otherwise so few ranges would never be quiet.
+        layout.limits.leaders_kept_awake = 0;
+    }
     let near = random.random_range(0..5).max(tick);
     layout.near = (ms(near), ms(near + random.random_range(0..10)));
     // Raft's timeouts grow with the latency, so a run with low latencies has more elections.
