@@ -287,6 +287,7 @@ impl Local {
             state;
         let overlay = overlays.entry(range).or_default();
         let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
+        let mut stored = Positions::default();
         for delta in claimed.unwrap_or_default() {
             kept.stored(delta.origin, range, delta.position);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
@@ -296,6 +297,7 @@ impl Local {
                 continue;
             }
             if delta.origin != here {
+                stored.raise(delta.origin, delta.position);
                 visible.hold(range, delta.origin, delta.position, streams::causes(&delta, origins));
             }
             overlay.insert(delta);
@@ -308,7 +310,12 @@ impl Local {
         // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
         // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
         let State { marks, standing, .. } = state;
-        for (origin, noted) in standing.take_former(range) {
+        // A node reports a delta as held before it notes the mark. Stretches are stored in order and only folded rows
+        // go, so the last row proves the mark. Rows of an earlier replica are below the fold of this node's admission.
+        let proving =
+            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_among(origins));
+        let proved = proving.map(|of| (of.node, stored.of(of.node)));
+        for (origin, noted) in standing.take_former(range).into_iter().chain(proved) {
             let folded = marks.of(range, origin).unwrap_or_default();
             marks.lift(range, origin, folded, noted);
         }

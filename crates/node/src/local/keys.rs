@@ -157,14 +157,11 @@ impl State {
         self.count_gaps();
     }
 
-    /// The replica of a range has left, and the stored deltas of its keys may go.
+    /// The replica of a range has left. If it never opened, its deltas stay unclaimed: a later replica may need them.
     pub(super) fn release(&mut self, range: RangeId) {
         let Some((keyspace, span)) = self.keys.remove(&range) else { return };
         self.owners.clear(keyspace, &span);
         self.own_changes += 1;
-        for delta in self.unclaimed.take(keyspace, &span) {
-            self.kept.stored(delta.origin, NOWHERE, delta.position);
-        }
     }
 
     pub(super) fn has_gaps(&self) -> bool {
@@ -233,6 +230,19 @@ mod tests {
         local.open_range(PARENT, &base("", Some("g"), 20), true);
         local.open_range(CHILD, &base("g", None, 5), true);
         assert_eq!(unfolded(&local), [0, 1]);
+    }
+
+    /// The origin may have acknowledged the write as being on this disk, and be lost.
+    #[tokio::test]
+    async fn after_a_restart_a_stored_delta_is_held_and_relayed_without_a_noted_mark() {
+        let other = NodeId(2);
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        engine.write(row(other, PARENT, 10)).unwrap();
+        let local = local(&(Arc::new(engine) as Arc<dyn Engine>));
+        let origins = origins(PARENT, &[(HERE, 5), (other, 5)]);
+        local.open_range(CHILD, &origins, true);
+        assert_eq!(local.hold_no_more(CHILD, &origins[1]), Timestamp(10));
+        assert_eq!(local.state().marks.kept(CHILD, other), Some((Timestamp(5), Timestamp(10))));
     }
 
     #[tokio::test]

@@ -328,7 +328,7 @@ impl Local {
                     delta.origin
                 )));
             }
-            if self.state().wants(ranges, &delta) {
+            if self.state().wants(ranges, from, &delta) {
                 let row = key::stream::delta(origin, delta.position);
                 batch.put(Column::Stream, row, bytes.clone());
                 deltas.push(Arc::new(delta));
@@ -416,9 +416,11 @@ impl State {
 
     /// Whether a delta of another node is news to the store: its range is here, knows the origin, and its stream has
     /// not come so far. If the base has it already, it is stored to be relayed.
-    fn wants(&self, subscribed: &BTreeSet<RangeId>, delta: &Delta) -> bool {
+    fn wants(&self, subscribed: &BTreeSet<RangeId>, from: Timestamp, delta: &Delta) -> bool {
         let range = self.range_of(delta.keyspace, delta.key.as_bytes());
         let kept = self.marks.kept(range, delta.origin).filter(|_| subscribed.contains(&range));
-        kept.is_some_and(|(_, streamed)| delta.position > streamed)
+        // After a restart a stored row counts as proof of all before it.
+        let follows = self.marks.of(range, delta.origin).is_some_and(|mark| from <= mark);
+        follows && kept.is_some_and(|(_, streamed)| delta.position > streamed)
     }
 }
