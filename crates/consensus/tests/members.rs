@@ -132,6 +132,22 @@ async fn m30_a_replica_is_not_made_while_another_base_has_its_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_second_follower_does_not_cancel_the_snapshot_of_the_first() {
+    let slow = SnapshotSettings { bytes_per_second: 32 << 10, ..SMALL };
+    let (mut cluster, token) = Cluster::with(Duration::from_millis(5), slow).await.lead().await;
+    fill(&cluster, 1, token, "key", 100).await;
+    let expecting = cluster.expect(NEW);
+    let later = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.group(3).seed(NEW).await
+    };
+    let (first, second) = tokio::join!(cluster.group(2).seed(NEW), later);
+    first.expect("it goes on");
+    second.expect_err("it is refused");
+    cluster.open_made(expecting).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_not_expected_is_not_made() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "key", 5).await;

@@ -24,6 +24,8 @@ use crate::wire::{self, Part, SnapshotAnswer, SnapshotPart};
 
 /// A transfer without a part for this long is over.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A transfer that creates a replica gives way to another one of the same vote after this long without a part.
+const GIVES_WAY_AFTER: Duration = Duration::from_secs(3);
 /// Space that must stay free on the disk, in addition to the second copy of the snapshot during its installation.
 const SPARE_BYTES: u64 = 64 << 20;
 
@@ -156,6 +158,12 @@ impl Receiver {
             && other.vote.leader_id > vote.leader_id
         {
             return Ok(SnapshotAnswer::HigherVote((&other.vote).into()));
+        }
+        // Several replicas of a child may send it. They must not cancel each other for ever.
+        let is_running =
+            |other: &Incoming| other.vote == vote && other.heard.elapsed() < GIVES_WAY_AFTER;
+        if matches!(whom, For::New(_)) && incoming.as_ref().is_some_and(is_running) {
+            return Ok(SnapshotAnswer::Refused("another transfer is creating the replica".into()));
         }
         // The parts of another transfer are useless now.
         *incoming = None;

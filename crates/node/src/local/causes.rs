@@ -127,6 +127,7 @@ impl Shared {
 pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
+    let mut epoch = handle.record.epoch;
     // What an earlier life held, which nothing else may announce: the others may be out of reach.
     shared.show_what_may_be();
     loop {
@@ -144,6 +145,10 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
                 }
                 let now = Arc::clone(&origins.borrow_and_update());
                 shared.local().folded(handle.id(), &now);
+                if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
+                    // The keys that it gave away may belong elsewhere by now.
+                    shared.reconcile.notify_one();
+                }
                 shared.show_what_may_be();
             }
             applied = handle.group.applied(next) => {
