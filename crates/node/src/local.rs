@@ -512,7 +512,7 @@ impl Local {
             !is_cut && origin.folded < origin.capped(needed)
         };
         let mut behind = origins.iter().filter(behind).peekable();
-        behind.peek()?;
+        behind.peek().filter(|_| !Plant::OwnIgnored.is_on())?;
         let state = self.state();
         let first = behind.peek().map(|origin| origin.node);
         // After a later split the overlay lacks deltas of that base's keys.

@@ -333,7 +333,7 @@ impl Local {
 }
 
 impl State {
-    /// How far everybody who follows this node's stream holds it.
+    /// How far all followers of this node's stream hold it.
     pub(super) fn held_by_all(&self) -> Timestamp {
         match &self.standing.sharers {
             Some(sharers) => self.followers.held_by_all(sharers.iter().copied()),

@@ -219,7 +219,7 @@ impl Serving<'_> {
     /// it; else the leader has them folded first. Of which origin something is missing.
     pub(super) fn own_unfolded(&self, reader: &Reader<'_>) -> Option<NodeId> {
         let own = self.request.session.as_ref()?.own();
-        if *own == Positions::default() || Plant::OwnIgnored.is_on() {
+        if *own == Positions::default() {
             return None;
         }
         self.shared.local().own_unfolded(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::Mark;
 use latitude_range::has_folded;
 use latitude_types::{Error, NodeId, Positions, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -53,9 +53,6 @@ impl Serving<'_> {
     /// At the leader: has local writes up to these positions folded, as far as any of this range is missing from
     /// its base. Every later snapshot shows them.
     pub(super) async fn have_folded(&self, needed: &Positions) -> Result<(), Error> {
-        if Plant::OwnIgnored.is_on() {
-            return Ok(());
-        }
         let patience = self.fold_by();
         let mut origins = self.handle.group.origins();
         loop {
