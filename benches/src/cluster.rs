@@ -91,6 +91,8 @@ impl Subject {
         let temp = new_dir(dir)?;
         let regions: Vec<&str> = [EU, US, AP].into_iter().cycle().take(nodes).collect();
         let builder = ClusterBuilder::new(binary, temp.path()).nodes_in(&regions);
+        // A run measures the number of ranges that it names.
+        let builder = builder.flags(["--auto-split", "false"]);
         let mut client = Client::builder();
         let builder = match wiring {
             Wiring::Encrypted => {
