@@ -43,19 +43,19 @@ pub(crate) const MIXED: &[Level] =
     &[Level::Strict, Level::Sequential, Level::Causal, Level::Causal, Level::Eventual];
 
 /// A time, and the node that gave it.
-type Stamp = [u64; 2];
+type CommitTimestamp = [u64; 2];
 
 /// A write, as replicas send it to each other.
 #[derive(Clone, Debug)]
 struct Write {
     key: usize,
     value: Option<i64>,
-    stamp: Stamp,
+    stamp: CommitTimestamp,
     /// The number of writes of each origin that its session had seen; the last origin is the log.
     past: Vec<usize>,
 }
 
-type Cells = BTreeMap<usize, (usize, usize, Stamp)>;
+type Cells = BTreeMap<usize, (usize, usize, CommitTimestamp)>;
 
 /// What a session has seen.
 #[derive(Clone, Debug)]
@@ -280,7 +280,7 @@ fn perform(
     level: Level,
     session: &mut Session,
     replica: usize,
-) -> (Option<MicroOp>, Option<Stamp>) {
+) -> (Option<MicroOp>, Option<CommitTimestamp>) {
     let key: usize = op.key()[1..].parse().expect("keys have numbers");
     let conditional = matches!(op, MicroOp::CompareAndSet { .. } | MicroOp::PutIfAbsent { .. });
     let log = level.is_log() || conditional;

@@ -8,7 +8,7 @@ use latitude_fuzz::fuzz;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{
-    ClusterId, ClusterIdentity, KeyspaceId, NodeId, Stamp, Timestamp, WriteTime, Writer,
+    ClusterId, ClusterIdentity, CommitTimestamp, KeyspaceId, NodeId, Timestamp, WriteTime, Writer,
 };
 use prost::Message;
 
@@ -153,7 +153,7 @@ fn places_of_ranges() {
 #[test]
 fn tokens_as_text() {
     let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
-    token.stand_at(Stamp { time: Timestamp::from_ms(9), node: NodeId(1) });
+    token.stand_at(CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) });
     let text = STANDARD.encode(token.encode());
     fuzz([text.clone(), format!(" {text}\n")], |bytes| {
         let Ok(text) = std::str::from_utf8(bytes) else { return false };

@@ -304,7 +304,7 @@ impl FromStr for Session {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{ClusterId, ClusterIdentity, Epoch, NodeId, RangeId, Stamp};
+    use latitude_types::{ClusterId, ClusterIdentity, CommitTimestamp, Epoch, NodeId, RangeId};
 
     use super::*;
 
@@ -322,7 +322,7 @@ mod tests {
 
     fn met(range: u64, ms: u64) -> Token {
         let mut token = Token::new(CLUSTER);
-        let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         token.meet_entry(RangeId(range), Epoch(1), stamp);
         token
     }
@@ -379,7 +379,7 @@ mod tests {
         stable.forget_stable(&first.past().seen.clone(), |_, _, _| true);
         let mut replies = [stable.clone(), stable.clone()];
         for (reply, range) in replies.iter_mut().zip([5, 6]) {
-            let stamp = Stamp { time: Timestamp::from_ms(2000 + range), node: NodeId(2) };
+            let stamp = CommitTimestamp { time: Timestamp::from_ms(2000 + range), node: NodeId(2) };
             reply.meet_entry(RangeId(range), Epoch(1), stamp);
         }
         begin(&session, &met(7, 950));

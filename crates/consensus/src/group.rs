@@ -10,7 +10,7 @@ use futures::FutureExt;
 use latitude_probe::Mark;
 use latitude_range::{Applied, Range, RangeMeta, Staged};
 use latitude_storage::{Batch, Engine, View};
-use latitude_types::{Epoch, Key, KeySpan, NodeId, RangeId, ReplicaId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Epoch, Key, KeySpan, NodeId, RangeId, ReplicaId, Timestamp};
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 use openraft::errors::{
@@ -473,16 +473,16 @@ impl Group {
         nodes
     }
 
-    /// The largest stamp in this replica's log, applied or not: the clock of a new leader must be above it
+    /// The largest commit timestamp in this replica's log, applied or not: the clock of a new leader must be above it
     /// before it stamps (INV-3).
-    pub fn stamp_max(&self) -> Stamp {
+    pub fn stamp_max(&self) -> CommitTimestamp {
         self.log.stamp_max()
     }
 
     /// Proposes an encoded entry to Raft under the given leadership.
     ///
     /// The entry has its place in the queue when this returns; the returned future resolves when the entry is
-    /// applied here, or will not be. Must be called by one task per range, in the order of stamps.
+    /// applied here, or will not be. Must be called by one task per range, in the order of commit timestamps.
     pub async fn propose(
         &self,
         token: LeaderToken,
@@ -552,8 +552,8 @@ impl Group {
         &self.settings
     }
 
-    /// How far this replica has applied its log, and the last stamp it applied.
-    pub fn applied_position(&self) -> (LogPosition, Stamp) {
+    /// How far this replica has applied its log, and the last commit timestamp it applied.
+    pub fn applied_position(&self) -> (LogPosition, CommitTimestamp) {
         let Progress { index, term, stamp, .. } = *self.progress.borrow();
         (LogPosition { term, index }, stamp)
     }

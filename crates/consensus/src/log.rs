@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use latitude_probe::Mark;
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{Generation, RangeId, Stamp};
+use latitude_types::{CommitTimestamp, Generation, RangeId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
@@ -62,8 +62,8 @@ struct State {
     truncations: u64,
     /// Rows from here on were cut off, and are deleted with the next append.
     stale_from: Option<u64>,
-    /// The largest stamp ever appended; not lowered by a truncation.
-    stamp_max: Stamp,
+    /// The largest commit timestamp ever appended; not lowered by a truncation.
+    stamp_max: CommitTimestamp,
     /// A contiguous tail of the log.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
@@ -97,7 +97,7 @@ impl RangeLog {
             last: purged,
             truncations: 0,
             stale_from: None,
-            stamp_max: Stamp::ZERO,
+            stamp_max: CommitTimestamp::ZERO,
             cache: VecDeque::new(),
             cache_bytes: 0,
             sizes: Sizes::new(bytes_max / MARKS_PER_LIMIT),
@@ -130,13 +130,14 @@ impl RangeLog {
         })
     }
 
-    /// The largest stamp that this log holds or held: a new leader's clock must be above it before it stamps.
-    pub(crate) fn stamp_max(&self) -> Stamp {
+    /// The largest commit timestamp that this log holds or held: a new leader's clock must be above it before it
+    /// stamps.
+    pub(crate) fn stamp_max(&self) -> CommitTimestamp {
         self.state().stamp_max
     }
 
     /// Counts `stamp` as one that the log held: only the base knows those of purged entries.
-    pub(crate) fn raise_stamp_max(&self, stamp: Stamp) {
+    pub(crate) fn raise_stamp_max(&self, stamp: CommitTimestamp) {
         let mut state = self.state();
         state.stamp_max = state.stamp_max.max(stamp);
     }

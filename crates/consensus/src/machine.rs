@@ -18,7 +18,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
 use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Staged};
 use latitude_storage::{Batch, Column, Engine, View, key};
-use latitude_types::{RangeId, ReplicaId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -44,8 +44,8 @@ pub(crate) struct Progress {
     pub(crate) index: u64,
     /// Its term.
     pub(crate) term: u64,
-    /// The last stamp applied.
-    pub(crate) stamp: Stamp,
+    /// The last commit timestamp applied.
+    pub(crate) stamp: CommitTimestamp,
 }
 
 /// The largest closed time that reads of a replica have relied on: every later entry must be above it.
@@ -110,7 +110,7 @@ impl StateMachine {
     ) -> io::Result<(Self, Watched)> {
         let (engine, id) = (Arc::clone(&place.engine), place.range);
         let (range, applied, membership) = read(&*engine, id)?;
-        // The stamps of purged entries are known only here.
+        // The commit timestamps of purged entries are known only here.
         log.raise_stamp_max(range.last_stamp().max(range.meta().floor));
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));

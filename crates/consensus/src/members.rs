@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use latitude_range::Origin;
-use latitude_types::{Epoch, KeySpan, KeyspaceId, ReplicaId, Stamp};
+use latitude_types::{CommitTimestamp, Epoch, KeySpan, KeyspaceId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{EntryPayload, Precondition};
@@ -66,8 +66,8 @@ impl Configuration {
 pub struct Origins {
     /// The index of the entry; a larger one is newer.
     pub at: u64,
-    /// The last stamp at that time.
-    pub stamp: Stamp,
+    /// The last commit timestamp at that time.
+    pub stamp: CommitTimestamp,
     /// The range's keyspace.
     pub keyspace: KeyspaceId,
     /// Its keys at that time.

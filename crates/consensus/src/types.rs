@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use latitude_range::{Applied, Entry as RangeEntry};
-use latitude_types::{ReplicaId, Stamp};
+use latitude_types::{CommitTimestamp, ReplicaId};
 
 use crate::runtime::NodeRuntime;
 
@@ -30,7 +30,7 @@ pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfi
 pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl Proposal {
-    pub(crate) fn stamp(&self) -> Option<Stamp> {
+    pub(crate) fn stamp(&self) -> Option<CommitTimestamp> {
         RangeEntry::stamp_of(&self.0)
     }
 }

@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use latitude_probe::Mark;
-use latitude_types::{NodeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, Timestamp};
 
 /// The most closed timestamps that wait to be reached: the newest are kept.
 const AHEAD_MAX: usize = 8;
@@ -93,10 +93,10 @@ impl ClosedTimes {
 }
 
 /// The place up to which a replica knows everything: `max(last applied commit timestamp, closed)`.
-pub fn closed_up_to(last_stamp: Stamp, closed: Option<Closed>) -> Stamp {
+pub fn closed_up_to(last_stamp: CommitTimestamp, closed: Option<Closed>) -> CommitTimestamp {
     // Every commit timestamp with this time, of any node, is below the commit timestamps of later leaders.
-    let end = closed.map(|closed| Stamp { time: closed.time, node: NodeId(u32::MAX) });
-    last_stamp.max(end.unwrap_or(Stamp::ZERO))
+    let end = closed.map(|closed| CommitTimestamp { time: closed.time, node: NodeId(u32::MAX) });
+    last_stamp.max(end.unwrap_or(CommitTimestamp::ZERO))
 }
 
 /// The largest possible staleness of an answer.
@@ -111,12 +111,12 @@ pub fn closed_up_to(last_stamp: Stamp, closed: Option<Closed>) -> Stamp {
 pub fn staleness(
     closed: Option<Closed>,
     now: Duration,
-    last_stamp: Stamp,
+    last_stamp: CommitTimestamp,
     physical_us: u64,
     max_offset: Option<Duration>,
 ) -> Option<Duration> {
     let asked = closed.map(|closed| closed.age(now));
-    let by_clocks = max_offset.filter(|_| last_stamp > Stamp::ZERO).map(|max_offset| {
+    let by_clocks = max_offset.filter(|_| last_stamp > CommitTimestamp::ZERO).map(|max_offset| {
         let stamped = Duration::from_millis(last_stamp.time.unix_ms());
         (Duration::from_micros(physical_us) + max_offset).saturating_sub(stamped)
     });
@@ -138,8 +138,8 @@ mod tests {
         Closed { at: place(1, index), time: Timestamp(time), asked: Duration::from_millis(asked) }
     }
 
-    fn stamp(time: u64) -> Stamp {
-        Stamp { time: Timestamp(time), node: NodeId(1) }
+    fn stamp(time: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
     proptest! {
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn staleness_by_clocks_is_never_negative_and_needs_clocks_in_step() {
         let ms = Duration::from_millis;
-        let last = Stamp {
+        let last = CommitTimestamp {
             time: Timestamp::from_unix_ms(Timestamp::EPOCH_UNIX_MS + 1_000),
             node: NodeId(1),
         };
@@ -211,17 +211,20 @@ mod tests {
         assert_eq!(staleness(None, ms(0), last, physical(1_200), Some(ms(500))), Some(ms(700)));
         assert_eq!(staleness(None, ms(0), last, physical(100), Some(ms(500))), Some(ms(0)));
         assert_eq!(staleness(None, ms(0), last, physical(1_200), None), None);
-        assert_eq!(staleness(None, ms(0), Stamp::ZERO, physical(1_200), Some(ms(500))), None);
+        assert_eq!(
+            staleness(None, ms(0), CommitTimestamp::ZERO, physical(1_200), Some(ms(500))),
+            None
+        );
     }
 
     #[test]
     fn staleness_since_a_question_has_no_clock_skew_in_it() {
         let ms = Duration::from_millis;
         let asked = Some(closed(1, 5, 40));
-        assert_eq!(staleness(asked, ms(100), Stamp::ZERO, 0, None), Some(ms(60)));
+        assert_eq!(staleness(asked, ms(100), CommitTimestamp::ZERO, 0, None), Some(ms(60)));
         // For a clock that is 10 s slow the last commit timestamp is in the future, and not stale at all.
         let last = Timestamp::from_unix_ms(Timestamp::EPOCH_UNIX_MS + 20_000);
-        let last = Stamp { time: last, node: NodeId(1) };
+        let last = CommitTimestamp { time: last, node: NodeId(1) };
         let slow_us = (Timestamp::EPOCH_UNIX_MS + 10_000) * 1_000;
         assert_eq!(staleness(asked, ms(100), last, slow_us, Some(ms(500))), Some(ms(60)));
     }

@@ -2,7 +2,7 @@
 
 use latitude_fuzz::fuzz;
 use latitude_types::{
-    ClusterId, ClusterIdentity, Epoch, Error, NodeId, RangeId, Reason, Stamp, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, NodeId, RangeId, Reason, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -19,7 +19,7 @@ fn seeds() -> Vec<Vec<u8>> {
     for at in 1..=20 {
         let time = Timestamp::from_ms(90_000_000 + at * 100);
         let node = NodeId(at as u32 % 5 + 1);
-        full.meet_entry(RangeId(at * 3), Epoch(1), Stamp { time, node });
+        full.meet_entry(RangeId(at * 3), Epoch(1), CommitTimestamp { time, node });
         full.meet_own_write(node, time.next());
     }
     let body = |token: &Token| token.encode()[..token.encode().len() - 17].to_vec();

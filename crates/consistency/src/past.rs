@@ -1,14 +1,14 @@
 //! What the dependencies of an operation require of a replica of one range.
 
-use latitude_types::{Past, RangeId, Stamp};
+use latitude_types::{CommitTimestamp, Past, RangeId};
 
 /// The log entries that a replica must have before it shows something with these dependencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Demand {
     /// Entries of its own range up to here: applied is enough.
-    pub own: Stamp,
+    pub own: CommitTimestamp,
     /// Entries of any range up to here: they must be closed.
-    pub floor: Stamp,
+    pub floor: CommitTimestamp,
 }
 
 /// What `past` requires of a replica of `range`.
@@ -21,7 +21,7 @@ pub fn demand(
     range: RangeId,
     shares_keys: impl Fn(RangeId) -> Option<bool>,
 ) -> Demand {
-    let mut demand = Demand { own: Stamp::ZERO, floor: past.log_floor };
+    let mut demand = Demand { own: CommitTimestamp::ZERO, floor: past.log_floor };
     for (of, _, stamp) in &past.log {
         if *of == range {
             demand.own = *stamp;
@@ -41,8 +41,8 @@ mod tests {
     const LEFT: RangeId = RangeId(4);
     const RIGHT: RangeId = RangeId(5);
 
-    fn stamp(time: u64) -> Stamp {
-        Stamp { time: Timestamp(time), node: NodeId(1) }
+    fn stamp(time: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
     fn past(entries: &[(RangeId, u32, u64)]) -> Past {
@@ -58,7 +58,7 @@ mod tests {
     fn b11_an_entry_of_a_range_as_it_is_not_known_here_counts_for_every_range() {
         for shares_keys in [None, Some(true)] {
             let needed = demand(&past(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
-            assert_eq!(needed, Demand { own: Stamp::ZERO, floor: stamp(310) });
+            assert_eq!(needed, Demand { own: CommitTimestamp::ZERO, floor: stamp(310) });
         }
     }
 
@@ -66,6 +66,6 @@ mod tests {
     fn an_entry_of_a_range_that_shares_no_key_is_not_waited_for() {
         let past = past(&[(LEFT, 2, 310), (RIGHT, 1, 200)]);
         let needed = demand(&past, RIGHT, |_| Some(false));
-        assert_eq!(needed, Demand { own: stamp(200), floor: Stamp::ZERO });
+        assert_eq!(needed, Demand { own: stamp(200), floor: CommitTimestamp::ZERO });
     }
 }

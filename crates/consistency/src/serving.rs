@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use latitude_types::Stamp;
+use latitude_types::CommitTimestamp;
 
 use crate::closed::{Closed, closed_up_to};
 
@@ -22,7 +22,7 @@ use crate::closed::{Closed, closed_up_to};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Known {
     /// a: the commit timestamp of the last entry in the snapshot.
-    pub last_stamp: Stamp,
+    pub last_stamp: CommitTimestamp,
     /// The closed timestamp that was reached by what was applied *before* the snapshot was taken.
     pub closed: Option<Closed>,
     /// The largest staleness of the snapshot, if it is proved without relying on clocks ([`Closed::age`]).
@@ -35,12 +35,12 @@ pub enum SequentialRead {
     /// It is answered, and its session then stands at this place.
     Answer {
         /// max(s, a).
-        stands_at: Stamp,
+        stands_at: CommitTimestamp,
     },
     /// The session stands above what the replica knows.
     Behind {
         /// The replica knows everything up to here.
-        up_to: Stamp,
+        up_to: CommitTimestamp,
     },
     /// The answer may be staler than the read allows.
     Stale,
@@ -49,7 +49,11 @@ pub enum SequentialRead {
 impl Known {
     /// Decides about a sequential read of a session that stands at `stood`. The answer must be no staler than
     /// `staleness_max`, if that is set.
-    pub fn sequential_read(&self, stood: Stamp, staleness_max: Option<Duration>) -> SequentialRead {
+    pub fn sequential_read(
+        &self,
+        stood: CommitTimestamp,
+        staleness_max: Option<Duration>,
+    ) -> SequentialRead {
         let up_to = closed_up_to(self.last_stamp, self.closed);
         if stood > up_to {
             return SequentialRead::Behind { up_to };
@@ -72,8 +76,8 @@ mod tests {
     use super::*;
     use crate::closed::{ClosedTimes, LogPlace};
 
-    fn stamp(time: u64) -> Stamp {
-        Stamp { time: Timestamp(time), node: NodeId(1) }
+    fn stamp(time: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
     /// A log of one range, and its closed timestamps: for each place, a time that no later entry reaches.
@@ -100,7 +104,7 @@ mod tests {
                     (entry, at)
                 }).collect()
             }).collect();
-            let mut stood = Stamp::ZERO;
+            let mut stood = CommitTimestamp::ZERO;
             for (range, applied, heard) in reads {
                 let log = &logs[range];
                 let applied = applied.min(log.len());
@@ -116,7 +120,7 @@ mod tests {
                 }
                 let last = applied.checked_sub(1).map_or(0, |at| log[at].0);
                 let known = Known {
-                    last_stamp: if last == 0 { Stamp::ZERO } else { stamp(last) },
+                    last_stamp: if last == 0 { CommitTimestamp::ZERO } else { stamp(last) },
                     closed: times.reached(LogPlace { term: 1, index: applied as u64 }),
                     staleness: None,
                 };

@@ -17,8 +17,8 @@
 //! The checksum finds damage, not forgery; the key id leaves room for a code that does.
 
 use latitude_types::{
-    ClusterId, ClusterIdentity, Epoch, Error, NodeId, Past, Positions, RangeId, Reason, Stamp,
-    Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, NodeId, Past, Positions, RangeId,
+    Reason, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -35,7 +35,7 @@ pub struct Token {
     /// The cluster that the times belong to.
     pub cluster: ClusterIdentity,
     clock: Timestamp,
-    stood: Stamp,
+    stood: CommitTimestamp,
     past: Past,
     own: Positions,
 }
@@ -46,7 +46,7 @@ impl Token {
         Self {
             cluster,
             clock: Timestamp::ZERO,
-            stood: Stamp::ZERO,
+            stood: CommitTimestamp::ZERO,
             past: Past::default(),
             own: Positions::default(),
         }
@@ -59,7 +59,7 @@ impl Token {
 
     /// s: the session's place in the one total order of log entries. None of its strict or sequential
     /// operations has a place below it.
-    pub fn stood(&self) -> Stamp {
+    pub fn stood(&self) -> CommitTimestamp {
         self.stood
     }
 
@@ -85,13 +85,13 @@ impl Token {
     }
 
     /// Notes that the session was served at this place of the total order.
-    pub fn stand_at(&mut self, stamp: Stamp) {
+    pub fn stand_at(&mut self, stamp: CommitTimestamp) {
         self.stood = self.stood.max(stamp);
         self.meet_clock(self.stood.time);
     }
 
     /// Notes an entry of a range's log: the session's own write, or one whose value it read.
-    pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, stamp: Stamp) {
+    pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
         self.past.add_log(range, epoch, stamp);
         self.stand_at(stamp);
     }
@@ -126,7 +126,7 @@ impl Token {
     pub fn forget_stable(
         &mut self,
         stable: &Positions,
-        is_applied: impl Fn(RangeId, Epoch, Stamp) -> bool,
+        is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
         self.past.forget_stable(stable, is_applied);
     }
@@ -263,7 +263,7 @@ impl Writer {
         }
     }
 
-    fn stamp(&mut self, stamp: Stamp) {
+    fn stamp(&mut self, stamp: CommitTimestamp) {
         self.time(stamp.time);
         self.number(u64::from(stamp.node.0));
     }
@@ -336,9 +336,9 @@ impl Reader<'_> {
         }
     }
 
-    fn stamp(&mut self) -> Option<Stamp> {
+    fn stamp(&mut self) -> Option<CommitTimestamp> {
         let time = self.time()?;
-        Some(Stamp { time, node: self.node()? })
+        Some(CommitTimestamp { time, node: self.node()? })
     }
 
     fn node(&mut self) -> Option<NodeId> {
@@ -388,7 +388,8 @@ mod tests {
 
     fn token(steps: &[Step]) -> Token {
         let mut token = Token::new(CLUSTER);
-        let stamp = |time: u64, node: u32| Stamp { time: Timestamp(time), node: NodeId(node) };
+        let stamp =
+            |time: u64, node: u32| CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
         for step in steps {
             match step {
                 Step::Clock(time) => token.meet_clock(Timestamp(*time)),
@@ -486,7 +487,7 @@ mod tests {
         let ago = |i: u64| Timestamp(Timestamp::from_ms(now.ms() - i * 37_000).0 + i * 9);
         let mut token = Token::new(CLUSTER);
         for i in 0..16 {
-            let stamp = Stamp { time: ago(i), node: NodeId(i as u32 % 8 + 1) };
+            let stamp = CommitTimestamp { time: ago(i), node: NodeId(i as u32 % 8 + 1) };
             token.meet_entry(RangeId(1000 + i), Epoch(3), stamp);
         }
         for node in 0..8 {

@@ -12,7 +12,7 @@ use latitude_consistency::{
     OriginStatus, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds, SequentialRead, check_id_age,
     local_id_may_be_dropped, log_id_may_be_dropped, plan, staleness,
 };
-use latitude_types::{Level, NodeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Level, NodeId, Timestamp};
 
 #[derive(goldenscript::Command)]
 enum Command {
@@ -95,7 +95,7 @@ struct Runner {
     started: BTreeMap<u64, RoundId>,
     times: ClosedTimes,
     applied: LogPlace,
-    last_stamp: Stamp,
+    last_stamp: CommitTimestamp,
 }
 
 fn place(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
@@ -104,12 +104,16 @@ fn place(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
 }
 
 /// A commit timestamp of node 1.
-fn stamp(ms: u64) -> Stamp {
-    if ms == 0 { Stamp::ZERO } else { Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) } }
+fn stamp(ms: u64) -> CommitTimestamp {
+    if ms == 0 {
+        CommitTimestamp::ZERO
+    } else {
+        CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
+    }
 }
 
 /// A commit timestamp as the scripts show it.
-fn shown(stamp: Stamp) -> String {
+fn shown(stamp: CommitTimestamp) -> String {
     let all = if stamp.node == NodeId(u32::MAX) { ", whichever node's" } else { "" };
     format!("{}{all}", stamp.time.ms())
 }

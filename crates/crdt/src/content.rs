@@ -1,7 +1,7 @@
 //! The content of a key. The base stores it; a read that merges deltas computes it again.
 
 use bytes::Bytes;
-use latitude_types::{OperationId, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 use serde::{Deserialize, Serialize};
 
 /// The content of a key.
@@ -39,8 +39,8 @@ pub struct Element {
 /// The place of a write in the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LogPlace {
-    /// The stamp of the entry.
-    pub stamp: Stamp,
+    /// The commit timestamp of the entry.
+    pub stamp: CommitTimestamp,
     /// The index of the operation in that entry.
     pub ordinal: u32,
 }

@@ -1,15 +1,15 @@
 //! When ids and records of deleted keys, which are kept only against late copies of writes, may be dropped.
 
-use latitude_types::{OPERATION_ID_LIFETIME, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, OPERATION_ID_LIFETIME, Timestamp};
 
 /// The time up to which a range has seen all writes: no copy of a write from before it can arrive any more.
 ///
 /// An origin accepts a local write at a position at most ten minutes after the write's birth. A log write is
 /// in an entry stamped at most ten minutes after its birth. Once every origin is folded up to
-/// `birth + 10 min` and the last stamp is there too, no copy can be applied: as a delta it is in the base
-/// already, and as a log write it is refused, since all later stamps are.
+/// `birth + 10 min` and the last commit timestamp is there too, no copy can be applied: as a delta it is in the base
+/// already, and as a log write it is refused, since all later commit timestamps are.
 ///
-/// The last stamp is needed because of ranges without origins (those that take no local writes): they would
+/// The last commit timestamp is needed because of ranges without origins (those that take no local writes): they would
 /// drop everything at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Horizon {
@@ -17,10 +17,10 @@ pub struct Horizon {
 }
 
 impl Horizon {
-    /// The horizon of a range with this last stamp and with origins folded up to these times. `folded` must
+    /// The horizon of a range with this last commit timestamp and with origins folded up to these times. `folded` must
     /// contain every origin that can still send a delta: the active ones, those about to be sealed, and the
     /// lost ones that are not forgotten. Sealed origins are left out, because all their deltas are folded.
-    pub fn new(last_stamp: Stamp, folded: impl IntoIterator<Item = Timestamp>) -> Self {
+    pub fn new(last_stamp: CommitTimestamp, folded: impl IntoIterator<Item = Timestamp>) -> Self {
         Self { least: folded.into_iter().fold(last_stamp.time, Timestamp::min) }
     }
 
@@ -29,12 +29,12 @@ impl Horizon {
         self.is_past(birth)
     }
 
-    /// Whether the record of a deleted key, last changed by an entry with this stamp, may be dropped.
+    /// Whether the record of a deleted key, last changed by an entry with this commit timestamp, may be dropped.
     ///
-    /// A delta that is not folded by then has a position more than ten minutes after the stamp, so its birth
+    /// A delta that is not folded by then has a position more than ten minutes after the commit timestamp, so its birth
     /// is after the deletion. A register's write would win over the record anyway, and an add of an element
     /// or to a counter is new.
-    pub fn deleted_may_go(&self, stamp: Stamp) -> bool {
+    pub fn deleted_may_go(&self, stamp: CommitTimestamp) -> bool {
         self.is_past(stamp.time)
     }
 
@@ -53,8 +53,8 @@ mod tests {
         Timestamp::from_ms(ms)
     }
 
-    fn stamp(ms: u64) -> Stamp {
-        Stamp { time: at(ms), node: NodeId(1) }
+    fn stamp(ms: u64) -> CommitTimestamp {
+        CommitTimestamp { time: at(ms), node: NodeId(1) }
     }
 
     #[test]

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op};
-use latitude_types::{ClientId, NodeId, OperationId, OperationKind, Stamp, Timestamp, WriteTime};
+use latitude_types::{
+    ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp, WriteTime,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -21,7 +23,7 @@ fn element(kind: OperationKind, logged: Option<LogPlace>) -> Element {
 
 #[test]
 fn the_layout_of_contents_never_changes() {
-    let stamp = Stamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+    let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
     let logged = Some(LogPlace { stamp, ordinal: 2 });
     let (local, log) = (element(OperationKind::Local, None), element(OperationKind::Log, logged));
     let client = "07".repeat(16);
@@ -45,7 +47,7 @@ fn the_layout_of_contents_never_changes() {
 #[test]
 fn the_layout_of_operations_never_changes() {
     let bytes = || Bytes::from_static(b"b");
-    let stamp = Stamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+    let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
     let version = Expected::Version(WriteTime::of_log_write(stamp, 2));
     let swap = |expected, new_value| Op::CompareAndSet { expected, new_value };
     for (op, layout) in [

@@ -8,7 +8,8 @@ use latitude_crdt::{
     ValueType, Write,
 };
 use latitude_types::{
-    ClientId, Error, NodeId, OperationId, OperationKind, Reason, Stamp, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Error, NodeId, OperationId, OperationKind, Reason, Timestamp,
+    WriteTime,
 };
 
 const APPLIED: Outcome = Outcome::Applied { superseded: false };
@@ -23,7 +24,10 @@ fn local_id(birth_ms: u64) -> OperationId {
 }
 
 fn at(ms: u64) -> LogPlace {
-    LogPlace { stamp: Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) }, ordinal: 0 }
+    LogPlace {
+        stamp: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
+        ordinal: 0,
+    }
 }
 
 /// The base of one key.
@@ -38,7 +42,7 @@ impl Base {
         Self { value_type, state: State::default(), ids: BTreeMap::new() }
     }
 
-    /// Merges a log write in an entry with this stamp.
+    /// Merges a log write in an entry with this commit timestamp.
     fn log(&mut self, ms: u64, op: &Op, named: &[OperationId]) -> Outcome {
         let id = id(ms, OperationKind::Log);
         let write = Write::log(&id, at(ms), op, named);

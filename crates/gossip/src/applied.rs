@@ -5,30 +5,34 @@
 
 use std::collections::BTreeMap;
 
-use latitude_types::{NodeId, RangeId, Stamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId};
 
 /// The reports of replicas about their logs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
-    told: BTreeMap<RangeId, BTreeMap<NodeId, Stamp>>,
+    told: BTreeMap<RangeId, BTreeMap<NodeId, CommitTimestamp>>,
 }
 
 impl Applied {
     /// Notes that a replica has applied everything up to this commit timestamp. A late older report has no effect.
-    pub fn hear(&mut self, range: RangeId, node: NodeId, stamp: Stamp) {
+    pub fn hear(&mut self, range: RangeId, node: NodeId, stamp: CommitTimestamp) {
         let known = self.told.entry(range).or_default().entry(node).or_default();
         *known = stamp.max(*known);
     }
 
     /// The nodes known to have applied a range's log up to here.
-    pub fn have(&self, range: RangeId, at: Stamp) -> impl Iterator<Item = NodeId> {
+    pub fn have(&self, range: RangeId, at: CommitTimestamp) -> impl Iterator<Item = NodeId> {
         let told = self.told.get(&range).into_iter().flatten();
         told.filter(move |(_, applied)| **applied >= at).map(|(node, _)| *node)
     }
 
-    /// How far all of these nodes, which have a replica of the range, have applied its log; [`Stamp::ZERO`]
+    /// How far all of these nodes, which have a replica of the range, have applied its log; [`CommitTimestamp::ZERO`]
     /// until each has reported.
-    pub fn by_all(&self, range: RangeId, replicas: impl IntoIterator<Item = NodeId>) -> Stamp {
+    pub fn by_all(
+        &self,
+        range: RangeId,
+        replicas: impl IntoIterator<Item = NodeId>,
+    ) -> CommitTimestamp {
         let told = self.told.get(&range);
         let of = |node| told.and_then(|told| told.get(&node)).copied().unwrap_or_default();
         replicas.into_iter().map(of).min().unwrap_or_default()
@@ -46,8 +50,8 @@ mod tests {
 
     use super::*;
 
-    fn stamp(at: u64) -> Stamp {
-        Stamp { time: Timestamp(at), node: NodeId(1) }
+    fn stamp(at: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(at), node: NodeId(1) }
     }
 
     #[test]
@@ -56,14 +60,14 @@ mod tests {
         let mut applied = Applied::default();
         applied.hear(range, NodeId(1), stamp(9));
         applied.hear(range, NodeId(2), stamp(7));
-        assert_eq!(applied.by_all(range, replicas), Stamp::ZERO, "one has told nothing");
+        assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "one has told nothing");
         applied.hear(range, NodeId(3), stamp(8));
         assert_eq!(applied.by_all(range, replicas), stamp(7));
         applied.hear(range, NodeId(2), stamp(5));
         assert_eq!(applied.by_all(range, replicas), stamp(7), "an old word came late");
-        assert_eq!(applied.by_all(range, []), Stamp::ZERO, "no replica is known");
-        assert_eq!(applied.by_all(RangeId(2), replicas), Stamp::ZERO, "another range");
+        assert_eq!(applied.by_all(range, []), CommitTimestamp::ZERO, "no replica is known");
+        assert_eq!(applied.by_all(RangeId(2), replicas), CommitTimestamp::ZERO, "another range");
         applied.retain(|_| false);
-        assert_eq!(applied.by_all(range, replicas), Stamp::ZERO, "forgotten");
+        assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "forgotten");
     }
 }

@@ -196,7 +196,7 @@ impl Visible {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{Epoch, Stamp};
+    use latitude_types::{CommitTimestamp, Epoch};
     use proptest::prelude::*;
 
     use super::*;
@@ -234,7 +234,7 @@ mod tests {
     fn what_follows_a_log_entry_waits_for_it() {
         let mut visible = Visible::default();
         let mut after = past(&[]);
-        after.add_log(RangeId(1), Epoch(1), Stamp { time: Timestamp(50), node: X });
+        after.add_log(RangeId(1), Epoch(1), CommitTimestamp { time: Timestamp(50), node: X });
         visible.hold(RangeId(1), Y, Timestamp(60), after);
         let marks = marks(&[(1, Y, 70)]);
         visible.advance(HERE, &marks, |past| past.log.is_empty());

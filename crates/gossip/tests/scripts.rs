@@ -32,7 +32,7 @@ use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use latitude_gossip::{Frontier, Visible, Watermarks};
-use latitude_types::{Epoch, NodeId, Past, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Epoch, NodeId, Past, RangeId, Timestamp};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
@@ -375,7 +375,7 @@ fn past(text: &str) -> Result<Past> {
     for (of, at) in pairs(text) {
         match range(of) {
             Ok(range) => {
-                past.add_log(range, Epoch(1), Stamp { time: time(at)?, node: NodeId(1) });
+                past.add_log(range, Epoch(1), CommitTimestamp { time: time(at)?, node: NodeId(1) });
             }
             Err(_) => past.seen.raise(node(of)?, time(at)?),
         }

@@ -22,7 +22,9 @@ use latitude_directory::{
 use latitude_range::{Reader, ScanRequest, Value, ValueType};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, View, key};
-use latitude_types::{Error, Key, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason, Stamp};
+use latitude_types::{
+    CommitTimestamp, Error, Key, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -251,7 +253,7 @@ pub(crate) async fn answer(
         || Error::new(Reason::RangeNotHere, "this node has no replica of the meta range");
     if request.strict {
         let meta = shared.range(RangeId::META).ok_or_else(no_replica)?;
-        meta.strict_read_barrier(Stamp::ZERO).await?;
+        meta.strict_read_barrier(CommitTimestamp::ZERO).await?;
     }
     let Some(group) = shared.registry.get(RangeId::META) else {
         return answer_by_hearsay(shared, request).ok_or_else(no_replica);
@@ -291,7 +293,7 @@ fn answer_by_hearsay(
 pub(crate) async fn refresh(shared: &Shared) -> bool {
     let own = async {
         let meta = shared.range(RangeId::META)?;
-        meta.strict_read_barrier(Stamp::ZERO).await.ok()?;
+        meta.strict_read_barrier(CommitTimestamp::ZERO).await.ok()?;
         Some(meta.group.applied_position().0.index)
     };
     let places = u32::from(shared.range(RangeId::META).is_some())..;

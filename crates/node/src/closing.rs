@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use latitude_consensus::LogPosition;
 use latitude_consistency::{Closed, ClosedTimes, LogPlace};
-use latitude_types::{Error, RangeId, Reason, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::proposer::not_leader;
@@ -43,8 +43,8 @@ struct State {
     times: ClosedTimes,
     /// The last sequential read.
     read: Option<Instant>,
-    /// The last stamp seen applied, and when.
-    written: Option<(Stamp, Instant)>,
+    /// The last commit timestamp seen applied, and when.
+    written: Option<(CommitTimestamp, Instant)>,
 }
 
 /// Why a replica's closed time may be wanted.
@@ -52,7 +52,7 @@ enum Usage {
     Read,
     /// Written lately, but not since the last look.
     Written,
-    /// Unused; or writes flow, and each applied stamp is closed by itself.
+    /// Unused; or writes flow, and each applied commit timestamp is closed by itself.
     None,
 }
 
@@ -102,7 +102,7 @@ impl Closing {
 }
 
 impl State {
-    fn usage(&mut self, last_stamp: Stamp, now: Instant) -> Usage {
+    fn usage(&mut self, last_stamp: CommitTimestamp, now: Instant) -> Usage {
         let recent = |at: Instant| now.saturating_duration_since(at) < IN_USE;
         // What a replica finds applied when it first looks was written some time.
         let moved = self.written.is_none_or(|(stamp, _)| stamp != last_stamp);
@@ -112,7 +112,7 @@ impl State {
         if self.read.is_some_and(recent) {
             Usage::Read
         } else if !moved
-            && last_stamp > Stamp::ZERO
+            && last_stamp > CommitTimestamp::ZERO
             && self.written.is_some_and(|(_, at)| recent(at))
         {
             Usage::Written

@@ -23,7 +23,7 @@ use latitude_consensus::{Configuration, LeaderToken, Origins};
 use latitude_directory::{Directory, Placement, RangeRecord};
 use latitude_placement::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
 use latitude_rpc::pb::peer::MemberAnswer;
-use latitude_types::{Generation, RangeId, ReplicaId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Generation, RangeId, ReplicaId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::awake::Visits;
@@ -80,9 +80,9 @@ struct Changing {
     /// The last entry of the log when it was looked at before.
     last_index: u64,
     /// The last admission, and when it was seen.
-    admitted: (Stamp, Instant),
+    admitted: (CommitTimestamp, Instant),
     /// Where origins were seen to be sealed, at the latest.
-    sealed: BTreeMap<Stamp, u64>,
+    sealed: BTreeMap<CommitTimestamp, u64>,
 }
 
 /// Changes what is to be changed, for as long as the node runs.
@@ -155,7 +155,7 @@ impl Changing {
             rests: BTreeMap::new(),
             answers: BTreeMap::new(),
             last_index: u64::MAX,
-            admitted: (Stamp::ZERO, Instant::now()),
+            admitted: (CommitTimestamp::ZERO, Instant::now()),
             sealed: BTreeMap::new(),
         }
     }

@@ -143,7 +143,7 @@ impl Leases {
     }
 
     /// The index that a strict read which began before this call must see applied, if this replica's lease
-    /// holds; `None`: ask a quorum. `stands`: the time of a session that no stamp applied here covers.
+    /// holds; `None`: ask a quorum. `stands`: the time of a session that no commit timestamp applied here covers.
     pub(crate) async fn read_index(
         &self,
         group: &Group,

@@ -23,7 +23,7 @@ use latitude_consensus::{Appended, Group, LeaderToken, LogPosition, ProposeError
 use latitude_probe::{Mark, Plant};
 use latitude_range::{AUDIT_FORMAT, Audit, Body, Entry, Operation, Reply, Segment, Sweep, Write};
 use latitude_types::{
-    Error, KeyspaceId, LeaderHint, NodeId, RangeId, Reason, ReplicaId, Stamp, Timestamp,
+    CommitTimestamp, Error, KeyspaceId, LeaderHint, NodeId, RangeId, Reason, ReplicaId, Timestamp,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -46,7 +46,7 @@ const FAST_COMMIT: Duration = Duration::from_millis(5);
 pub(crate) struct Written {
     pub(crate) reply: Reply,
     pub(crate) at: LogPosition,
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: CommitTimestamp,
 }
 
 /// What waits to be in an entry.
@@ -82,7 +82,7 @@ type Done = oneshot::Sender<Result<(), Error>>;
 /// A time between two entries of this leader: see [`Proposer::section`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Section {
-    /// Above every stamp given before, below every one given after.
+    /// Above every commit timestamp given before, below every one given after.
     pub(crate) time: Timestamp,
     /// How many entries had been stamped.
     given: u64,
@@ -341,7 +341,7 @@ struct Answers {
 }
 
 impl Answers {
-    fn tell(self, appended: Appended, stamp: Stamp) {
+    fn tell(self, appended: Appended, stamp: CommitTimestamp) {
         for (answer, reply) in self.operations.into_iter().zip(appended.applied.replies) {
             drop(answer.send(Ok(Written { reply, at: appended.at, stamp })));
         }
@@ -468,8 +468,10 @@ impl Stamper {
     async fn append(
         &mut self,
         body: Body,
-    ) -> Result<(Stamp, impl Future<Output = Result<Appended, ProposeError>> + Send + use<>), Error>
-    {
+    ) -> Result<
+        (CommitTimestamp, impl Future<Output = Result<Appended, ProposeError>> + Send + use<>),
+        Error,
+    > {
         let Self { group, keyspace, clock, node, stamped_under, .. } = self;
         let leadership = group.leadership();
         let token = leadership.token.ok_or_else(|| not_leader(group.range(), leadership.leader))?;
@@ -484,11 +486,11 @@ impl Stamper {
                 ReadError::NoQuorum { .. } => into_error(group.range(), ProposeError::NoQuorum),
                 ReadError::Stopped => not_leader(group.range(), None),
             })?;
-            // A new leader is above every stamp in its own log before it gives its first (INV-3 ii).
+            // A new leader is above every commit timestamp in its own log before it gives its first (INV-3 ii).
             clock.merge(group.stamp_max().time).await?;
             *stamped_under = Some(token);
         }
-        // The births, and the clocks of sessions, were merged when the requests came in, so the stamp is
+        // The births, and the clocks of sessions, were merged when the requests came in, so the commit timestamp is
         // above each.
         let time = match &body {
             Body::Write(Write { operations, .. })
@@ -499,7 +501,7 @@ impl Stamper {
             }
             _ => clock.now().await?,
         };
-        let stamp = Stamp { time, node: *node };
+        let stamp = CommitTimestamp { time, node: *node };
         let entry =
             Entry { stamp, range: group.range(), epoch: group.epoch(), keyspace: *keyspace, body };
         let done = group

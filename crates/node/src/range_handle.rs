@@ -10,7 +10,7 @@ use latitude_consensus::{Group, LogPosition, ReadError, Role};
 use latitude_directory::RangeRecord;
 use latitude_probe::{Mark, Plant};
 use latitude_rpc::pb::v1::{self, Proof};
-use latitude_types::{Error, MissingQuorum, NodeId, RangeId, Reason, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Reason, Timestamp};
 use tokio::task::AbortHandle;
 
 use crate::closing::Closing;
@@ -108,9 +108,12 @@ impl RangeHandle {
     /// `stands`: where the read's session stands, which this node's clock has merged. Then every entry stamped
     /// up to there must be applied, also one that is under way and that no read index covers: the session would
     /// stand above it without having seen it (pitfall B6).
-    pub(crate) fn strict_read_barrier(&self, stands: Stamp) -> BoxFuture<'_, Result<Proof, Error>> {
+    pub(crate) fn strict_read_barrier(
+        &self,
+        stands: CommitTimestamp,
+    ) -> BoxFuture<'_, Result<Proof, Error>> {
         async move {
-            // Stamps rise in a log: what is to come is above what is applied.
+            // Commit timestamps rise in a log: what is to come is above what is applied.
             let (_, applied) = self.group.applied_position();
             if self.answers_at_once() {
                 return Ok(Proof::ReadIndex);
@@ -149,7 +152,7 @@ impl RangeHandle {
     /// holds and nothing stamped up to there can come any more: neither from this leader, which has settled all
     /// it had stamped, nor from a later one, for a quorum has heard from this one's clock when it was there.
     /// `None`: a time must be closed.
-    async fn settled_under_lease(&self, stands: Stamp) -> Result<Option<u64>, Error> {
+    async fn settled_under_lease(&self, stands: CommitTimestamp) -> Result<Option<u64>, Error> {
         let token = self.group.leadership().token;
         let section = self.proposer.section().await?;
         let index = self.leases.read_index(&self.group, Some(stands.time)).await;
@@ -170,8 +173,8 @@ impl RangeHandle {
         self.group.applied(index).await.map_err(|error| self.read_error(error))
     }
 
-    /// Closes a time that is above every stamp given in the range so far (INV-4): a replica that has applied the log
-    /// up to the position has every entry stamped up to the time, for ever.
+    /// Closes a time that is above every commit timestamp given in the range so far (INV-4): a replica that has applied
+    /// the log up to the position has every entry stamped up to the time, for ever.
     ///
     /// The time is taken first, between two entries of this leader's. The round that follows shows that a
     /// quorum has heard from this leadership when its clock was there, so that every later leader stamps

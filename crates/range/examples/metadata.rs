@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The code is that of a node, but the time is simulated: twenty minutes pass in less than one. It fails if a
-//! counter keeps more than an integer, a stamp and what is not yet stable.
+//! counter keeps more than an integer, a commit timestamp and what is not yet stable.
 //!
 //!     cargo run --release -p latitude-range --example metadata [counter] [set] [overlay]
 
@@ -24,8 +24,8 @@ use latitude_storage::key::base::{RowKind, decode};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, Scan, View, key};
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    Positions, RangeId, Stamp, Timestamp,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, Positions, RangeId, Timestamp,
 };
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
@@ -166,7 +166,7 @@ impl Site {
 
     fn apply(&mut self, body: Body) -> Result<()> {
         self.now_ms += 1;
-        let stamp = Stamp { time: Timestamp::from_ms(self.now_ms), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(self.now_ms), node: NodeId(1) };
         let entry = Entry { stamp, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body };
         let mut staged = Staged::new(&self.engine);
         self.range.apply(&Entry::decode(&entry.encode())?, &mut staged)?;
@@ -279,7 +279,7 @@ fn stable(meta: &RangeMeta) -> Positions {
 /// The nth local write, of a session that has read what others wrote: it names what the session saw of each
 /// origin, and the entry that admitted its own one.
 fn delta(n: u64, at_ms: u64, name: &str, op: Op) -> Delta {
-    let admitted = Stamp { time: Timestamp::from_ms(BEGIN_MS + 1), node: NodeId(1) };
+    let admitted = CommitTimestamp { time: Timestamp::from_ms(BEGIN_MS + 1), node: NodeId(1) };
     let mut past = Past::default();
     for origin in 1..=ORIGINS {
         past.seen.raise(NodeId(origin), Timestamp::from_ms(at_ms - 2 - u64::from(origin)));

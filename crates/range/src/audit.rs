@@ -6,8 +6,8 @@
 //!                        └─▶ snapshot ─▶ row, row, row ─▶ Auditor ─▶ Audited { checksum, rows, keys }
 //! ```
 //!
-//! Included: metadata (span, epoch, origins and how far each is folded, last stamp, marks of dropped
-//! records), the answers to log writes, values with their stamps, versions and live ids, records of deleted
+//! Included: metadata (span, epoch, origins and how far each is folded, last commit timestamp, marks of dropped
+//! records), the answers to log writes, values with their commit timestamps, versions and live ids, records of deleted
 //! keys, and the ids beside keys. Not included, because healthy replicas would then look damaged
 //! (pitfall 25): the dependencies of values (pasts), which a node may trim by its own knowledge; and
 //! everything outside the base: unfolded deltas, watermarks, closed times, the applied position.
@@ -123,8 +123,8 @@ mod tests {
     use latitude_crdt::Content;
     use latitude_storage::key::{base, local};
     use latitude_types::{
-        ClientId, Epoch, Key, KeySpan, KeyspaceId, NodeId, OperationId, OperationKind, Stamp,
-        Timestamp, WriteTime,
+        ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, NodeId, OperationId,
+        OperationKind, Timestamp, WriteTime,
     };
 
     use super::*;
@@ -132,8 +132,8 @@ mod tests {
 
     const KEYSPACE: KeyspaceId = KeyspaceId(16);
 
-    fn stamp(ms: u64) -> Stamp {
-        Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
+    fn stamp(ms: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
     fn past() -> Past {

@@ -12,7 +12,8 @@
 use bytes::Bytes;
 use latitude_crdt::{Op, Write};
 use latitude_types::{
-    Key, KeyspaceId, Level, NodeId, OperationId, Past, RangeId, Stamp, Timestamp, WriteTime,
+    CommitTimestamp, Key, KeyspaceId, Level, NodeId, OperationId, Past, RangeId, Timestamp,
+    WriteTime,
 };
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,8 +35,8 @@ pub struct Delta {
     pub position: Timestamp,
     /// The range that held the key at that node and time. After a split the key decides where it is folded.
     pub range: RangeId,
-    /// m: the stamp that made the node an origin of that range.
-    pub admitted: Stamp,
+    /// m: the commit timestamp that made the node an origin of that range.
+    pub admitted: CommitTimestamp,
     /// The keyspace of the key.
     pub keyspace: KeyspaceId,
     /// The key.
@@ -91,7 +92,7 @@ impl Delta {
     /// # Errors
     /// [`DecodeError`] for damage, and for an unknown version.
     pub fn key_of(bytes: &[u8]) -> Result<(KeyspaceId, &[u8]), DecodeError> {
-        type Head<'a> = (u8, NodeId, Timestamp, RangeId, Stamp, KeyspaceId, &'a [u8]);
+        type Head<'a> = (u8, NodeId, Timestamp, RangeId, CommitTimestamp, KeyspaceId, &'a [u8]);
         let what = "delta";
         match postcard::from_bytes::<Head<'_>>(checked(bytes)?) {
             Ok((VERSION, .., keyspace, key)) => Ok((keyspace, key)),
@@ -138,12 +139,16 @@ mod tests {
             kind: OperationKind::Local,
         };
         let mut past = Past::default();
-        past.add_log(RangeId(4), Epoch(1), Stamp { time: Timestamp::from_ms(3), node: NodeId(1) });
+        past.add_log(
+            RangeId(4),
+            Epoch(1),
+            CommitTimestamp { time: Timestamp::from_ms(3), node: NodeId(1) },
+        );
         Delta {
             origin: NodeId(2),
             position: Timestamp::from_ms(9),
             range: RangeId(4),
-            admitted: Stamp { time: Timestamp::from_ms(1), node: NodeId(1) },
+            admitted: CommitTimestamp { time: Timestamp::from_ms(1), node: NodeId(1) },
             keyspace: KeyspaceId(16),
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
@@ -170,7 +175,7 @@ mod tests {
     #[test]
     fn its_time_is_its_birth() {
         assert!(delta().time().time < delta().position);
-        let log = Stamp { time: Timestamp::from_ms(5), node: NodeId(1) };
+        let log = CommitTimestamp { time: Timestamp::from_ms(5), node: NodeId(1) };
         assert!(WriteTime::of_log_write(log, 0) > delta().time(), "at equal times the log wins");
     }
 

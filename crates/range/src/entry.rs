@@ -1,4 +1,4 @@
-//! A log entry: folds and operations under one stamp.
+//! A log entry: folds and operations under one commit timestamp.
 //!
 //! ```text
 //!   ┌─────────┬──────┬───────┬───────┬───────┬──────────┬───────────────────────────┐
@@ -12,8 +12,8 @@
 use bytes::Bytes;
 use latitude_crdt::{Expected, Op};
 use latitude_types::{
-    Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, Past, Positions, RangeId, Stamp,
-    Timestamp,
+    CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, Past, Positions,
+    RangeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +49,8 @@ pub enum EntryKind {
 /// A log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its place in the one total order; above the stamp of every entry before it in this log.
-    pub stamp: Stamp,
+    /// Its place in the one total order; above the commit timestamp of every entry before it in this log.
+    pub stamp: CommitTimestamp,
     /// The range it was proposed in.
     pub range: RangeId,
     /// The range's epoch when it was proposed.
@@ -88,8 +88,8 @@ pub enum Body {
 pub struct Admission {
     /// The node.
     pub node: NodeId,
-    /// The stamp that admitted it.
-    pub stamp: Stamp,
+    /// The commit timestamp that admitted it.
+    pub stamp: CommitTimestamp,
 }
 
 /// Folds and operations, applied in this order in one batch.
@@ -203,7 +203,7 @@ pub struct Extension {
 
 #[derive(Serialize, Deserialize)]
 struct Header {
-    stamp: Stamp,
+    stamp: CommitTimestamp,
     range: RangeId,
     epoch: Epoch,
     keyspace: KeyspaceId,
@@ -322,8 +322,8 @@ impl Entry {
         }
     }
 
-    /// The stamp of an encoded entry, without decoding the rest. A new leader's clock must be above it.
-    pub fn stamp_of(bytes: &[u8]) -> Option<Stamp> {
+    /// The commit timestamp of an encoded entry, without decoding the rest. A new leader's clock must be above it.
+    pub fn stamp_of(bytes: &[u8]) -> Option<CommitTimestamp> {
         match bytes {
             [VERSION, _, rest @ ..] => {
                 Some(postcard::take_from_bytes::<Header>(rest).ok()?.0.stamp)
@@ -358,7 +358,7 @@ mod tests {
             extensions: vec![],
         };
         Entry {
-            stamp: Stamp { time: Timestamp::from_ms(9), node: NodeId(1) },
+            stamp: CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) },
             range: RangeId(4),
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -402,7 +402,7 @@ mod tests {
     /// The bytes of entries that change origins, like those of a write above.
     #[test]
     fn the_layouts_of_changes_of_origins_in_version_1_never_change() {
-        let stamp = Stamp { time: Timestamp::from_ms(7), node: NodeId(2) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(2) };
         let of = Admission { node: NodeId(3), stamp };
         let header = "8080801201040110";
         for (body, kind, rest) in [

@@ -6,8 +6,8 @@ use latitude_fuzz::fuzz;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    Positions, RangeId, Stamp, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,8 +22,8 @@ const KEYSPACE: KeyspaceId = KeyspaceId(16);
 /// The node whose local writes are folded.
 const ORIGIN: NodeId = NodeId(2);
 
-fn stamp(ms: u64) -> Stamp {
-    Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
+fn stamp(ms: u64) -> CommitTimestamp {
+    CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
 }
 
 fn id(sequence: u64, kind: OperationKind) -> OperationId {

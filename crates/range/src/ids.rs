@@ -7,7 +7,7 @@
 //! ```
 //!
 //! There is one window per client, in one row of the base, so that an entry with many operations of one
-//! client writes one row. A window is dropped once the range's last stamp is ten minutes after the newest
+//! client writes one row. A window is dropped once the range's last commit timestamp is ten minutes after the newest
 //! birth in it: from then on apply refuses every id it could hold. The window of a client that continues to
 //! write stays, but whenever it is written it drops the answers to ids that are already refused: a client
 //! that never confirms its answers costs ten minutes of answers, not all of them. What is dropped depends
@@ -166,7 +166,7 @@ impl IdTable {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{NodeId, OperationKind, Stamp, WriteTime};
+    use latitude_types::{CommitTimestamp, NodeId, OperationKind, WriteTime};
     use proptest::prelude::*;
 
     use super::*;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     fn answer(ms: u64) -> Answer {
-        let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         Answer { done: Done::Written { version: WriteTime::of_log_write(stamp, 0) } }
     }
 

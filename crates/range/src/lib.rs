@@ -9,8 +9,8 @@
 //!
 //! The invariants it keeps (`docs/spec.md`, section 2):
 //!
-//! * INV-3: applied stamps strictly rise; an entry whose stamp does not is refused, by every replica
-//!   alike, and has no effect.
+//! * INV-3: applied commit timestamps strictly rise; an entry whose commit timestamp does not is refused, by every
+//!   replica alike, and has no effect.
 //! * INV-8: an operation id takes effect once, at one index.
 //! * INV-9: the base is a function of the log alone: nothing here reads a clock, a random number or
 //!   anything that is not in the log or in the base.

@@ -1,7 +1,9 @@
 //! The metadata of a range, decided by its log. Part of the base, and the same on every replica.
 
 use latitude_crdt::ValueType;
-use latitude_types::{Epoch, KeySpan, KeyspaceId, NodeId, Past, RangeId, Stamp, Timestamp};
+use latitude_types::{
+    CommitTimestamp, Epoch, KeySpan, KeyspaceId, NodeId, Past, RangeId, Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
@@ -29,16 +31,16 @@ pub struct RangeMeta {
     pub value_len_max: u32,
     /// Whether local writes are excluded for ever.
     pub log_only: bool,
-    /// The stamp of the last entry applied; [`Stamp::ZERO`] before the first.
-    pub last_stamp: Stamp,
-    /// Every stamp given in the range is above this: the stamp of the split that made it.
-    pub floor: Stamp,
+    /// The commit timestamp of the last entry applied; [`CommitTimestamp::ZERO`] before the first.
+    pub last_stamp: CommitTimestamp,
+    /// Every commit timestamp given in the range is above this: the commit timestamp of the split that made it.
+    pub floor: CommitTimestamp,
     /// Never set. Stored metadata has a byte for it.
     pub freeze: Option<Timestamp>,
     /// The nodes that accept local writes, and how far each is folded.
     pub origins: Vec<Origin>,
-    /// The largest stamp of a deletion whose record has been dropped.
-    pub gc_stamp: Stamp,
+    /// The largest commit timestamp of a deletion whose record has been dropped.
+    pub gc_stamp: CommitTimestamp,
     /// The dependencies of those deletions.
     pub gc_past: Past,
     /// Determines which entry kinds may be proposed.
@@ -52,8 +54,8 @@ pub struct Origin {
     pub node: NodeId,
     /// Its state.
     pub state: OriginState,
-    /// The stamp that admitted it: its first possible position.
-    pub admitted: Stamp,
+    /// The commit timestamp that admitted it: its first possible position.
+    pub admitted: CommitTimestamp,
     /// Every delta of it up to here is in the base.
     pub folded: Timestamp,
     /// For a sealed or lost origin: it has no delta above this position.
@@ -79,8 +81,8 @@ impl Origin {
         Admission { node: self.node, stamp: self.admitted }
     }
 
-    /// The stamp that admitted it, and its state.
-    pub fn stands(&self) -> (Stamp, OriginState) {
+    /// The commit timestamp that admitted it, and its state.
+    pub fn stands(&self) -> (CommitTimestamp, OriginState) {
         (self.admitted, self.state)
     }
 
@@ -107,11 +109,11 @@ impl RangeMeta {
             value_type: ValueType::Register,
             value_len_max,
             log_only,
-            last_stamp: Stamp::ZERO,
-            floor: Stamp::ZERO,
+            last_stamp: CommitTimestamp::ZERO,
+            floor: CommitTimestamp::ZERO,
             freeze: None,
             origins: Vec::new(),
-            gc_stamp: Stamp::ZERO,
+            gc_stamp: CommitTimestamp::ZERO,
             gc_past: Past::default(),
             feature_level: FEATURE_LEVEL,
         }
@@ -119,7 +121,7 @@ impl RangeMeta {
 
     /// Whether a split created the range.
     pub fn is_child(&self) -> bool {
-        self.floor > Stamp::ZERO
+        self.floor > CommitTimestamp::ZERO
     }
 
     /// Whether the two ranges share a key.
@@ -147,7 +149,7 @@ mod tests {
     fn the_layout_of_version_1_never_changes() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp = Stamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let hex: String = meta.encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
     }

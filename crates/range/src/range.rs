@@ -6,7 +6,7 @@ use latitude_crdt::{CONTENT_LEN_MAX, LogPlace};
 use latitude_probe::{Mark, Plant};
 use latitude_storage::{Column, View, key};
 use latitude_types::{
-    Error, NodeId, OperationKind, Past, RangeId, Reason, Stamp, Timestamp, WriteTime,
+    CommitTimestamp, Error, NodeId, OperationKind, Past, RangeId, Reason, Timestamp, WriteTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -85,15 +85,15 @@ pub enum Done {
 /// Why an operation had no effect. The log alone decides this, so every replica refuses the same.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
-    /// The entry's stamp is not above the last one (INV-3): propose again with a new stamp.
+    /// The entry's commit timestamp is not above the last one (INV-3): propose again with a new commit timestamp.
     Restamp,
     /// The key is not in the range at the entry's place in the log.
     Moved,
     /// The entry belongs to another keyspace.
     KeyspaceChanged,
-    /// The id's birth is more than ten minutes before the stamp.
+    /// The id's birth is more than ten minutes before the commit timestamp.
     IdExpired,
-    /// The id's birth is after the stamp.
+    /// The id's birth is after the commit timestamp.
     IdFromFuture,
     /// The client has the answer to this id, which is no longer kept.
     IdRetired,
@@ -204,8 +204,8 @@ impl Range {
         &self.ids
     }
 
-    /// The stamp of the last entry applied.
-    pub fn last_stamp(&self) -> Stamp {
+    /// The commit timestamp of the last entry applied.
+    pub fn last_stamp(&self) -> CommitTimestamp {
         self.meta.last_stamp
     }
 
@@ -286,14 +286,14 @@ impl Range {
         Ok(applied)
     }
 
-    fn place(&self, stamp: Stamp, ordinal: u32) -> Place {
+    fn place(&self, stamp: CommitTimestamp, ordinal: u32) -> Place {
         let RangeMeta { keyspace, value_type, .. } = self.meta;
         Place { keyspace, value_type, at: LogPlace { stamp, ordinal } }
     }
 
-    /// The node may accept local writes from here on, above this stamp. No effect on a node that is an origin
-    /// already, or was one and has stopped.
-    fn admit(&mut self, node: NodeId, stamp: Stamp) {
+    /// The node may accept local writes from here on, above this commit timestamp. No effect on a node that is an
+    /// origin already, or was one and has stopped.
+    fn admit(&mut self, node: NodeId, stamp: CommitTimestamp) {
         if self.meta.log_only {
             return;
         }
@@ -309,9 +309,9 @@ impl Range {
         }
     }
 
-    /// A sealed origin may accept local writes again, above this stamp. All its earlier writes are folded,
+    /// A sealed origin may accept local writes again, above this commit timestamp. All its earlier writes are folded,
     /// and it has accepted none since.
-    fn admit_again(&mut self, of: Admission, stamp: Stamp) {
+    fn admit_again(&mut self, of: Admission, stamp: CommitTimestamp) {
         if let Some(origin) = self.origin_in(of, OriginState::Sealed) {
             let state = OriginState::Active;
             *origin = Origin { state, admitted: stamp, folded: stamp.time, last: None, ..*origin };
@@ -327,7 +327,7 @@ impl Range {
 
     /// The origin has stopped and accepted nothing above `last`. No effect while that is not folded: the base
     /// must have all its deltas before other nodes stop waiting for more.
-    fn sealed(&mut self, of: Admission, last: Timestamp, stamp: Stamp) {
+    fn sealed(&mut self, of: Admission, last: Timestamp, stamp: CommitTimestamp) {
         let Some(origin) = self.origin_in(of, OriginState::Sealing) else { return };
         if last <= origin.folded && last < stamp.time {
             (origin.state, origin.last) = (OriginState::Sealed, Some(last));
@@ -339,7 +339,7 @@ impl Range {
     /// more can follow, and the mark of their streams here would never advance. A node that comes back is
     /// admitted as if for the first time.
     ///
-    /// Must be called in the order of the log, between entries. The stamp does not change.
+    /// Must be called in the order of the log, between entries. The commit timestamp does not change.
     ///
     /// # Errors
     /// As [`Range::apply`].
@@ -364,7 +364,7 @@ impl Range {
         origins.find(|origin| origin.admission() == of && origin.state == state)
     }
 
-    /// Drops what is no longer needed of a part of the range, as its base and the entry's stamp decide.
+    /// Drops what is no longer needed of a part of the range, as its base and the entry's commit timestamp decide.
     fn sweep(&mut self, sweep: &Sweep, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
         let looked = sweep::look(&self.meta, self.meta.last_stamp.time, sweep, staged)?;
         for change in looked.into_changes() {
@@ -387,7 +387,7 @@ impl Range {
     /// segment that begins above that is skipped as a whole, because the deltas between would be lost.
     fn apply_segment(
         &mut self,
-        stamp: Stamp,
+        stamp: CommitTimestamp,
         segment: &Segment,
         staged: &mut Staged<'_>,
     ) -> Result<(), ApplyError> {
@@ -431,7 +431,7 @@ impl Range {
 
     fn apply_operation(
         &mut self,
-        stamp: Stamp,
+        stamp: CommitTimestamp,
         ordinal: u32,
         operation: &Operation,
         staged: &mut Staged<'_>,
@@ -455,8 +455,8 @@ impl Range {
         // The span decides, not the entry's epoch. The epoch is the state in which the proposer saw the range, and a
         // split may have come in between. But the owner of a key is determined at this place in the log. A
         // write inside the span belongs here even if its proposer saw another span: conditions and ids are checked here
-        // and now, the ids moved together with the keys, and the stamp is above that of the change (INV-3). A refusal
-        // because of the epoch would only reject writes to keys that stayed.
+        // and now, the ids moved together with the keys, and the commit timestamp is above that of the change (INV-3).
+        // A refusal because of the epoch would only reject writes to keys that stayed.
         if !self.meta.span.contains(operation.key.as_bytes()) {
             return Ok(Reply::refused(Refusal::Moved));
         }
@@ -471,7 +471,7 @@ impl Range {
             Err(refusal) => return Ok(Reply::refused(refusal)),
         };
         if operation.op.tells_what_it_found() {
-            // The record of a missing key may have been dropped; such stamps are below the entry's.
+            // The record of a missing key may have been dropped; such commit timestamps are below the entry's.
             follows.join(&self.meta.gc_past);
         }
         self.ids.record(id, operation.answered_below, Answer { done: done.clone() });
@@ -568,7 +568,7 @@ mod tests {
 
     fn entry(ms: u64, operations: Vec<Operation>) -> Entry {
         Entry {
-            stamp: Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
+            stamp: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
             range: RangeId(4),
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),
@@ -590,8 +590,8 @@ mod tests {
         assert_eq!(range.apply(&next, &mut staged), Err(error));
     }
 
-    /// Pitfall B5, first half: a log write wins by its stamp, not by its client's clock; and one that
-    /// was born above its stamp is refused.
+    /// Pitfall B5, first half: a log write wins by its commit timestamp, not by its client's clock; and one that
+    /// was born above its commit timestamp is refused.
     #[test]
     fn b5_a_birth_wins_nothing_in_the_log() {
         let view = one_range();
@@ -666,7 +666,8 @@ mod tests {
         let what_folds = "a delta that is not there";
         for (entry, what) in [(entry(5, vec![extended]), "an extension"), (folding, what_folds)] {
             let mut range = Range::open(RangeId(4), &view).unwrap();
-            range.admit(NodeId(1), Stamp { time: Timestamp::from_ms(2), node: NodeId(1) });
+            range
+                .admit(NodeId(1), CommitTimestamp { time: Timestamp::from_ms(2), node: NodeId(1) });
             let applied = range.apply(&entry, &mut Staged::new(&view));
             assert_eq!(applied, Err(ApplyError::Unsupported(what)));
         }

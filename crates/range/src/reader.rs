@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Value, ValueType};
 use latitude_storage::{Column, Scan, View, key};
-use latitude_types::{Key, KeySpan, OperationId, Past, RangeId, Stamp, Timestamp, WriteTime};
+use latitude_types::{
+    CommitTimestamp, Key, KeySpan, OperationId, Past, RangeId, Timestamp, WriteTime,
+};
 
 use crate::id_rows::ReadIds;
 use crate::merge::into_apply_error;
@@ -53,8 +55,8 @@ pub struct Page {
     pub unfolded: Unfolded,
     /// The dependencies of the rows, including those of deleted keys.
     pub past: Past,
-    /// The largest stamp of an entry that changed one of the rows, including those of deleted keys.
-    pub stamp: Stamp,
+    /// The largest commit timestamp of an entry that changed one of the rows, including those of deleted keys.
+    pub stamp: CommitTimestamp,
 }
 
 /// A key and its value.
@@ -128,7 +130,7 @@ impl<'a> Reader<'a> {
             self.shown.of_key(key).iter().filter(|delta| !is_folded(delta, origins)).peekable();
         let Some(first) = deltas.peek() else { return Ok(row) };
         let (stamp, ordinal) =
-            row.as_ref().map_or((Stamp::ZERO, 0), |row| (row.stamp, row.ordinal));
+            row.as_ref().map_or((CommitTimestamp::ZERO, 0), |row| (row.stamp, row.ordinal));
         let base = row.as_ref().map(ValueRow::state).unwrap_or_default();
         let otherwise = first.time();
         let mut past = row.map(|row| row.past).unwrap_or_default();
@@ -333,7 +335,7 @@ mod tests {
     }
 
     fn row(content: Content) -> Vec<u8> {
-        let (stamp, ordinal) = (Stamp::ZERO, 0);
+        let (stamp, ordinal) = (CommitTimestamp::ZERO, 0);
         let version = WriteTime::of_log_write(stamp, ordinal);
         let (extensions, past) = (Vec::new(), Past::default());
         ValueRow { stamp, ordinal, version, content, extensions, past }.encode()

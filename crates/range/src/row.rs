@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use latitude_crdt::{Content, State, Value, ValueType};
-use latitude_types::{Past, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, Past, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
@@ -13,11 +13,12 @@ const VERSION: u8 = 1;
 /// The ordinal of a row that was last changed by a fold.
 pub const FOLDED: u32 = u32::MAX;
 
-/// A key's row. A deleted key keeps one, with its stamp and dependencies, until no old write can bring it back.
+/// A key's row. A deleted key keeps one, with its commit timestamp and dependencies, until no old write can bring it
+/// back.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueRow {
-    /// The stamp of the entry that last changed it.
-    pub stamp: Stamp,
+    /// The commit timestamp of the entry that last changed it.
+    pub stamp: CommitTimestamp,
     /// The operation of that entry; [`FOLDED`] if it folded a local write.
     pub ordinal: u32,
     /// The time of the write that won; also the value's version.
@@ -84,7 +85,7 @@ mod tests {
     /// The bytes on disk. If they change, [`VERSION`] must change.
     #[test]
     fn the_layout_of_version_1_never_changes() {
-        let stamp = Stamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let row = ValueRow {
             stamp,
             ordinal: 2,

@@ -41,7 +41,7 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{
-        ClientId, KeyspaceId, Level, NodeId, OperationId, OperationKind, Stamp, Timestamp,
+        ClientId, CommitTimestamp, KeyspaceId, Level, NodeId, OperationId, OperationKind, Timestamp,
     };
 
     use super::*;
@@ -62,7 +62,7 @@ mod tests {
 
     /// Applies an entry from its bytes, to a range that is opened from its rows.
     fn apply(store: &MemoryEngine, range: RangeId, ms: u64, body: Body) -> Applied {
-        let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         let entry = Entry { stamp, range, epoch: Epoch(1), keyspace: KeyspaceId::FIRST_USER, body };
         let entry = Entry::decode(&entry.encode()).unwrap().under(MEMBERS_AT);
         let mut staged = Staged::new(store);

@@ -8,12 +8,12 @@
 //!
 //! A sweep is an entry of the log, so that every replica drops the same at the same place (INV-9). It is
 //! bounded, because a key may have very many ids. [`Horizon`] decides what may be dropped, from the entry's
-//! stamp and how far the origins are folded there.
+//! commit timestamp and how far the origins are folded there.
 //!
 //! Ids and records of deleted keys are dropped independently: an id says that no copy of its write may have
 //! an effect, a record says what was deleted and when. Neither depends on the other.
 //!
-//! A sweep never changes the stamp of a row, nor its version or value. No read at any level can notice it,
+//! A sweep never changes the commit timestamp of a row, nor its version or value. No read at any level can notice it,
 //! except by the version of a key that does not exist, which no client is told.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use latitude_crdt::Horizon;
 use latitude_storage::key::base::{self, RowKind};
 use latitude_types::{
-    Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Past, Positions, Stamp, Timestamp,
+    CommitTimestamp, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Past, Positions, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub struct Looked {
 /// What must stay for now of the rows that were swept.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Kept {
-    /// Once every origin is folded up to here, and the last stamp is there, something more may be dropped.
+    /// Once every origin is folded up to here, and the last commit timestamp is there, something more may be dropped.
     pub due: Option<Timestamp>,
     /// For each origin the least position in the dependencies: once it is stable, something more may be dropped.
     pub seen: BTreeMap<NodeId, Timestamp>,
@@ -72,7 +72,7 @@ pub(crate) enum Change {
     /// No copy of the operation can arrive any more.
     Id { row: Vec<u8> },
     /// No write that is older than the deletion can arrive any more.
-    Deleted { row: Vec<u8>, stamp: Stamp, past: Past },
+    Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Past },
     /// The same row, with fewer dependencies.
     Shortened { row: Vec<u8>, value: Vec<u8> },
 }
@@ -120,11 +120,11 @@ impl Kept {
     }
 }
 
-/// The horizon of a range, if its last stamp has this time.
+/// The horizon of a range, if its last commit timestamp has this time.
 fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
     // Everything of a sealed origin is folded, and nothing more can come.
     let origins = meta.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
-    let last = Stamp { time: now, ..meta.last_stamp };
+    let last = CommitTimestamp { time: now, ..meta.last_stamp };
     Horizon::new(last, origins.map(|origin| origin.folded))
 }
 

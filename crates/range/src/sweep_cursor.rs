@@ -10,7 +10,9 @@
 //!
 //! A range without writes is swept until nothing is left to drop, and then never again.
 
-use latitude_types::{KeySpan, NodeId, OPERATION_ID_LIFETIME, Positions, Stamp, Timestamp};
+use latitude_types::{
+    CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, Positions, Timestamp,
+};
 
 use crate::meta::{Origin, OriginState};
 use crate::sweep::{Kept, Looked, Sweep};
@@ -45,8 +47,8 @@ pub struct SweepCursor {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Pass {
-    /// The last stamp when it began: it may have missed anything stamped later.
-    saw: Stamp,
+    /// The last commit timestamp when it began: it may have missed anything stamped later.
+    saw: CommitTimestamp,
     kept: Kept,
     rest: KeySpan,
     ids_from: Option<Timestamp>,
@@ -54,7 +56,7 @@ struct Pass {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Whole {
-    saw: Stamp,
+    saw: CommitTimestamp,
     kept: Kept,
 }
 
@@ -72,7 +74,7 @@ impl SweepCursor {
     pub fn next(
         &mut self,
         now: Timestamp,
-        last_stamp: Stamp,
+        last_stamp: CommitTimestamp,
         origins: &[Origin],
         stable: &Positions,
     ) -> Sweeping {
@@ -125,11 +127,11 @@ impl SweepCursor {
     fn is_worth_a_pass(
         &self,
         now: Timestamp,
-        last_stamp: Stamp,
+        last_stamp: CommitTimestamp,
         origins: &[Origin],
         stable: &Positions,
     ) -> bool {
-        let Some(whole) = &self.whole else { return last_stamp > Stamp::ZERO };
+        let Some(whole) = &self.whole else { return last_stamp > CommitTimestamp::ZERO };
         let folded = waited_for(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
         let is_due = whole.kept.due.is_some_and(|due| due <= folded);
         let is_stable = |(node, position): (&NodeId, &Timestamp)| *position <= stable.of(*node);
@@ -178,12 +180,18 @@ mod tests {
         Timestamp::from_ms(minutes * 60_000)
     }
 
-    fn stamp(minutes: u64) -> Stamp {
-        Stamp { time: at(minutes), node: NodeId(1) }
+    fn stamp(minutes: u64) -> CommitTimestamp {
+        CommitTimestamp { time: at(minutes), node: NodeId(1) }
     }
 
     fn origin(node: u32, state: OriginState, folded: u64) -> Origin {
-        Origin { node: NodeId(node), state, admitted: Stamp::ZERO, folded: at(folded), last: None }
+        Origin {
+            node: NodeId(node),
+            state,
+            admitted: CommitTimestamp::ZERO,
+            folded: at(folded),
+            last: None,
+        }
     }
 
     fn kept(due: Option<u64>) -> Kept {

@@ -15,8 +15,8 @@ use latitude_range::{
     ValueRow, Write,
 };
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    Positions, RangeId, Stamp, Timestamp, WriteTime, Writer,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime, Writer,
 };
 use proptest::prelude::*;
 
@@ -57,7 +57,7 @@ fn expected() -> impl Strategy<Value = Expected> {
         (0u8..4).prop_map(|value| Expected::Value(Bytes::from(vec![value]))),
         (0u64..30, 0u32..3).prop_map(|(at, ordinal)| {
             Expected::Version(WriteTime::of_log_write(
-                Stamp { time: minute(at), node: NodeId(1) },
+                CommitTimestamp { time: minute(at), node: NodeId(1) },
                 ordinal,
             ))
         }),
@@ -91,7 +91,7 @@ fn log_operation() -> impl Strategy<Value = Operation> {
     )
 }
 
-/// A log whose stamps mostly rise, over an hour. Some of its entries are refused completely.
+/// A log whose commit timestamps mostly rise, over an hour. Some of its entries are refused completely.
 fn log() -> impl Strategy<Value = Vec<Entry>> {
     let keyspace = prop_oneof![9 => Just(KEYSPACE), 1 => Just(KeyspaceId(17))];
     let step = prop_oneof![8 => 0u64..4, 1 => Just(15)];
@@ -105,7 +105,7 @@ fn log() -> impl Strategy<Value = Vec<Entry>> {
             .map(|(step, back, node, keyspace, operations)| {
                 now += step;
                 Entry {
-                    stamp: Stamp { time: minute(now - back), node: NodeId(node) },
+                    stamp: CommitTimestamp { time: minute(now - back), node: NodeId(node) },
                     range: RANGE,
                     epoch: Epoch(1),
                     keyspace,
@@ -306,7 +306,7 @@ fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap
             extensions: Vec::new(),
         };
         log.push(Entry {
-            stamp: Stamp { time, node: NodeId(1) },
+            stamp: CommitTimestamp { time, node: NodeId(1) },
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KEYSPACE,
@@ -408,8 +408,8 @@ fn node() -> impl Strategy<Value = NodeId> {
     any::<u32>().prop_map(NodeId)
 }
 
-fn stamp() -> impl Strategy<Value = Stamp> {
-    (timestamp(), node()).prop_map(|(time, node)| Stamp { time, node })
+fn stamp() -> impl Strategy<Value = CommitTimestamp> {
+    (timestamp(), node()).prop_map(|(time, node)| CommitTimestamp { time, node })
 }
 
 fn client() -> impl Strategy<Value = ClientId> {

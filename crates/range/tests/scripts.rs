@@ -28,11 +28,12 @@
 //! An operation is `[id] put key=value` or `[id] delete key`, `add key=5` of a counter, `insert key=x` or `remove
 //! key=x` of a set; then in any order `named=c1/7,c2/1` (ids of local writes), `if absent`, `if value=1`, `if
 //! version=10@1#0` (which make it conditional), `need=2:40` (own writes at node 2 up to 40), `birth=` (default: the
-//! stamp's time) and `below=` (the client has its answers to all sequences below it; default 0). An id is `c1/7`:
-//! client and sequence. Without one the operation has an id that is never retried, and whose client is not shown.
+//! commit timestamp's time) and `below=` (the client has its answers to all sequences below it; default 0). An id is
+//! `c1/7`: client and sequence. Without one the operation has an id that is never retried, and whose client is not
+//! shown.
 //!
-//! A time is `7` (ms), `7s`, `7m`, and `7m.1` is the next instant after `7m`. A version is the stamp and the place in
-//! the entry: `10@1#0`.
+//! A time is `7` (ms), `7s`, `7m`, and `7m.1` is the next instant after `7m`. A version is the commit timestamp and the
+//! place in the entry: `10@1#0`.
 //!
 //! At the end of every script its entries are applied again in batches of every size, each on a new
 //! replica: base and replies must be the same (INV-9).
@@ -54,8 +55,8 @@ use latitude_range::{
 };
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    Positions, RangeId, Stamp, Timestamp, WriteTime, Writer,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime, Writer,
 };
 
 use crate::replica::{Logged, Replica};
@@ -152,7 +153,7 @@ impl Script {
             let of_name = |value_type: &ValueType| value_type.to_string() == name;
             meta.value_type = ValueType::ALL.into_iter().find(of_name).ok_or("which type?")?;
         }
-        meta.floor = args.take_key("floor").map_or(Ok(Stamp::ZERO), parse_stamp)?;
+        meta.floor = args.take_key("floor").map_or(Ok(CommitTimestamp::ZERO), parse_stamp)?;
         let neighbours = args.take_key("neighbours").unwrap_or_default().split_whitespace();
         let neighbours = neighbours
             .map(|word| match word.split_once('/') {
@@ -244,13 +245,13 @@ impl Script {
         let mut origins = self.replica.range().meta().origins.iter();
         let holds = origins.find(|origin| origin.node == node).map(|origin| origin.admitted);
         let named = args.take_key("at").map(parse_stamp).transpose()?;
-        Ok(Admission { node, stamp: named.or(holds).unwrap_or(Stamp::ZERO) })
+        Ok(Admission { node, stamp: named.or(holds).unwrap_or(CommitTimestamp::ZERO) })
     }
 
     fn local(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
         let origin = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
         let position = parse_time(args.next_pos().ok_or("at which position?")?)?;
-        let stamp = Stamp { time: position, node: origin };
+        let stamp = CommitTimestamp { time: position, node: origin };
         let taken = self.parse_operation(args.next_pos().ok_or("what?")?, stamp)?;
         let mut past = Past::default();
         // Its session has seen a write that another node accepted a millisecond before.
@@ -259,7 +260,7 @@ impl Script {
             origin,
             position,
             range: self.meta.id,
-            admitted: Stamp::ZERO,
+            admitted: CommitTimestamp::ZERO,
             keyspace: self.meta.keyspace,
             key: taken.key,
             op: taken.op,
@@ -352,7 +353,7 @@ impl Script {
             }
         }
         let RangeMeta { gc_stamp, gc_past, .. } = self.replica.range().meta();
-        if *gc_stamp > Stamp::ZERO {
+        if *gc_stamp > CommitTimestamp::ZERO {
             writeln!(
                 out,
                 "dropped up to {} follows {}",
@@ -379,7 +380,7 @@ impl Script {
         origins.collect::<Vec<_>>().join(" ")
     }
 
-    fn parse_operation(&mut self, text: &str, stamp: Stamp) -> Result<Operation> {
+    fn parse_operation(&mut self, text: &str, stamp: CommitTimestamp) -> Result<Operation> {
         let mut words = text.split_whitespace().peekable();
         let mut id = OperationId {
             birth: stamp.time,
@@ -576,9 +577,9 @@ fn parse_time(text: &str) -> Result<Timestamp> {
     Ok(Timestamp(Timestamp::from_ms(ms).0 + counter.parse::<u64>()?))
 }
 
-fn parse_stamp(text: &str) -> Result<Stamp> {
+fn parse_stamp(text: &str) -> Result<CommitTimestamp> {
     let (time, node) = text.split_once('@').unwrap_or((text, "1"));
-    Ok(Stamp { time: parse_time(time)?, node: NodeId(node.parse()?) })
+    Ok(CommitTimestamp { time: parse_time(time)?, node: NodeId(node.parse()?) })
 }
 
 fn parse_expected(text: &str) -> Result<Expected> {
@@ -602,13 +603,13 @@ fn show_time(time: Timestamp) -> String {
     if time.counter() == 0 { ms } else { format!("{ms}.{}", time.counter()) }
 }
 
-fn show_stamp(stamp: Stamp) -> String {
+fn show_stamp(stamp: CommitTimestamp) -> String {
     format!("{}@{}", show_time(stamp.time), stamp.node.0)
 }
 
 fn show_version(version: WriteTime) -> String {
     let Writer::Node(node) = version.writer else { return version.to_string() };
-    format!("{}#{}", show_stamp(Stamp { time: version.time, node }), version.sequence)
+    format!("{}#{}", show_stamp(CommitTimestamp { time: version.time, node }), version.sequence)
 }
 
 fn show_past(past: &Past) -> String {

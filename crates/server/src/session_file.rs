@@ -185,7 +185,9 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     use latitude_consistency::Token;
-    use latitude_types::{ClusterId, ClusterIdentity, Epoch, NodeId, RangeId, Stamp, Timestamp};
+    use latitude_types::{
+        ClusterId, ClusterIdentity, CommitTimestamp, Epoch, NodeId, RangeId, Timestamp,
+    };
 
     use super::*;
     use crate::exit::Exit;
@@ -194,7 +196,7 @@ mod tests {
     /// A session that has met an entry of this range.
     fn met(range: u64) -> Session {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
-        let stamp = Stamp { time: Timestamp::from_ms(1000 + range), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(1000 + range), node: NodeId(1) };
         token.meet_entry(RangeId(range), Epoch(1), stamp);
         Session::from_token(&to_base64(&token.encode())).unwrap()
     }

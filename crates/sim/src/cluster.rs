@@ -26,7 +26,7 @@ use latitude_rpc::net::{Net, channel};
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_storage::View;
 use latitude_storage::memory::MemoryDisk;
-use latitude_types::{Error, Key, RangeId, Reason, Stamp, StoreId, Timestamp, WriteTime};
+use latitude_types::{CommitTimestamp, Error, Key, RangeId, Reason, StoreId, Timestamp, WriteTime};
 use program::{CrashPoint, Failure, NextReadMode, OpenEngine, Program, RunningNode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -547,7 +547,7 @@ impl Cluster {
 
     /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
     /// timestamp.
-    pub(crate) fn folded(&self) -> Vec<(WriteTime, Key, Content, Stamp)> {
+    pub(crate) fn folded(&self) -> Vec<(WriteTime, Key, Content, CommitTimestamp)> {
         self.invariants.winners()
     }
 

@@ -91,7 +91,7 @@ impl Freshness {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{NodeId, Stamp, Timestamp};
+    use latitude_types::{CommitTimestamp, NodeId, Timestamp};
 
     use super::*;
 
@@ -99,7 +99,7 @@ mod tests {
     fn a_read_that_misses_what_was_acknowledged_before_its_bound_is_a_violation() {
         let ms = Duration::from_millis;
         let version = |ms| {
-            let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
             WriteTime::of_log_write(stamp, 0)
         };
         let freshness = Freshness::default();
@@ -122,7 +122,7 @@ mod tests {
     fn a_key_may_be_absent_once_a_delete_can_have_removed_the_last_value() {
         let ms = Duration::from_millis;
         let version = |ms| {
-            let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
             WriteTime::of_log_write(stamp, 0)
         };
         let freshness = Freshness::default();

@@ -53,7 +53,7 @@ use latitude_consensus::inspect::{self, EntryId};
 use latitude_node::LocalMarks;
 use latitude_range::{Content, RangeMeta};
 use latitude_storage::{Batch, Column, View, Write, key};
-use latitude_types::{Key, NodeId, RangeId, Stamp, Timestamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime};
 
 pub(crate) use replicas::{difference, ranges};
 use stretches::Wanted;
@@ -339,7 +339,7 @@ impl Invariants {
 
     /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
     /// timestamp.
-    pub(crate) fn winners(&self) -> Vec<(WriteTime, Key, Content, Stamp)> {
+    pub(crate) fn winners(&self) -> Vec<(WriteTime, Key, Content, CommitTimestamp)> {
         let inner = self.lock();
         // The rows show only what is left after an entry; the replay also has what the same entry replaced.
         let seen = inner.folds.winners();

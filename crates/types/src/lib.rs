@@ -27,4 +27,4 @@ pub use level::{Level, ParseLevelError};
 pub use operation_id::{OPERATION_ID_LIFETIME, OperationId, OperationKind, WriteTime, Writer};
 pub use past::{PAST_RANGES_MAX, Past, Positions};
 pub use rate::{Allowance, Rate};
-pub use time::{Stamp, Timestamp};
+pub use time::{CommitTimestamp, Timestamp};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClientId, NodeId, Stamp, Timestamp};
+use crate::{ClientId, CommitTimestamp, NodeId, Timestamp};
 
 /// How long after its birth a write may be retried. Later copies are refused, so that ids need not be stored forever.
 pub const OPERATION_ID_LIFETIME: Duration = Duration::from_secs(600);
@@ -72,7 +72,7 @@ pub enum Writer {
 /// The order of fields is the order of comparison: time, log above local, node or client, sequence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct WriteTime {
-    /// A log write's stamp, a local write's birth.
+    /// A log write's commit timestamp, a local write's birth.
     pub time: Timestamp,
     /// The writer.
     pub writer: Writer,
@@ -81,8 +81,8 @@ pub struct WriteTime {
 }
 
 impl WriteTime {
-    /// The time of a log write: the stamp of its entry and its index in it.
-    pub fn of_log_write(stamp: Stamp, ordinal: u32) -> Self {
+    /// The time of a log write: the commit timestamp of its entry and its index in it.
+    pub fn of_log_write(stamp: CommitTimestamp, ordinal: u32) -> Self {
         Self { time: stamp.time, writer: Writer::Node(stamp.node), sequence: u64::from(ordinal) }
     }
 
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn at_equal_times_the_log_wins_over_a_local_write() {
         let time = Timestamp::from_ms(7);
-        let log = WriteTime::of_log_write(Stamp { time, node: NodeId(1) }, 0);
+        let log = WriteTime::of_log_write(CommitTimestamp { time, node: NodeId(1) }, 0);
         let local =
             WriteTime { time, writer: Writer::Client(ClientId([0xff; 16])), sequence: u64::MAX };
         assert!(log > local);
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_later_place_in_the_same_entry_wins() {
-        let stamp = Stamp { time: Timestamp::from_ms(7), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(1) };
         assert!(WriteTime::of_log_write(stamp, 1) > WriteTime::of_log_write(stamp, 0));
     }
 }

@@ -1,4 +1,4 @@
-//! The causal dependencies of an operation: positions in the streams of local writes, and log stamps.
+//! The causal dependencies of an operation: positions in the streams of local writes, and log commit timestamps.
 //!
 //! ```text
 //!   Past ─┬─ seen: {node: position} + floor           local writes
@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, NodeId, RangeId, Stamp, Timestamp};
+use crate::{CommitTimestamp, Epoch, NodeId, RangeId, Timestamp};
 
 /// The number of ranges that a past names exactly.
 pub const PAST_RANGES_MAX: usize = 16;
@@ -78,16 +78,17 @@ impl Positions {
 pub struct Past {
     /// Local writes.
     pub seen: Positions,
-    /// Log entries named exactly: range, epoch and stamp; sorted by range; each stamp above the floor.
-    pub log: Vec<(RangeId, Epoch, Stamp)>,
+    /// Log entries named exactly: range, epoch and commit timestamp; sorted by range; each commit timestamp above the
+    /// floor.
+    pub log: Vec<(RangeId, Epoch, CommitTimestamp)>,
     /// Log entries of every other range.
-    pub log_floor: Stamp,
+    pub log_floor: CommitTimestamp,
 }
 
 impl Past {
-    /// Adds an entry of a range's log. The stamp must be that of an entry that was seen: any other may block
+    /// Adds an entry of a range's log. The commit timestamp must be that of an entry that was seen: any other may block
     /// readers forever.
-    pub fn add_log(&mut self, range: RangeId, epoch: Epoch, stamp: Stamp) {
+    pub fn add_log(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
         self.note_log(range, epoch, stamp);
         self.trim_log();
     }
@@ -107,32 +108,33 @@ impl Past {
     pub fn forget_stable(
         &mut self,
         stable: &Positions,
-        is_applied: impl Fn(RangeId, Epoch, Stamp) -> bool,
+        is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
         self.seen.drop_up_to(stable);
         self.log.retain(|(range, epoch, stamp)| !is_applied(*range, *epoch, *stamp));
     }
 
-    /// The largest stamp that it contains.
-    pub fn log_highest(&self) -> Stamp {
-        self.log.iter().map(|(_, _, stamp)| *stamp).fold(self.log_floor, Stamp::max)
+    /// The largest commit timestamp that it contains.
+    pub fn log_highest(&self) -> CommitTimestamp {
+        self.log.iter().map(|(_, _, stamp)| *stamp).fold(self.log_floor, CommitTimestamp::max)
     }
 
-    fn note_log(&mut self, range: RangeId, epoch: Epoch, stamp: Stamp) {
+    fn note_log(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
         if stamp <= self.log_floor {
             return;
         }
         match self.log.binary_search_by_key(&range, |(range, _, _)| *range) {
             Ok(at) => {
                 let (_, known_epoch, known) = &mut self.log[at];
-                // A range's epoch rises with its stamps, so the larger stamp has the later epoch.
+                // A range's epoch rises with its commit timestamps, so the larger commit timestamp has the later epoch.
                 (*known, *known_epoch) = (*known, *known_epoch).max((stamp, epoch));
             }
             Err(at) => self.log.insert(at, (range, epoch, stamp)),
         }
     }
 
-    /// Replaces the lowest stamps by the floor. With the highest ones, every reader would wait for the present.
+    /// Replaces the lowest commit timestamps by the floor. With the highest ones, every reader would wait for the
+    /// present.
     fn trim_log(&mut self) {
         if self.log.len() > PAST_RANGES_MAX {
             let mut stamps: Vec<_> = self.log.iter().map(|(_, _, stamp)| *stamp).collect();
@@ -158,13 +160,13 @@ mod tests {
         })
     }
 
-    /// Stamps of a few ranges collide; stamps of many ranges exceed the limit.
+    /// Stamps of a few ranges collide; commit timestamps of many ranges exceed the limit.
     fn pasts() -> impl Strategy<Value = Past> {
         let entry = (1u64..24, 1u32..3, 1u64..200, 1u32..4);
         (positions(), prop::collection::vec(entry, 0..40)).prop_map(|(seen, entries)| {
             let mut past = Past { seen, ..Past::default() };
             for (range, epoch, time, node) in entries {
-                let stamp = Stamp { time: Timestamp(time), node: NodeId(node) };
+                let stamp = CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
                 past.add_log(RangeId(range), Epoch(epoch), stamp);
             }
             past
@@ -177,8 +179,8 @@ mod tests {
         joined
     }
 
-    /// The stamp that a past demands of a range.
-    fn demand(past: &Past, range: RangeId) -> Stamp {
+    /// The commit timestamp that a past demands of a range.
+    fn demand(past: &Past, range: RangeId) -> CommitTimestamp {
         let exact = past.log.iter().find(|(known, _, _)| *known == range);
         exact.map_or(past.log_floor, |(_, _, stamp)| *stamp)
     }
@@ -223,12 +225,12 @@ mod tests {
         }
     }
 
-    /// Pitfall B15: with the highest stamps in the floor, every later reader would wait for the present.
+    /// Pitfall B15: with the highest commit timestamps in the floor, every later reader would wait for the present.
     #[test]
     fn the_lowest_stamps_go_into_the_floor() {
         let mut past = Past::default();
         for range in 1..=20 {
-            let stamp = Stamp { time: Timestamp(100 + range), node: NodeId(1) };
+            let stamp = CommitTimestamp { time: Timestamp(100 + range), node: NodeId(1) };
             past.add_log(RangeId(range), Epoch(1), stamp);
         }
         assert_eq!(past.log_floor.time, Timestamp(104));

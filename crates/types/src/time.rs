@@ -87,27 +87,27 @@ impl fmt::Debug for Timestamp {
 }
 
 /// The place of a log entry in the total order over all ranges: its time, then the node that stamped it. A
-/// node uses a time only once over all its ranges, so no two entries have the same stamp.
+/// node uses a time only once over all its ranges, so no two entries have the same commit timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct CommitTimestamp {
     /// The leader's clock when it stamped the entry.
     pub time: Timestamp,
     /// The leader's node.
     pub node: NodeId,
 }
 
-impl Stamp {
-    /// Below every stamp.
+impl CommitTimestamp {
+    /// Below every commit timestamp.
     pub const ZERO: Self = Self { time: Timestamp::ZERO, node: NodeId(0) };
 }
 
-impl fmt::Display for Stamp {
+impl fmt::Display for CommitTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.time, self.node)
     }
 }
 
-impl fmt::Debug for Stamp {
+impl fmt::Debug for CommitTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }

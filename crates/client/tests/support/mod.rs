@@ -20,7 +20,7 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::{Latitude, LatitudeServer};
 use latitude_rpc::{error_to_pb, status_from_error};
-use latitude_types::{ClusterId, Epoch, LeaderHint, Stamp, Timestamp};
+use latitude_types::{ClusterId, CommitTimestamp, Epoch, LeaderHint, Timestamp};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -382,7 +382,7 @@ fn token_after(command: &v1::Command, clock: Timestamp, node: u32) -> Bytes {
         [] => Token::new(CLUSTER),
         bytes => Token::decode_for(bytes, CLUSTER).expect("the client sends tokens as it got them"),
     };
-    let stamp = Stamp { time: clock, node: NodeId(node) };
+    let stamp = CommitTimestamp { time: clock, node: NodeId(node) };
     token.meet_entry(RangeId(command.range_id), Epoch(command.range_epoch), stamp);
     token.encode().into()
 }

@@ -269,7 +269,7 @@ async fn a_damaged_entry_is_noticed_when_it_is_read_and_when_the_log_is_opened()
 #[tokio::test]
 async fn the_largest_stamp_is_known_again_after_reopening() {
     let stamped = |index, ms| {
-        let stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         let body = Body::Write(Write::default());
         let (range, epoch, keyspace) = (RANGE, Epoch(1), KeyspaceId::DEFAULT);
         let proposal = Proposal(RangeEntry { stamp, range, epoch, keyspace, body }.encode());
@@ -277,7 +277,7 @@ async fn the_largest_stamp_is_known_again_after_reopening() {
     };
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
-    assert_eq!(log.stamp_max(), Stamp::ZERO);
+    assert_eq!(log.stamp_max(), CommitTimestamp::ZERO);
     let (low, first) = stamped(0, 5);
     let (high, second) = stamped(1, 9);
     append(&mut log, [first, second, entry(1, 2, LARGE)]).await;

@@ -16,13 +16,14 @@ use crate::wire;
 /// Most of it is also in the rows, and must be the same there. The header allows a check before any row arrives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
-    /// The range, its epoch and span, last stamp, floor, origins, marks of dropped records, and feature level.
+    /// The range, its epoch and span, last commit timestamp, floor, origins, marks of dropped records, and feature
+    /// level.
     pub(crate) meta: RangeMeta,
     /// The last entry applied.
     pub(crate) last: LogId,
     /// The configuration at that time.
     pub(crate) membership: StoredMembership,
-    /// A time known to be closed at that time, above what the last stamp closes by itself.
+    /// A time known to be closed at that time, above what the last commit timestamp closes by itself.
     pub(crate) closed: Option<ClosedTime>,
 }
 
@@ -118,7 +119,7 @@ impl Header {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{Generation, KeySpan, KeyspaceId, NodeId, ReplicaId, Stamp};
+    use latitude_types::{CommitTimestamp, Generation, KeySpan, KeyspaceId, NodeId, ReplicaId};
 
     use super::*;
     use crate::types::{LeaderId, Membership};
@@ -127,7 +128,7 @@ mod tests {
         let replica = |node| ReplicaId { node: NodeId(node), generation: Generation(1) };
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp = Stamp { time: Timestamp::from_ms(9), node: NodeId(1) };
+        meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
         let id = |index| LogId { leader_id: LeaderId { term: 3, node_id: replica(2) }, index };
         let membership = Membership::new_with_defaults(vec![[replica(1), replica(2)].into()], []);
         let membership = StoredMembership::new(Some(id(7)), membership);

@@ -20,8 +20,8 @@ use latitude_range::{
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{
-    ClientId, Epoch, Generation, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, ReplicaId, Stamp, Timestamp,
+    ClientId, CommitTimestamp, Epoch, Generation, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Past, Positions, RangeId, ReplicaId, Timestamp,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -514,11 +514,11 @@ impl Cluster {
         }
     }
 
-    /// An entry that puts a value, with the next stamp.
-    pub(crate) fn entry(&self, key: &str, value: &str) -> (Stamp, Bytes) {
+    /// An entry that puts a value, with the next commit timestamp.
+    pub(crate) fn entry(&self, key: &str, value: &str) -> (CommitTimestamp, Bytes) {
         let mut clock = self.clock.lock().expect("no panic holds it");
         *clock += 1;
-        let stamp = Stamp { time: Timestamp::from_ms(*clock), node: NodeId(1) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(*clock), node: NodeId(1) };
         let operation = Operation {
             id: OperationId {
                 birth: stamp.time,
@@ -545,7 +545,7 @@ impl Cluster {
         (stamp, entry.encode())
     }
 
-    /// An audit entry, with the next stamp.
+    /// An audit entry, with the next commit timestamp.
     pub(crate) fn audit_entry(&self) -> Bytes {
         let (stamp, _) = self.entry("k", "never proposed");
         let body = Body::Audit(Audit { format: AUDIT_FORMAT });

@@ -16,9 +16,9 @@ pub struct State {
     /// `None` before the first write. For a register: the time of the write that won. For every other type:
     /// the largest time of all merged writes, whether or not they still have an effect.
     ///
-    /// The time of a log write is its stamp and index, that of a local write its birth, wherever its copies are merged.
-    /// So the version does not depend on folds or on the order of merges. Only a register's version identifies the
-    /// content: a late add with an earlier birth changes a counter or a set, but not its version.
+    /// The time of a log write is its commit timestamp and index, that of a local write its birth, wherever its copies
+    /// are merged. So the version does not depend on folds or on the order of merges. Only a register's version
+    /// identifies the content: a late add with an earlier birth changes a counter or a set, but not its version.
     pub version: Option<WriteTime>,
     /// The key's content.
     pub content: Content,

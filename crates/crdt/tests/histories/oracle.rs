@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Op, State, ValueType};
-use latitude_types::{OperationId, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 
 use crate::world::{Delta, Entry, Remover, World, Wrong, name_if_adding};
 
 /// Everything that happened to the key, in one order: first the log, then what is not folded.
 enum Event<'a> {
     Local(&'a Delta),
-    Log(Stamp, OperationId, &'a Op, &'a [OperationId]),
+    Log(CommitTimestamp, OperationId, &'a Op, &'a [OperationId]),
 }
 
 pub(crate) fn judge_the_end(world: &World) -> Result<(), Wrong> {

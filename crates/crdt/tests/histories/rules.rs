@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use latitude_crdt::{
     Content, Element, Fate, Horizon, Ids, LogPlace, MergeError, Outcome, State, ValueType, Write,
 };
-use latitude_types::{ClientId, OperationId, OperationKind, Stamp, Timestamp};
+use latitude_types::{ClientId, CommitTimestamp, OperationId, OperationKind, Timestamp};
 
 use crate::world::{Delta, Entry, NODES};
 
@@ -38,10 +38,10 @@ pub(crate) struct Base {
     pub(crate) state: State,
     pub(crate) ids: BTreeMap<OperationId, Fate>,
     pub(crate) folded: [Timestamp; NODES],
-    last_stamp: Stamp,
+    last_stamp: CommitTimestamp,
     /// Whether a deleted key's record, and with it the version, was ever dropped.
     pub(crate) dropped: bool,
-    row_stamp: Stamp,
+    row_stamp: CommitTimestamp,
 }
 
 /// The table of ids under the given rules.

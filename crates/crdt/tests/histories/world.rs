@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use latitude_crdt::{Fate, Op, State, Transient, ValueType, Write};
-use latitude_types::{ClientId, NodeId, OperationId, OperationKind, Stamp, Timestamp};
+use latitude_types::{ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp};
 
 use crate::oracle;
 use crate::rules::{Base, Rules};
@@ -59,8 +59,8 @@ impl Delta {
 /// An entry of the log: a fold or a log write.
 #[derive(Clone, Debug)]
 pub(crate) enum Entry {
-    Fold { stamp: Stamp, origin: usize, to: Timestamp, deltas: Vec<Delta> },
-    Write { stamp: Stamp, id: OperationId, op: Op, named: Vec<OperationId> },
+    Fold { stamp: CommitTimestamp, origin: usize, to: Timestamp, deltas: Vec<Delta> },
+    Write { stamp: CommitTimestamp, id: OperationId, op: Op, named: Vec<OperationId> },
 }
 
 impl Entry {
@@ -239,9 +239,9 @@ impl World {
     }
 
     /// In this model a leader applies the whole log before it proposes.
-    fn lead(&mut self, leader: usize) -> Stamp {
+    fn lead(&mut self, leader: usize) -> CommitTimestamp {
         self.apply(leader, self.log.len());
-        Stamp { time: self.tick(), node: NodeId(leader as u32 + 1) }
+        CommitTimestamp { time: self.tick(), node: NodeId(leader as u32 + 1) }
     }
 
     fn fold(&mut self, leader: usize, origin: usize, share: u8) {

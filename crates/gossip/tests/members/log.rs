@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use latitude_types::{NodeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, Timestamp};
 
 /// An entry.
 pub(crate) enum Entry {
@@ -36,7 +36,7 @@ pub(crate) struct Origin {
 #[derive(Clone, Default)]
 pub(crate) struct State {
     /// The commit timestamp of the last entry that has one.
-    pub(crate) stamp: Stamp,
+    pub(crate) stamp: CommitTimestamp,
     pub(crate) members: Rc<BTreeSet<NodeId>>,
     /// The index of the entry that named the members.
     pub(crate) members_at: usize,
@@ -82,7 +82,7 @@ impl Log {
 
     /// Appends an entry, which is committed at once. Membership entries have no commit timestamp; those of other
     /// entries rise.
-    pub(crate) fn append(&mut self, entry: Entry, stamp: Stamp) -> usize {
+    pub(crate) fn append(&mut self, entry: Entry, stamp: CommitTimestamp) -> usize {
         let mut state = self.0.last().cloned().unwrap_or_default();
         let index = self.0.len();
         if !matches!(entry, Entry::Members(_)) {

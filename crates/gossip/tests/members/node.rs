@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_gossip::{Applied, Followers, Frontier, Members, Visible, Watermarks};
-use latitude_types::{NodeId, Past, Positions, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, Past, Positions, RangeId, Timestamp};
 
 use crate::log::{State, Takes};
 
@@ -30,7 +30,7 @@ pub(crate) struct Noted {
     pub(crate) shown: Positions,
     /// W.
     held: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
-    pub(crate) logs: BTreeMap<RangeId, Stamp>,
+    pub(crate) logs: BTreeMap<RangeId, CommitTimestamp>,
 }
 
 /// A replica of a range.
@@ -129,7 +129,7 @@ impl Node {
     }
 
     /// Notes durably what it may report from now on.
-    pub(crate) fn note(&mut self, states: impl Fn(RangeId, usize) -> Stamp) {
+    pub(crate) fn note(&mut self, states: impl Fn(RangeId, usize) -> CommitTimestamp) {
         for origin in self.marks.origins() {
             self.noted.shown.raise(origin, self.visible.of(origin));
         }
@@ -182,7 +182,12 @@ impl Node {
     }
 
     /// Whether a session that names nothing is served here, by a replica that may serve.
-    pub(crate) fn has_unsaid(&self, here: NodeId, range: RangeId, applied: Stamp) -> bool {
+    pub(crate) fn has_unsaid(
+        &self,
+        here: NodeId,
+        range: RangeId,
+        applied: CommitTimestamp,
+    ) -> bool {
         let told = self.noted.logs.get(&range).copied().unwrap_or_default();
         applied >= told
             && self.visible.unreadable(here, Some(range), &self.unsaid(), &self.marks).is_none()

@@ -6,7 +6,7 @@ mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_types::{NodeId, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -75,7 +75,7 @@ struct Range {
     writes: BTreeMap<NodeId, BTreeMap<Timestamp, usize>>,
     admitted: BTreeMap<NodeId, usize>,
     /// The largest commit timestamp that some node has reported as applied by every replica.
-    by_all: Stamp,
+    by_all: CommitTimestamp,
 }
 
 impl World {
@@ -105,7 +105,7 @@ impl World {
         }
         let leader = *members.first().expect("there are three");
         let mut log = Log::default();
-        log.append(Entry::Members(members.clone()), Stamp::ZERO);
+        log.append(Entry::Members(members.clone()), CommitTimestamp::ZERO);
         self.ranges.push(Range {
             id,
             log_only,
@@ -115,7 +115,7 @@ impl World {
             records: vec![members.clone()],
             writes: BTreeMap::new(),
             admitted: BTreeMap::new(),
-            by_all: Stamp::ZERO,
+            by_all: CommitTimestamp::ZERO,
         });
         let at = self.ranges.len() - 1;
         for node in &members {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use latitude_consistency::{Demand, closed_up_to, demand};
 use latitude_directory::{Directory, RangeRecord};
-use latitude_types::{Epoch, KeySpan, Past, RangeId, Stamp};
+use latitude_types::{CommitTimestamp, Epoch, KeySpan, Past, RangeId};
 
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
 
 /// The replicas here that do not have yet what `past` follows of the logs.
 pub(crate) fn unmet_logs(shared: &Shared, past: &Past) -> Vec<RangeHandle> {
-    if past.log.is_empty() && past.log_floor == Stamp::ZERO {
+    if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
     }
     Logs::here(shared).unmet(past).collect()
@@ -55,13 +55,15 @@ impl<'a> Logs<'a> {
             Some(record) => !self.is_in_parent(record),
             None => false,
         };
-        if past.log_floor == Stamp::ZERO && past.log.iter().all(|(range, ..)| is_placed(*range)) {
+        if past.log_floor == CommitTimestamp::ZERO
+            && past.log.iter().all(|(range, ..)| is_placed(*range))
+        {
             let here = past
                 .log
                 .iter()
                 .filter_map(move |(range, _, stamp)| Some((shared.range(*range)?, *stamp)));
             let unmet = here.filter(|(handle, stamp)| {
-                !has_logs(handle, Demand { own: *stamp, floor: Stamp::ZERO })
+                !has_logs(handle, Demand { own: *stamp, floor: CommitTimestamp::ZERO })
             });
             return Box::new(unmet.map(|(handle, _)| handle));
         }
@@ -91,9 +93,11 @@ impl<'a> Logs<'a> {
 pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
     let told = shared.local().logs_told().into_iter();
     let told = told.filter_map(|(range, told)| Some((shared.range(range)?, told)));
-    told.filter(|(handle, told)| !has_logs(handle, Demand { own: *told, floor: Stamp::ZERO }))
-        .map(|(handle, _)| handle)
-        .collect()
+    told.filter(|(handle, told)| {
+        !has_logs(handle, Demand { own: *told, floor: CommitTimestamp::ZERO })
+    })
+    .map(|(handle, _)| handle)
+    .collect()
 }
 
 /// Whether a replica has what is demanded of its log and knows that nothing else can come below.

@@ -17,7 +17,7 @@ use latitude_directory::Directory;
 use latitude_gossip::{Applied, Members};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{NodeId, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::Local;
 use super::standing::Standing;
@@ -26,11 +26,11 @@ use super::standing::Standing;
 #[derive(Default)]
 pub(super) struct Logs {
     /// Of the ranges here, as noted; with the number of the noting.
-    noted: BTreeMap<RangeId, (u64, Stamp)>,
+    noted: BTreeMap<RangeId, (u64, CommitTimestamp)>,
     /// How often something was noted.
     number: u64,
     /// An earlier life has told that these logs are applied so far, and they are not here yet.
-    behind: BTreeMap<RangeId, Stamp>,
+    behind: BTreeMap<RangeId, CommitTimestamp>,
     /// What was told.
     told: Applied,
     by_all: Arc<AppliedByAll>,
@@ -40,11 +40,11 @@ pub(super) struct Logs {
 
 /// What the replicas of each range here have all applied of its log.
 #[derive(Default)]
-pub(crate) struct AppliedByAll(BTreeMap<RangeId, Stamp>);
+pub(crate) struct AppliedByAll(BTreeMap<RangeId, CommitTimestamp>);
 
 impl AppliedByAll {
-    /// Whether every replica of a range has applied its log up to this stamp.
-    pub(crate) fn have(&self, range: RangeId, at: Stamp) -> bool {
+    /// Whether every replica of a range has applied its log up to this commit timestamp.
+    pub(crate) fn have(&self, range: RangeId, at: CommitTimestamp) -> bool {
         self.0.get(&range).is_some_and(|stamp| at <= *stamp)
     }
 }
@@ -63,8 +63,8 @@ impl Logs {
     /// What is to be noted, when so much is applied here.
     pub(super) fn news(
         &mut self,
-        mut applied: BTreeMap<RangeId, Stamp>,
-    ) -> BTreeMap<RangeId, Stamp> {
+        mut applied: BTreeMap<RangeId, CommitTimestamp>,
+    ) -> BTreeMap<RangeId, CommitTimestamp> {
         let Self { noted, behind, .. } = self;
         behind.retain(|range, told| applied.get(range).is_none_or(|applied| applied < told));
         applied.retain(|range, applied| {
@@ -76,7 +76,7 @@ impl Logs {
     }
 
     /// It is noted.
-    pub(super) fn noted(&mut self, news: BTreeMap<RangeId, Stamp>) {
+    pub(super) fn noted(&mut self, news: BTreeMap<RangeId, CommitTimestamp>) {
         if news.is_empty() {
             return;
         }
@@ -122,18 +122,18 @@ impl Logs {
 impl Local {
     /// How far the log of a range must be applied before a session is served, because an earlier life of this node has
     /// told that it is.
-    pub(crate) fn log_told(&self, range: RangeId) -> Stamp {
+    pub(crate) fn log_told(&self, range: RangeId) -> CommitTimestamp {
         self.state().standing.logs.behind.get(&range).copied().unwrap_or_default()
     }
 
     /// The same of all ranges in which it is not known to be.
-    pub(super) fn logs_told(&self) -> Vec<(RangeId, Stamp)> {
+    pub(super) fn logs_told(&self) -> Vec<(RangeId, CommitTimestamp)> {
         let state = self.state();
         state.standing.logs.behind.iter().map(|(range, told)| (*range, *told)).collect()
     }
 
     /// The nodes known to have a range's log up to here on disk, and applied. This one has.
-    pub(crate) fn have_applied(&self, range: RangeId, at: Stamp) -> Vec<NodeId> {
+    pub(crate) fn have_applied(&self, range: RangeId, at: CommitTimestamp) -> Vec<NodeId> {
         let mut nodes = BTreeSet::from([self.inner.node]);
         nodes.extend(self.state().standing.logs.told.have(range, at));
         nodes.into_iter().collect()
@@ -154,7 +154,7 @@ impl Local {
     pub(super) fn hear_applied(&self, from: NodeId, logs: &[pb::AppliedLog]) {
         let mut state = self.state();
         for log in logs {
-            let stamp = Stamp { time: Timestamp(log.time), node: NodeId(log.node) };
+            let stamp = CommitTimestamp { time: Timestamp(log.time), node: NodeId(log.node) };
             state.standing.logs.told.hear(RangeId(log.range_id), from, stamp);
             state.standing.logs.conclude_again();
         }
@@ -173,7 +173,7 @@ impl Local {
             return (after, Vec::new());
         }
         let news = ranges.iter().filter_map(|range| {
-            let (number, Stamp { time, node }) = *noted.get(range)?;
+            let (number, CommitTimestamp { time, node }) = *noted.get(range)?;
             let log = pb::AppliedLog { range_id: range.0, time: time.0, node: node.0 };
             (number > after).then_some(log)
         });
@@ -182,22 +182,22 @@ impl Local {
 }
 
 /// Adds what is to be noted to a batch.
-pub(super) fn write(batch: &mut Batch, news: &BTreeMap<RangeId, Stamp>) {
+pub(super) fn write(batch: &mut Batch, news: &BTreeMap<RangeId, CommitTimestamp>) {
     for (range, applied) in news {
         batch.put(Column::Node, key::node::applied(*range), encode(*applied));
     }
 }
 
 /// Its time and its node, 8 and 4 bytes, big-endian.
-fn encode(Stamp { time, node }: Stamp) -> Vec<u8> {
+fn encode(CommitTimestamp { time, node }: CommitTimestamp) -> Vec<u8> {
     time.0.to_be_bytes().into_iter().chain(node.0.to_be_bytes()).collect()
 }
 
-fn decode(row: &[u8]) -> Result<Stamp, String> {
+fn decode(row: &[u8]) -> Result<CommitTimestamp, String> {
     let stamp = row.split_first_chunk::<8>().and_then(|(time, node)| {
         let node = <[u8; 4]>::try_from(node).ok()?;
         let time = Timestamp(u64::from_be_bytes(*time));
-        Some(Stamp { time, node: NodeId(u32::from_be_bytes(node)) })
+        Some(CommitTimestamp { time, node: NodeId(u32::from_be_bytes(node)) })
     });
     stamp.ok_or_else(|| "a stamp of the wrong length".into())
 }
@@ -208,11 +208,11 @@ mod tests {
 
     const RANGE: RangeId = RangeId(4);
 
-    fn stamp(at: u64) -> Stamp {
-        Stamp { time: Timestamp(at), node: NodeId(3) }
+    fn stamp(at: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(at), node: NodeId(3) }
     }
 
-    fn applied(at: u64) -> BTreeMap<RangeId, Stamp> {
+    fn applied(at: u64) -> BTreeMap<RangeId, CommitTimestamp> {
         BTreeMap::from([(RANGE, stamp(at))])
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use latitude_range::{Admission, Origin, OriginState};
 use latitude_rpc::pb::peer as pb;
-use latitude_types::{Error, NodeId, RangeId, Reason, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Error, NodeId, RangeId, Reason, Timestamp};
 use tokio::time::sleep;
 
 use super::Local;
@@ -29,12 +29,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Origins that have stopped, by range and node: under which admission, and above which position they took nothing.
 #[derive(Default)]
-pub(super) struct Stopped(BTreeMap<(RangeId, NodeId), (Stamp, Timestamp)>);
+pub(super) struct Stopped(BTreeMap<(RangeId, NodeId), (CommitTimestamp, Timestamp)>);
 
 impl Stopped {
     /// A range's origins stand like this: what was said of them may be of no more use.
     pub(super) fn retain(&mut self, range: RangeId, origins: &[Origin]) {
-        let is_over = |node: NodeId, admitted: Stamp| {
+        let is_over = |node: NodeId, admitted: CommitTimestamp| {
             origins.iter().any(|origin| {
                 let is_done = origin.admitted == admitted && origin.state > OriginState::Sealing;
                 origin.node == node && (is_done || origin.admitted > admitted)
@@ -161,7 +161,7 @@ impl Local {
             let range = RangeId(word.range_id);
             let Some(origins) = folded.get(&range) else { continue };
             let (time, node) = (Timestamp(word.admitted), NodeId(word.admitted_by));
-            let of = Admission { node: origin, stamp: Stamp { time, node } };
+            let of = Admission { node: origin, stamp: CommitTimestamp { time, node } };
             stopped.learn(range, of, Timestamp(word.at));
             // It may be over already.
             stopped.retain(range, origins);

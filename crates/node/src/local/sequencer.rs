@@ -10,7 +10,7 @@ use latitude_probe::{Mark, Plant};
 use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{
-    Error, Key, KeyspaceId, Level, OperationId, Past, RangeId, Reason, Stamp, Timestamp,
+    CommitTimestamp, Error, Key, KeyspaceId, Level, OperationId, Past, RangeId, Reason, Timestamp,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ const SLOWED_MAX: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(crate) range: RangeId,
-    pub(crate) admitted: Stamp,
+    pub(crate) admitted: CommitTimestamp,
     pub(crate) keyspace: KeyspaceId,
     pub(crate) key: Key,
     pub(crate) op: Op,
@@ -43,7 +43,7 @@ pub(crate) struct Taken {
     /// The origin that took it first, as far as is known here, and its position there.
     pub(crate) delta: (latitude_types::NodeId, Timestamp),
     /// The entry that admitted that origin.
-    pub(crate) admitted: Stamp,
+    pub(crate) admitted: CommitTimestamp,
     /// The id was known: nothing was written.
     pub(crate) duplicate: bool,
 }

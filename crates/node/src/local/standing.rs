@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use latitude_gossip::{Members, Spans, Told};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{Error, KeyspaceId, NodeId, Positions, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Error, KeyspaceId, NodeId, Positions, RangeId, Timestamp};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -180,7 +180,7 @@ impl Local {
     }
 
     /// Notes what is new, and tells it from then on.
-    async fn note(&self, logs: BTreeMap<RangeId, Stamp>) -> Result<(), Error> {
+    async fn note(&self, logs: BTreeMap<RangeId, CommitTimestamp>) -> Result<(), Error> {
         let (shown, risen, logs, batch) = {
             let mut state = self.state();
             let state = &mut *state;

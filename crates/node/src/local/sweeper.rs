@@ -172,7 +172,7 @@ fn look(
     Reader::new(handle.id(), &*snapshot)?.look(now, sweep)
 }
 
-/// A time that is below every later stamp. A node at rest gives none, so its clock alone would stand still.
+/// A time that is below every later commit timestamp. A node at rest gives none, so its clock alone would stand still.
 fn now(shared: &Shared) -> Timestamp {
     let clock = shared.clock.hybrid();
     clock.peek().max(Timestamp::from_unix_ms(clock.physical_us() / 1000))

@@ -8,8 +8,8 @@ use latitude_consensus::{Committer, FlushInline, Origins};
 use latitude_range::{Delta, Op, Origin, OriginState};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    RangeId, Stamp, Timestamp,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, RangeId, Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -49,14 +49,14 @@ pub(super) fn origins(range: RangeId, folded: &[(NodeId, u64)]) -> Arc<Origins> 
     let origin = |(node, folded): &(NodeId, u64)| Origin {
         node: *node,
         state: OriginState::Active,
-        admitted: Stamp::ZERO,
+        admitted: CommitTimestamp::ZERO,
         folded: Timestamp(*folded),
         last: None,
     };
     let at = folded.iter().map(|(_, folded)| folded).sum();
     Arc::new(Origins {
         at,
-        stamp: Stamp::ZERO,
+        stamp: CommitTimestamp::ZERO,
         keyspace: keyspace(range),
         span: KeySpan::all(),
         epoch: Epoch(1),
@@ -70,7 +70,7 @@ pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
         origin,
         position: Timestamp(position),
         range,
-        admitted: Stamp::ZERO,
+        admitted: CommitTimestamp::ZERO,
         keyspace: keyspace(range),
         key: Key::new(b"k").expect("it is short"),
         op: Op::Put { value: Bytes::from_static(b"v") },

@@ -3,7 +3,7 @@
 use latitude_consistency::Token;
 use latitude_fuzz::fuzz;
 use latitude_rpc::ToWire;
-use latitude_types::{ClusterId, KEY_LEN_MAX, NodeId, Stamp, Timestamp};
+use latitude_types::{ClusterId, CommitTimestamp, KEY_LEN_MAX, NodeId, Timestamp};
 use prost::Message;
 use v1::command::Operation as Wire;
 
@@ -14,7 +14,11 @@ const CLUSTER: ClusterIdentity = ClusterIdentity { id: ClusterId([1; 16]), incar
 
 fn commands() -> Vec<Vec<u8>> {
     let mut token = Token::new(CLUSTER);
-    token.meet_entry(RangeId(7), Epoch(1), Stamp { time: Timestamp::from_ms(9), node: NodeId(1) });
+    token.meet_entry(
+        RangeId(7),
+        Epoch(1),
+        CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) },
+    );
     let id =
         v1::OperationId { birth: 1, client: vec![7; 16].into(), sequence: 2, answered_below: 1 };
     let scan =

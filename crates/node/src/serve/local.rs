@@ -8,8 +8,8 @@ use latitude_range::{Done, Op, Origin, OriginState, RangeMeta, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, Past, RangeId, Reason, Stamp,
-    Timestamp, WriteTime,
+    CommitTimestamp, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, Past, RangeId,
+    Reason, Timestamp, WriteTime,
 };
 use tokio::time::Instant;
 
@@ -26,8 +26,8 @@ const NAMED_MAX: usize = 100_000;
 /// What a local write finds in the base and the overlay.
 struct Found {
     epoch: Epoch,
-    /// The last stamp of the base.
-    base: Stamp,
+    /// The last commit timestamp of the base.
+    base: CommitTimestamp,
     /// A copy of the write is folded.
     in_base: bool,
     /// The version of a register, if it was read.
@@ -37,8 +37,8 @@ struct Found {
 }
 
 impl Found {
-    /// A write of a register ends nothing and always has room. If it was born after the last stamp, no copy of it is
-    /// folded: a fold is stamped above the positions of its writes, and these are above their births.
+    /// A write of a register ends nothing and always has room. If it was born after the last commit timestamp, no copy
+    /// of it is folded: a fold is stamped above the positions of its writes, and these are above their births.
     fn without_reading(meta: &RangeMeta, key: &Key, birth: Timestamp) -> Option<Self> {
         let is_new = meta.value_type == ValueType::Register
             && birth > meta.last_stamp.time

@@ -6,7 +6,7 @@ use latitude_consensus::Base;
 use latitude_consistency::Token;
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
-use latitude_types::{Epoch, Error, Past, Positions, RangeId, Reason, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Epoch, Error, Past, Positions, RangeId, Reason, Timestamp};
 use tokio::time::timeout_at;
 
 use super::{Answer, Serving, internal};
@@ -54,7 +54,7 @@ pub(super) enum Standing {
 impl Serving<'_> {
     /// A linearizable read: after it arrived a quorum confirms, or the lease shows, that no other node leads.
     pub(super) async fn strict_read(&self) -> Result<Answer, Error> {
-        let stands = self.request.session.as_ref().map_or(Stamp::ZERO, Token::stood);
+        let stands = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
         let barrier = self.handle.strict_read_barrier(stands);
         let proof = match timeout_at(self.give_up_at(), barrier).await {
             Ok(proof) => proof?,
@@ -87,7 +87,8 @@ impl Serving<'_> {
         if !self.request.routing_key().is_in(&meta.span) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
-        let mut met = Met { range, epoch: meta.epoch, stamps: Stamp::ZERO, past: Past::default() };
+        let mut met =
+            Met { range, epoch: meta.epoch, stamps: CommitTimestamp::ZERO, past: Past::default() };
         // What is not there follows the deletions that have been forgotten (pitfalls 16a, B14); and so does what is
         // there, if it was written after one of them.
         met.dropped(meta.gc_stamp, &meta.gc_past);
@@ -116,7 +117,7 @@ impl Serving<'_> {
                 return Err(Error::new(Reason::Internal, "a write was planned as a read"));
             }
         };
-        let stood = self.request.session.as_ref().map_or(Stamp::ZERO, Token::stood);
+        let stood = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
         let stands_at = stood.max(meta.last_stamp);
         if let Some(session) = &mut session {
             match proven.standing {
@@ -157,7 +158,7 @@ impl Serving<'_> {
 pub(super) struct Met {
     range: RangeId,
     epoch: Epoch,
-    stamps: Stamp,
+    stamps: CommitTimestamp,
     past: Past,
 }
 
@@ -167,7 +168,7 @@ impl Met {
         self.past.join(&row.past);
     }
 
-    fn dropped(&mut self, stamp: Stamp, past: &Past) {
+    fn dropped(&mut self, stamp: CommitTimestamp, past: &Past) {
         self.stamps = self.stamps.max(stamp);
         self.past.join(past);
     }

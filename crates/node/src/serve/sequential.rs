@@ -14,7 +14,7 @@ use std::time::Duration;
 use latitude_consistency::{Known, SequentialRead, Token, closed_up_to, staleness};
 use latitude_probe::{Mark, Plant};
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Reason, Stamp};
+use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::read::Proven;
@@ -129,7 +129,7 @@ impl Serving<'_> {
         let max_offset = in_step.then(|| clock.max_offset());
         let staleness = staleness(closed, now, last_stamp, clock.physical_us(), max_offset);
         let session = self.request.session.as_ref().filter(|_| !Plant::SessionIgnored.is_on());
-        let stood = session.map_or(Stamp::ZERO, Token::stood);
+        let stood = session.map_or(CommitTimestamp::ZERO, Token::stood);
         let most = self.request.staleness_max;
         match (Known { last_stamp, closed, staleness: age }.sequential_read(stood, most)) {
             SequentialRead::Answer { .. } => {}

@@ -134,7 +134,7 @@ impl Serving<'_> {
 /// Whether an operation ends what its session saw. In the log it does not name it, so all of that must be folded ahead
 /// of it (pitfall B9); a local one names what is here.
 pub(super) fn ends_what_it_saw(value_type: ValueType, op: &Op) -> bool {
-    // A register's delete wins by its stamp, in every order of folds.
+    // A register's delete wins by its commit timestamp, in every order of folds.
     value_type != ValueType::Register
         && matches!(
             op,

@@ -9,8 +9,8 @@ use latitude_range::{
     ScanRequest, Segment, ValueRow, ValueType, Write,
 };
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-    Positions, RangeId, Stamp, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime,
 };
 use proptest::prelude::*;
 
@@ -27,8 +27,8 @@ fn ms(ms: u64) -> Timestamp {
     Timestamp::from_ms(ms)
 }
 
-fn stamp(at: u64) -> Stamp {
-    Stamp { time: ms(at), node: NodeId(1) }
+fn stamp(at: u64) -> CommitTimestamp {
+    CommitTimestamp { time: ms(at), node: NodeId(1) }
 }
 
 fn entry(at: u64, body: Body) -> Entry {
@@ -335,7 +335,7 @@ fn p19_an_operation_is_refused_unless_what_it_needs_is_folded() {
     assert!(replica.apply(&[entry(202, body)]).unwrap()[0].replies[0].result.is_ok());
 }
 
-/// A log write between local ones: its stamp is compared with their births.
+/// A log write between local ones: its commit timestamp is compared with their births.
 #[test]
 fn a_local_write_born_before_a_log_write_loses_to_it_wherever_it_is_folded() {
     let deltas = [delta(1, 110, 109, "a", put(1)), delta(2, 160, 159, "a", put(2))];
@@ -400,7 +400,8 @@ fn a_fold_stays_small_and_takes_turns() {
     assert!(folded.values().all(|count| *count >= 3), "{folded:?}");
 }
 
-/// An origin has no deltas below the stamp that admitted it, and a range without local writes admits no origin.
+/// An origin has no deltas below the commit timestamp that admitted it, and a range without local writes admits no
+/// origin.
 #[test]
 fn an_origin_begins_at_the_stamp_of_its_admission() {
     let mut replica = replica();

@@ -10,7 +10,7 @@ use latitude_range::{
 use latitude_storage::key::base::{RowKind, decode, value_key};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, Scan, View};
-use latitude_types::{Key, KeyspaceId, NodeId, Past, RangeId, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, Past, RangeId, WriteTime};
 
 /// One replica of one range.
 pub(crate) struct Replica {
@@ -43,9 +43,9 @@ impl Replica {
         let mut staged = Staged::new(&engine);
         Range::create(meta, &mut staged);
         let row = ValueRow {
-            stamp: Stamp::ZERO,
+            stamp: CommitTimestamp::ZERO,
             ordinal: 0,
-            version: WriteTime::of_log_write(Stamp::ZERO, 0),
+            version: WriteTime::of_log_write(CommitTimestamp::ZERO, 0),
             content: Content::Plain(Bytes::from_static(b"a neighbour's")),
             extensions: Vec::new(),
             past: Past::default(),

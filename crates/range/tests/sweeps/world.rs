@@ -9,8 +9,9 @@ use latitude_range::{
 };
 use latitude_storage::key::base::RowKind;
 use latitude_types::{
-    ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OPERATION_ID_LIFETIME, OperationId,
-    OperationKind, Past, Positions, RangeId, Stamp, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OPERATION_ID_LIFETIME, OperationId, OperationKind, Past, Positions, RangeId, Timestamp,
+    WriteTime,
 };
 
 use crate::replica::Replica;
@@ -32,7 +33,7 @@ pub(crate) enum Rule {
     WithoutIdle,
     /// Considers only origins.
     WithoutLastStamp,
-    /// Leaves no stamp and no dependencies of dropped rows behind.
+    /// Leaves no commit timestamp and no dependencies of dropped rows behind.
     WithoutMarks,
 }
 
@@ -327,7 +328,7 @@ impl World {
     fn apply(&mut self, at: usize, until: usize) -> Played {
         for at_entry in self.nodes[at].applied..until {
             let entry = self.log[at_entry].clone();
-            // The log of the replica that does not sweep has the same stamps.
+            // The log of the replica that does not sweep has the same commit timestamps.
             let silent = Entry { body: write(vec![], vec![]), ..entry.clone() };
             let node = &mut self.nodes[at];
             let is_sweep = matches!(entry.body, Body::Sweep(_));
@@ -602,7 +603,7 @@ impl World {
     ) -> Played {
         let meta = self.nodes[at].swept.range().meta();
         let (mut stamp, mut past) = match self.rule {
-            Rule::WithoutMarks => (Stamp::ZERO, Past::default()),
+            Rule::WithoutMarks => (CommitTimestamp::ZERO, Past::default()),
             // These drop rows without the range's knowledge, which the reads must show.
             Rule::MinuteEarly | Rule::WithoutIdle | Rule::WithoutLastStamp => return Ok(()),
             Rule::Right => (meta.gc_stamp, meta.gc_past.clone()),
@@ -641,8 +642,8 @@ fn node(at: usize) -> NodeId {
     NodeId(at as u32 + 1)
 }
 
-fn stamp(time: Timestamp) -> Stamp {
-    Stamp { time, node: NodeId(1) }
+fn stamp(time: Timestamp) -> CommitTimestamp {
+    CommitTimestamp { time, node: NodeId(1) }
 }
 
 fn key(name: &str) -> Key {

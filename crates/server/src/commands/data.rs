@@ -469,13 +469,16 @@ pub(super) fn value(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use latitude_types::{NodeId, Stamp, Timestamp};
+    use latitude_types::{CommitTimestamp, NodeId, Timestamp};
 
     use super::*;
     use crate::args::{Ask, Cli, Command};
 
     fn version() -> WriteTime {
-        WriteTime::of_log_write(Stamp { time: Timestamp::from_ms(70), node: NodeId(1) }, 0)
+        WriteTime::of_log_write(
+            CommitTimestamp { time: Timestamp::from_ms(70), node: NodeId(1) },
+            0,
+        )
     }
 
     fn answer<T>(value: T) -> Answer<T> {

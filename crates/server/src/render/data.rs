@@ -230,12 +230,15 @@ pub(super) fn put_bytes(object: &mut Map<String, Json>, name: &str, bytes: &[u8]
 #[cfg(test)]
 mod tests {
     use latitude_client::{Duplicate, Proof, Role};
-    use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Stamp, Timestamp};
+    use latitude_types::{CommitTimestamp, Epoch, KeyspaceId, Level, NodeId, RangeId, Timestamp};
 
     use super::*;
 
     fn version() -> WriteTime {
-        WriteTime::of_log_write(Stamp { time: Timestamp::from_ms(70), node: NodeId(1) }, 3)
+        WriteTime::of_log_write(
+            CommitTimestamp { time: Timestamp::from_ms(70), node: NodeId(1) },
+            3,
+        )
     }
 
     fn value(bytes: &'static [u8]) -> Value {

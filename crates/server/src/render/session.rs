@@ -1,7 +1,7 @@
 //! What a session's token holds, for people and for machines.
 
 use latitude_consistency::Token;
-use latitude_types::{Positions, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Positions, Timestamp};
 use serde_json::{Value as Json, json};
 
 use crate::text::date;
@@ -58,9 +58,9 @@ fn time(time: Timestamp) -> String {
     }
 }
 
-fn stamp(stamp: Stamp) -> String {
+fn stamp(stamp: CommitTimestamp) -> String {
     match stamp {
-        Stamp::ZERO => "nothing".to_string(),
+        CommitTimestamp::ZERO => "nothing".to_string(),
         stamp => format!("{stamp} ({})", date(stamp.time.unix_ms())),
     }
 }
@@ -72,7 +72,7 @@ fn time_json(time: Timestamp) -> Json {
     }
 }
 
-fn stamp_json(stamp: Stamp) -> Json {
+fn stamp_json(stamp: CommitTimestamp) -> Json {
     let mut object = time_json(stamp.time);
     if !object.is_null() {
         object["node"] = json!(stamp.node.0);
@@ -97,7 +97,7 @@ mod tests {
 
     fn token() -> Token {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 2 });
-        let stamp = Stamp { time: Timestamp::from_ms(1000), node: NodeId(2) };
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(1000), node: NodeId(2) };
         token.meet_entry(RangeId(4), Epoch(1), stamp);
         let mut past = Past::default();
         past.seen.raise(NodeId(3), Timestamp::from_ms(900));

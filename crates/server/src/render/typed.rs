@@ -110,12 +110,15 @@ pub fn add_json(form: KeyForm, key: &[u8], outcome: &AddOutcome) -> Json {
 #[cfg(test)]
 mod tests {
     use latitude_client::{Sibling, Siblings};
-    use latitude_types::{NodeId, Stamp, Timestamp, WriteTime};
+    use latitude_types::{CommitTimestamp, NodeId, Timestamp, WriteTime};
 
     use super::*;
 
     fn version() -> WriteTime {
-        WriteTime::of_log_write(Stamp { time: Timestamp::from_ms(70), node: NodeId(1) }, 3)
+        WriteTime::of_log_write(
+            CommitTimestamp { time: Timestamp::from_ms(70), node: NodeId(1) },
+            3,
+        )
     }
 
     fn bytes(text: &'static [u8]) -> Bytes {

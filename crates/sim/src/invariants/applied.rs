@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use latitude_consensus::inspect::EntryId;
 use latitude_range::Entry;
-use latitude_types::{NodeId, RangeId, Stamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId};
 
 use super::logs::Logs;
 use crate::violation::{Check, Violation};
@@ -19,7 +19,7 @@ pub(crate) struct AppliedEntries {
     /// How far each host has applied each range.
     hosts: BTreeMap<Arc<str>, BTreeMap<RangeId, u64>>,
     /// The commit timestamps of each range's entries, without those that did not rise.
-    stamps: BTreeMap<RangeId, BTreeSet<Stamp>>,
+    stamps: BTreeMap<RangeId, BTreeSet<CommitTimestamp>>,
 }
 
 /// An entry that was applied for the first time.
@@ -119,7 +119,11 @@ impl AppliedEntries {
     }
 
     /// The last commit timestamp of a range at or below `up_to`, of the entries that any host has applied.
-    pub(crate) fn last_stamp(&self, range: RangeId, up_to: Stamp) -> Option<Stamp> {
+    pub(crate) fn last_stamp(
+        &self,
+        range: RangeId,
+        up_to: CommitTimestamp,
+    ) -> Option<CommitTimestamp> {
         self.stamps.get(&range)?.range(..=up_to).next_back().copied()
     }
 

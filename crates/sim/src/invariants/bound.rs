@@ -61,7 +61,7 @@ impl Bounds {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Stamp};
+    use latitude_types::{CommitTimestamp, KeySpan, KeyspaceId, NodeId, RangeId};
 
     use super::*;
 
@@ -69,7 +69,7 @@ mod tests {
     fn a_bound_covers_what_is_applied_only_once_it_is_synced() {
         let host: Arc<str> = "node-1".into();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-        meta.last_stamp = Stamp { time: Timestamp(90), node: NodeId(1) };
+        meta.last_stamp = CommitTimestamp { time: Timestamp(90), node: NodeId(1) };
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::clock_bound(), 100u64.to_be_bytes().to_vec());
         let mut bounds = Bounds::default();

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_types::{RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, RangeId, Timestamp};
 
 use crate::violation::{Check, Violation};
 
@@ -19,7 +19,7 @@ pub(crate) struct Closed {
 #[derive(Default)]
 struct Range {
     /// By index.
-    applied: BTreeMap<u64, Stamp>,
+    applied: BTreeMap<u64, CommitTimestamp>,
     /// By index: the largest time that a receipt gave for it.
     told: BTreeMap<u64, Timestamp>,
 }
@@ -30,7 +30,7 @@ impl Closed {
         &mut self,
         range: RangeId,
         index: u64,
-        stamp: Stamp,
+        stamp: CommitTimestamp,
     ) -> Option<Violation> {
         let about = self.ranges.entry(range).or_default();
         about.applied.insert(index, stamp);
@@ -60,7 +60,12 @@ impl Closed {
     }
 }
 
-fn violation(range: RangeId, index: u64, stamp: Stamp, told: (Timestamp, u64)) -> Violation {
+fn violation(
+    range: RangeId,
+    index: u64,
+    stamp: CommitTimestamp,
+    told: (Timestamp, u64),
+) -> Violation {
     let (time, upto) = told;
     Check::Closed.found(format!(
         "{range} has entry {index} stamped {stamp}, and a receipt said that everything below {time} was among \
@@ -76,8 +81,8 @@ mod tests {
 
     const RANGE: RangeId = RangeId(4);
 
-    fn stamp(ms: u64) -> Stamp {
-        Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
+    fn stamp(ms: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
     #[test]

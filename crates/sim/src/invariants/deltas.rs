@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use latitude_range::{Delta, RangeMeta};
 use latitude_storage::{Batch, Column, View, Write, key};
-use latitude_types::{KeySpan, KeyspaceId, NodeId, OperationId, RangeId, Stamp, Timestamp};
+use latitude_types::{
+    CommitTimestamp, KeySpan, KeyspaceId, NodeId, OperationId, RangeId, Timestamp,
+};
 
 use super::logs::node_of;
 
@@ -45,7 +47,7 @@ pub(crate) struct Base {
     keyspace: KeyspaceId,
     span: KeySpan,
     folded: BTreeMap<NodeId, Timestamp>,
-    pub(crate) last_stamp: Stamp,
+    pub(crate) last_stamp: CommitTimestamp,
 }
 
 impl Base {
@@ -238,7 +240,7 @@ pub(crate) mod tests {
     use bytes::Bytes;
     use latitude_range::Op;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::{ClientId, Key, Level, OperationKind, Past, Stamp};
+    use latitude_types::{ClientId, CommitTimestamp, Key, Level, OperationKind, Past};
 
     use super::*;
 
@@ -249,7 +251,7 @@ pub(crate) mod tests {
             origin: NodeId(origin),
             position: Timestamp(position),
             range: RANGE,
-            admitted: Stamp::ZERO,
+            admitted: CommitTimestamp::ZERO,
             keyspace: KeyspaceId(16),
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
@@ -279,7 +281,7 @@ pub(crate) mod tests {
             .map(|(node, at)| latitude_range::Origin {
                 node: NodeId(*node),
                 state: latitude_range::OriginState::Active,
-                admitted: Stamp::ZERO,
+                admitted: CommitTimestamp::ZERO,
                 folded: Timestamp(*at),
                 last: None,
             })

@@ -24,7 +24,7 @@ pub(crate) fn violation(clock: &SimClock, after: &RangeMeta) -> Option<Violation
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Stamp, Timestamp};
+    use latitude_types::{CommitTimestamp, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 
     use super::*;
 
@@ -34,7 +34,8 @@ mod tests {
         let now_ms = clock.wall_us() / 1000;
         let ahead = |ms| {
             let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-            meta.last_stamp = Stamp { time: Timestamp::from_unix_ms(now_ms + ms), node: NodeId(1) };
+            meta.last_stamp =
+                CommitTimestamp { time: Timestamp::from_unix_ms(now_ms + ms), node: NodeId(1) };
             violation(&clock, &meta)
         };
         assert_eq!(ahead(0), None);

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 use latitude_range::{Body, Carried, Content, Delta, Entry, FOLDED, RangeMeta, ValueRow};
 use latitude_storage::{Batch, Column, Write, key};
-use latitude_types::{Key, NodeId, RangeId, Stamp, Timestamp, WriteTime, Writer};
+use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime, Writer};
 
 use super::deltas::Deltas;
 use crate::violation::{Check, Violation};
@@ -26,9 +26,9 @@ use crate::violation::{Check, Violation};
 pub(crate) struct Folds {
     ranges: BTreeMap<RangeId, Folded>,
     /// The entry with each commit timestamp.
-    places: BTreeMap<Stamp, (RangeId, u64)>,
+    places: BTreeMap<CommitTimestamp, (RangeId, u64)>,
     /// The local writes that won a register when they were folded: key, content, and the entry's commit timestamp.
-    winners: BTreeMap<WriteTime, (Key, Content, Stamp)>,
+    winners: BTreeMap<WriteTime, (Key, Content, CommitTimestamp)>,
 }
 
 /// The folds of a range.
@@ -151,11 +151,13 @@ impl Folds {
 
     /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
     /// timestamp.
-    pub(crate) fn winners(&self) -> impl Iterator<Item = (&WriteTime, &Key, &Content, Stamp)> {
+    pub(crate) fn winners(
+        &self,
+    ) -> impl Iterator<Item = (&WriteTime, &Key, &Content, CommitTimestamp)> {
         self.winners.iter().map(|(version, (key, content, stamp))| (version, key, content, *stamp))
     }
 
-    fn again(&self, row: &[u8], stamp: Stamp) -> Option<Violation> {
+    fn again(&self, row: &[u8], stamp: CommitTimestamp) -> Option<Violation> {
         let (range, index) = self.places.get(&stamp)?;
         let known = self.ranges.get(range)?;
         let here = known.entries.get(index)?.iter().filter(|(.., of)| of == row);
@@ -183,8 +185,8 @@ mod tests {
     use super::super::deltas::tests::{RANGE, delta, meta, store};
     use super::*;
 
-    fn stamp(at: u64) -> Stamp {
-        Stamp { time: Timestamp(at), node: NodeId(1) }
+    fn stamp(at: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp(at), node: NodeId(1) }
     }
 
     fn entry(at: u64, positions: &[u64]) -> Entry {

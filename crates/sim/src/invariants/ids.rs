@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use latitude_range::{Body, Entry, ValueRow};
 use latitude_storage::{Batch, Column, Write};
-use latitude_types::{OperationId, Stamp, WriteTime, Writer};
+use latitude_types::{CommitTimestamp, OperationId, WriteTime, Writer};
 
 use crate::violation::{Check, Violation};
 
 /// The place of an operation in the one order: its entry's commit timestamp, and its index in the entry.
-type Place = (Stamp, u32);
+type Place = (CommitTimestamp, u32);
 
 /// The operations of entries that were applied.
 #[derive(Default)]
 pub(crate) struct Ids {
     /// Ids in the order of the entry's operations.
-    applied: BTreeMap<Stamp, Vec<OperationId>>,
+    applied: BTreeMap<CommitTimestamp, Vec<OperationId>>,
     effects: BTreeMap<OperationKey, Place>,
 }
 
@@ -56,7 +56,7 @@ impl Ids {
     /// A client was told that it wrote this version.
     pub(crate) fn acknowledged(&self, version: &WriteTime) -> Option<Violation> {
         let Writer::Node(node) = version.writer else { return None };
-        let stamp = Stamp { time: version.time, node };
+        let stamp = CommitTimestamp { time: version.time, node };
         let operations = self.applied.get(&stamp).map_or(0, Vec::len) as u64;
         (operations <= version.sequence).then(|| {
             let what =
@@ -77,8 +77,8 @@ mod tests {
 
     use super::*;
 
-    fn stamp(ms: u64) -> Stamp {
-        Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
+    fn stamp(ms: u64) -> CommitTimestamp {
+        CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
     fn entry(ms: u64) -> Entry {

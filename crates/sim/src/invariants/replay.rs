@@ -17,7 +17,7 @@ use bytes::Bytes;
 use latitude_consensus::inspect;
 use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
-use latitude_types::{Key, NodeId, Past, RangeId, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, NodeId, Past, RangeId, WriteTime};
 
 use super::values::Values;
 use crate::violation::{Check, Violation};
@@ -79,7 +79,9 @@ impl View for History {
 impl Replays {
     /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
     /// timestamp.
-    pub(crate) fn winners(&self) -> impl Iterator<Item = (WriteTime, Key, Content, Stamp)> {
+    pub(crate) fn winners(
+        &self,
+    ) -> impl Iterator<Item = (WriteTime, Key, Content, CommitTimestamp)> {
         self.0.values().flat_map(|replay| replay.values.winners())
     }
 
@@ -293,7 +295,7 @@ mod tests {
             extensions: Vec::new(),
         };
         Entry {
-            stamp: Stamp { time: Timestamp::from_ms(sequence + 1), node: NodeId(1) },
+            stamp: CommitTimestamp { time: Timestamp::from_ms(sequence + 1), node: NodeId(1) },
             range: RANGE,
             epoch: Epoch(1),
             keyspace: KeyspaceId(16),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use latitude_node::LocalMarks;
 use latitude_range::Delta;
-use latitude_types::{NodeId, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::deltas::{Deltas, Disk};
 use super::logs::node_of;
@@ -39,7 +39,7 @@ impl Shown {
         host: &Arc<str>,
         marks: &LocalMarks,
         deltas: &Deltas,
-        stamps: impl Fn(RangeId, Stamp) -> Option<Stamp>,
+        stamps: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
     ) -> Option<Violation> {
         let (here, disk) = (node_of(host)?, deltas.disk(host)?);
         let before = self.0.entry(Arc::clone(host)).or_default();
@@ -81,7 +81,7 @@ impl Look<'_> {
     fn unmet(
         &self,
         delta: &Delta,
-        stamps: impl Fn(RangeId, Stamp) -> Option<Stamp>,
+        stamps: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
     ) -> Option<Violation> {
         let Self { disk, now, served, deltas } = self;
         let found = |cause: String| {
@@ -147,10 +147,10 @@ mod tests {
         store(&mut deltas, &hosts[2], &cause);
         store(&mut deltas, &hosts[2], &effect);
         let mut base = meta(&[(1, 0), (2, 0)]);
-        base.last_stamp = Stamp { time: Timestamp(last), node: X };
+        base.last_stamp = CommitTimestamp { time: Timestamp(last), node: X };
         deltas.applies(&hosts[2], &base);
         let mut shown = Shown::default();
-        let floor = Stamp { time: Timestamp(6), node: X };
+        let floor = CommitTimestamp { time: Timestamp(6), node: X };
         let stamps = |_, up_to| (up_to >= floor).then_some(floor);
         assert_eq!(shown.marks(&hosts[2], &marks(0, 0), &deltas, stamps), None);
         shown.marks(&hosts[2], &marks(x, y), &deltas, stamps).map(|found| found.check)
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_delta_is_shown_with_the_entries_it_follows() {
-        let stamp = |at| Stamp { time: Timestamp(at), node: X };
+        let stamp = |at| CommitTimestamp { time: Timestamp(at), node: X };
         let after = |effect: &mut Delta| effect.past.add_log(RANGE, Epoch(1), stamp(7));
         assert_eq!(shows(0, 20, after, 6), Some(Check::Shown));
         assert_eq!(shows(0, 20, after, 7), None);

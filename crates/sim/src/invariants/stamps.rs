@@ -17,7 +17,7 @@ pub(crate) fn violation(before: Option<&RangeMeta>, after: &RangeMeta) -> Option
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Stamp, Timestamp};
+    use latitude_types::{CommitTimestamp, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 
     use super::*;
 
@@ -25,7 +25,7 @@ mod tests {
     fn a_stamp_below_the_last_one_is_a_violation() {
         let range = |ms| {
             let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-            meta.last_stamp = Stamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
+            meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
             meta
         };
         assert_eq!(violation(None, &range(5)), None);

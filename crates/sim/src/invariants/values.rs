@@ -17,7 +17,7 @@ use latitude_range::{
     ValueType,
 };
 use latitude_storage::key;
-use latitude_types::{Key, OperationId, Stamp, WriteTime};
+use latitude_types::{CommitTimestamp, Key, OperationId, WriteTime};
 
 use crate::violation::{Check, Violation};
 
@@ -27,7 +27,7 @@ pub(crate) struct Values {
     keys: BTreeMap<Vec<u8>, Meaning>,
     /// The local writes that won a register when they were folded, including those that the same entry
     /// replaced at once.
-    winners: Vec<(WriteTime, Key, Content, Stamp)>,
+    winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>,
     /// Not all writes are known.
     unknown: bool,
 }
@@ -129,7 +129,7 @@ impl Meaning {
     }
 
     /// Whether a row has this content.
-    fn is(&self, row: Option<&ValueRow>, now: Stamp) -> bool {
+    fn is(&self, row: Option<&ValueRow>, now: CommitTimestamp) -> bool {
         let content = row.map(|row| &row.content);
         match self {
             Self::Unknown | Self::Register(None) => true,
@@ -207,7 +207,9 @@ impl Values {
 
     /// The local writes that won a register when they were folded: version, key, content, and the entry's commit
     /// timestamp.
-    pub(crate) fn winners(&self) -> impl Iterator<Item = (WriteTime, Key, Content, Stamp)> {
+    pub(crate) fn winners(
+        &self,
+    ) -> impl Iterator<Item = (WriteTime, Key, Content, CommitTimestamp)> {
         self.winners.iter().cloned()
     }
 
@@ -300,12 +302,12 @@ mod tests {
     use super::*;
 
     fn row(content: Content, version: WriteTime) -> ValueRow {
-        let (stamp, past) = (Stamp::ZERO, latitude_types::Past::default());
+        let (stamp, past) = (CommitTimestamp::ZERO, latitude_types::Past::default());
         ValueRow { stamp, ordinal: 0, version, content, extensions: vec![], past }
     }
 
     fn is(meaning: &Meaning, content: Content, version: WriteTime) -> bool {
-        meaning.is(Some(&row(content, version)), Stamp::ZERO)
+        meaning.is(Some(&row(content, version)), CommitTimestamp::ZERO)
     }
 
     #[test]
@@ -321,7 +323,7 @@ mod tests {
         deletes.op = Op::Delete;
         meaning.fold(&deletes);
         assert!(is(&meaning, Content::Deleted, deletes.time()));
-        assert!(!meaning.is(None, Stamp::ZERO), "its record went too early");
+        assert!(!meaning.is(None, CommitTimestamp::ZERO), "its record went too early");
         assert!(!is(&meaning, value, new.time()));
     }
 
@@ -345,7 +347,9 @@ mod tests {
         meaning.fold(&Delta { op: Op::Add { amount: 5 }, ..late.clone() });
         assert!(is(&meaning, Content::Counter(0), add.time()), "it was ended before it came");
         meaning.fold(&reset(Op::Delete));
-        assert!(is(&meaning, Content::Deleted, add.time()) && meaning.is(None, Stamp::ZERO));
+        assert!(
+            is(&meaning, Content::Deleted, add.time()) && meaning.is(None, CommitTimestamp::ZERO)
+        );
     }
 
     #[test]
@@ -365,7 +369,7 @@ mod tests {
         let mut meaning = Meaning::of(ValueType::Set);
         meaning.fold(&remove(&[&a]));
         meaning.fold(&a);
-        assert!(meaning.is(None, Stamp::ZERO), "it was removed before it came");
+        assert!(meaning.is(None, CommitTimestamp::ZERO), "it was removed before it came");
         meaning.fold(&b);
         assert!(is(&meaning, element(&b), b.time()));
         meaning.fold(&remove(&[&a, &b]));

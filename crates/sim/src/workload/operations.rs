@@ -12,7 +12,7 @@ use latitude_client::{
     CasOutcome, Error, Expected, Keyspace, Level, Proof, Reason, Scan, WriteTime,
 };
 use latitude_range::Content;
-use latitude_types::{Key, Stamp, Writer};
+use latitude_types::{CommitTimestamp, Key, Writer};
 use rand::seq::IndexedRandom;
 
 use super::{Client, NO_PANIC, Shared, Went};
@@ -300,8 +300,11 @@ fn version(version: &WriteTime) -> Option<Version> {
 }
 
 /// The places at which local writes were folded, as the history has them.
-pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, Stamp)>) -> Vec<Folded> {
-    let of = |(at, (written, key, content, stamp)): (usize, (WriteTime, Key, Content, Stamp))| {
+pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>) -> Vec<Folded> {
+    let of = |(at, (written, key, content, stamp)): (
+        usize,
+        (WriteTime, Key, Content, CommitTimestamp),
+    )| {
         let value = match content {
             Content::Plain(bytes) => Some(decode(&bytes).ok()?),
             Content::Deleted => None,

@@ -15,7 +15,7 @@ use latitude_client::{
 use latitude_consistency::Token;
 use latitude_sim::workload::{KEYSPACE, Workload};
 use latitude_sim::{Cluster, Layout};
-use latitude_types::{Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, Timestamp};
 use rand::RngExt;
 
 use crate::common::{WITHIN, run_near};
@@ -417,7 +417,7 @@ fn tokens_from_the_future_and_from_elsewhere_are_refused() {
         let at = |cluster, ahead_ms| {
             let mut token = Token::new(cluster);
             let time = Timestamp::from_ms(about.clock.ms() + ahead_ms);
-            token.stand_at(Stamp { time, node: NodeId(1) });
+            token.stand_at(CommitTimestamp { time, node: NodeId(1) });
             Session::from_token(&BASE64.encode(token.encode()))
         };
         let with = |session| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use latitude_types::{NodeId, Positions, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, Positions, Timestamp};
 
 use super::World;
 use crate::log::{Entry, Takes};
@@ -28,7 +28,7 @@ impl World {
     pub(super) fn append(&mut self, at: usize, entry: Entry) {
         let leader = self.ranges[at].leader;
         let time = self.node(leader).tick();
-        let index = self.ranges[at].log.append(entry, Stamp { time, node: leader });
+        let index = self.ranges[at].log.append(entry, CommitTimestamp { time, node: leader });
         let id = self.ranges[at].id;
         let replica = self.node(leader).replicas.get_mut(&id).expect("it leads");
         replica.applied = index;

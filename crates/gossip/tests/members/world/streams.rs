@@ -1,7 +1,7 @@
 //! Local writes, how they spread, and what their origins learn of that.
 
 use latitude_gossip::Told;
-use latitude_types::{NodeId, RangeId, Stamp, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::controller::Change;
 use super::{NODES, World};
@@ -10,7 +10,7 @@ use crate::rule::Rule;
 
 pub(super) enum Message {
     /// A node's progress in the stream and the logs of another.
-    Told { from: NodeId, told: Told, logs: Vec<(RangeId, Stamp)> },
+    Told { from: NodeId, told: Told, logs: Vec<(RangeId, CommitTimestamp)> },
     /// A piece of an origin's stream.
     Stretch {
         origin: NodeId,
