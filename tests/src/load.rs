@@ -84,7 +84,7 @@ struct Wanted {
     ok: u64,
     /// Operations that continued a session by its token.
     handed_on: u64,
-    /// Sequential reads that a replica answered by its closed time.
+    /// Sequential reads that a replica answered by its closed timestamp.
     by_closed_time: u64,
 }
 

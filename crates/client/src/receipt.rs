@@ -71,7 +71,7 @@ words! {
         ReadIndex = "read index",
         /// The leader's lease covered the read.
         Lease = "lease",
-        /// The replica's closed time covered the session's time.
+        /// The replica's closed timestamp covered the session's time.
         ClosedTime = "closed time",
         /// The replica's watermarks covered the session's past.
         Watermarks = "watermarks",

@@ -48,7 +48,7 @@ pub(crate) struct Progress {
     pub(crate) stamp: CommitTimestamp,
 }
 
-/// The largest closed time that reads of a replica have relied on: every later entry must be above it.
+/// The largest closed timestamp that reads of a replica have relied on: every later entry must be above it.
 #[derive(Default, Debug)]
 pub(crate) struct ClosedUsed(AtomicU64);
 

@@ -1,4 +1,4 @@
-//! Closed times of a replica: asked of the leader, many reads to a question.
+//! Closed timestamps of a replica: asked of the leader, many reads to a question.
 //!
 //! ```text
 //!   sequential reads ─┐                       ┌─ leads here: close()
@@ -23,7 +23,7 @@ use crate::proposer::not_leader;
 use crate::questions::Questions;
 use crate::shared::{NO_PANIC, Shared};
 
-/// How often closed times in use are refreshed.
+/// How often closed timestamps in use are refreshed.
 const REFRESH_EVERY: Duration = Duration::from_millis(150);
 /// A range is in use for so long after it was read or written.
 const IN_USE: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const IN_USE: Duration = Duration::from_secs(10);
 /// as a write, and only saves a first read its question.
 const UNREAD_MAX: usize = 16;
 
-/// The closed times of one replica. Cheap to clone; all clones are the same.
+/// The closed timestamps of one replica. Cheap to clone; all clones are the same.
 #[derive(Clone)]
 pub(crate) struct Closing {
     questions: Questions<Closed, Error>,
@@ -47,7 +47,7 @@ struct State {
     written: Option<(CommitTimestamp, Instant)>,
 }
 
-/// Why a replica's closed time may be wanted.
+/// Why a replica's closed timestamp may be wanted.
 enum Usage {
     Read,
     /// Written lately, but not since the last look.
@@ -57,7 +57,7 @@ enum Usage {
 }
 
 impl Closing {
-    /// The closed times of this node's replica of `range`, and the loop that the caller must run for them.
+    /// The closed timestamps of this node's replica of `range`, and the loop that the caller must run for them.
     pub(crate) fn new(
         shared: Arc<Shared>,
         range: RangeId,
@@ -76,12 +76,12 @@ impl Closing {
         (Self { questions, state }, run)
     }
 
-    /// The closed time that a replica which has applied up to `applied` has reached.
+    /// The closed timestamp that a replica which has applied up to `applied` has reached.
     pub(crate) fn reached(&self, applied: LogPosition) -> Option<Closed> {
         self.state().times.reached(place(applied))
     }
 
-    /// A closed time that was asked for after this call.
+    /// A closed timestamp that was asked for after this call.
     pub(crate) async fn demand(&self) -> Result<Closed, Error> {
         self.questions.ask().await
     }
@@ -150,7 +150,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// Asks the range's leader for a closed time.
+/// Asks the range's leader for a closed timestamp.
 async fn ask(shared: &Shared, range: RangeId) -> Result<Closed, Error> {
     let handle = shared.range(range).ok_or_else(gone)?;
     // Before the question leaves: what is acknowledged by now is below what the answer closes.

@@ -6,9 +6,9 @@
 //!
 //! | question | asked by | of whom | answer |
 //! | --- | --- | --- | --- |
-//! | read index | strict reads, closed times | a quorum | which entry must be applied |
+//! | read index | strict reads, closed timestamps | a quorum | which entry must be applied |
 //! | lease | strict reads where leases are on | no node | the same, or that it does not hold |
-//! | close | sequential reads of all replicas, refreshes | the leader's own log and a quorum | a closed time |
+//! | close | sequential reads of all replicas, refreshes | the leader's own log and a quorum | a closed timestamp |
 //!
 //! A strict read takes effect at a moment after it arrived, at which no other node led; its snapshot is taken later
 //! and holds everything that was committed then.

@@ -36,7 +36,7 @@ pub(crate) struct RangeParts {
     pub(crate) reads: Questions<u64, ReadError>,
     /// Whether the lease holds, and the read index if it does.
     pub(crate) leased_reads: Questions<Option<u64>, ReadError>,
-    /// Closed times, while this replica leads.
+    /// Closed timestamps, while this replica leads.
     pub(crate) closes: Questions<(LogPosition, Timestamp), Error>,
     pub(crate) leases: Leases,
     pub(crate) closing: Closing,

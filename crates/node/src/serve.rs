@@ -1,4 +1,4 @@
-//! Serving a request from a replica of this node: by its log, by a read index, or by a closed time.
+//! Serving a request from a replica of this node: by its log, by a read index, or by a closed timestamp.
 //!
 //! ```text
 //!   ThroughLog ─▶ proposer ─▶ committed, applied ─┐

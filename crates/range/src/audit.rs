@@ -10,7 +10,7 @@
 //! records), the answers to log writes, values with their commit timestamps, versions and live ids, records of deleted
 //! keys, and the ids beside keys. Not included, because healthy replicas would then look damaged
 //! (pitfall 25): the dependencies of values (pasts), which a node may trim by its own knowledge; and
-//! everything outside the base: unfolded deltas, watermarks, closed times, the applied position.
+//! everything outside the base: unfolded deltas, watermarks, closed timestamps, the applied position.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -171,7 +171,7 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
     }
 }
 
-/// Asks for what keeps deltas from being shown, for as long as the node runs: closed times that no entry brings.
+/// Asks for what keeps deltas from being shown, for as long as the node runs: closed timestamps that no entry brings.
 pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         tokio::select! {
@@ -190,5 +190,5 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// How often a node looks whether a delta that waits for a closed time may be shown.
+/// How often a node looks whether a delta that waits for a closed timestamp may be shown.
 const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);

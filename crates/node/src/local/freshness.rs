@@ -6,7 +6,7 @@
 //!        └── age counts from here ┴─▶ stretch (.., D], answers n ──▶ held, shown
 //! ```
 //!
-//! No clock but this node's own is in the argument, as with closed times.
+//! No clock but this node's own is in the argument, as with closed timestamps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
