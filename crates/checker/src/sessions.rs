@@ -77,7 +77,7 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
 
 /// The past of a session at some point.
 #[derive(Clone, Debug)]
-struct Past {
+struct Dependencies {
     /// Its own operations.
     own: Clock,
     /// The writes it saw, and what their sessions did before.
@@ -210,8 +210,8 @@ impl<'k, 'a> Sessions<'k, 'a> {
 
     fn judge(&self) -> Option<Violation> {
         let mut broken = None;
-        let empty = Past { own: self.empty(), seen: self.empty(), followed: self.empty() };
-        let join = |past: &mut Past, other: &Past| {
+        let empty = Dependencies { own: self.empty(), seen: self.empty(), followed: self.empty() };
+        let join = |past: &mut Dependencies, other: &Dependencies| {
             past.own.join(&other.own);
             past.seen.join(&other.seen);
             past.followed.join(&other.followed);
@@ -263,7 +263,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         own.holds(place)
     }
 
-    fn judge_read(&self, at: usize, past: &Past) -> Option<Violation> {
+    fn judge_read(&self, at: usize, past: &Dependencies) -> Option<Violation> {
         let found = self.actions[at].and_then(Action::finds)?;
         if self.operations[at].outcome != Outcome::Ok || self.known.levels[at] == Level::Eventual {
             return None;
@@ -307,7 +307,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
     }
 
     /// Whether the version of a write is above what its session did and saw before.
-    fn judge_write(&self, at: usize, past: &Past) -> Option<Violation> {
+    fn judge_write(&self, at: usize, past: &Dependencies) -> Option<Violation> {
         self.actions[at].and_then(Action::leaves)?;
         let version = self.version(at).filter(|_| self.operations[at].outcome == Outcome::Ok)?;
         let by_chain = &self.writes[self.keys[at]].by_chain;
@@ -337,7 +337,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
     }
 
     /// A read showed neither a write nor one that replaced it.
-    fn missed(&self, at: usize, newer: usize, by: Guarantee, past: &Past) -> Violation {
+    fn missed(&self, at: usize, newer: usize, by: Guarantee, past: &Dependencies) -> Violation {
         let before = |&read: &usize| {
             let place = self.known.order.places[read];
             self.sources[read].is_some() && place.is_some_and(|place| past.own.holds(place))

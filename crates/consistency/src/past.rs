@@ -1,6 +1,6 @@
 //! What the dependencies of an operation require of a replica of one range.
 
-use latitude_types::{CommitTimestamp, Past, RangeId};
+use latitude_types::{CommitTimestamp, Dependencies, RangeId};
 
 /// The log entries that a replica must have before it shows something with these dependencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -17,7 +17,7 @@ pub struct Demand {
 /// split yet. `shares_keys` tells that, or returns `None` for a range that this node does not know. In both cases the
 /// entry counts as a floor (pitfall B11).
 pub fn demand(
-    past: &Past,
+    past: &Dependencies,
     range: RangeId,
     shares_keys: impl Fn(RangeId) -> Option<bool>,
 ) -> Demand {
@@ -45,8 +45,8 @@ mod tests {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
-    fn past(entries: &[(RangeId, u32, u64)]) -> Past {
-        let mut past = Past::default();
+    fn past(entries: &[(RangeId, u32, u64)]) -> Dependencies {
+        let mut past = Dependencies::default();
         for (range, epoch, time) in entries {
             past.add_log(*range, Epoch(*epoch), stamp(*time));
         }

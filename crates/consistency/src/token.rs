@@ -17,8 +17,8 @@
 //! The checksum finds damage, not forgery; the key id leaves room for a code that does.
 
 use latitude_types::{
-    ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, NodeId, Past, Positions, RangeId,
-    Reason, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, NodeId, Positions,
+    RangeId, Reason, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -36,7 +36,7 @@ pub struct Token {
     pub cluster: ClusterIdentity,
     clock: Timestamp,
     stood: CommitTimestamp,
-    past: Past,
+    past: Dependencies,
     own: Positions,
 }
 
@@ -47,7 +47,7 @@ impl Token {
             cluster,
             clock: Timestamp::ZERO,
             stood: CommitTimestamp::ZERO,
-            past: Past::default(),
+            past: Dependencies::default(),
             own: Positions::default(),
         }
     }
@@ -64,7 +64,7 @@ impl Token {
     }
 
     /// The dependencies of the session's next write.
-    pub fn past(&self) -> &Past {
+    pub fn past(&self) -> &Dependencies {
         &self.past
     }
 
@@ -111,7 +111,7 @@ impl Token {
     }
 
     /// Notes that the session has read something with these dependencies.
-    pub fn meet_past(&mut self, past: &Past) {
+    pub fn meet_past(&mut self, past: &Dependencies) {
         self.past.join(past);
         self.meet_clock(self.past.seen.highest().max(self.past.log_highest().time));
         // Every commit timestamp that a session sees, at any level, raises its place.
@@ -152,13 +152,14 @@ impl Token {
     /// # Errors
     /// As [`Token::join`].
     pub fn follow(&mut self, said: &Self, reply: &Self) -> Result<(), Error> {
-        let Past { seen, log, .. } = &mut self.past;
+        let Dependencies { seen, log, .. } = &mut self.past;
         let (said, told) = (&said.past, &reply.past);
         seen.by_node.retain(|(node, position)| {
             *position > said.seen.of(*node) || *position <= told.seen.of(*node)
         });
         log.retain(|(range, _, stamp)| {
-            let is_in = |past: &Past| past.log.iter().any(|(of, _, at)| of == range && at >= stamp);
+            let is_in =
+                |past: &Dependencies| past.log.iter().any(|(of, _, at)| of == range && at >= stamp);
             !is_in(said) || is_in(told)
         });
         self.join(reply)
@@ -291,7 +292,7 @@ fn read(body: &[u8]) -> Option<Token> {
     reader = Reader { rest, clock: Timestamp(u64::from_le_bytes(*clock)) };
     let stood = reader.stamp()?;
     let seen = reader.positions()?;
-    let mut past = Past { seen, ..Past::default() };
+    let mut past = Dependencies { seen, ..Dependencies::default() };
     let mut before = 0u64;
     for _ in 0..reader.number()? {
         before = before.checked_add(reader.number()?)?;
@@ -300,7 +301,7 @@ fn read(body: &[u8]) -> Option<Token> {
         past.add_log(range, epoch, reader.stamp()?);
     }
     let log_floor = reader.stamp()?;
-    past.join(&Past { log_floor, ..Past::default() });
+    past.join(&Dependencies { log_floor, ..Dependencies::default() });
     let own = reader.positions()?;
     let cluster = ClusterIdentity { id: ClusterId(*id), incarnation };
     reader.rest.is_empty().then_some(Token { cluster, clock: reader.clock, stood, past, own })
@@ -370,7 +371,7 @@ mod tests {
         Clock(u64),
         Stand(u64, u32),
         Entry(u64, u32, u64, u32),
-        Past(u64, u64),
+        Dependencies(u64, u64),
         Own(u32, u64),
     }
 
@@ -380,7 +381,7 @@ mod tests {
             time().prop_map(Step::Clock),
             (time(), 1u32..4).prop_map(|(time, node)| Step::Stand(time, node)),
             (1u64..30, 1u32..3, time(), 1u32..4).prop_map(|(r, e, t, n)| Step::Entry(r, e, t, n)),
-            (1u64..30, time()).prop_map(|(range, time)| Step::Past(range, time)),
+            (1u64..30, time()).prop_map(|(range, time)| Step::Dependencies(range, time)),
             (1u32..5, time()).prop_map(|(node, time)| Step::Own(node, time)),
         ];
         prop::collection::vec(step, 0..40)
@@ -397,8 +398,8 @@ mod tests {
                 Step::Entry(range, epoch, time, node) => {
                     token.meet_entry(RangeId(*range), Epoch(*epoch), stamp(*time, *node));
                 }
-                Step::Past(range, time) => {
-                    let mut past = Past::default();
+                Step::Dependencies(range, time) => {
+                    let mut past = Dependencies::default();
                     past.add_log(RangeId(*range), Epoch(1), stamp(*time, 1));
                     past.seen.raise(NodeId(1), Timestamp(*time));
                     token.meet_past(&past);

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_types::{NodeId, Past, Positions, RangeId, Timestamp};
+use latitude_types::{Dependencies, NodeId, Positions, RangeId, Timestamp};
 
 use crate::watermarks::Watermarks;
 
@@ -28,7 +28,7 @@ pub struct Visible {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Waiting {
     range: RangeId,
-    past: Past,
+    past: Dependencies,
 }
 
 /// A missing dependency.
@@ -42,7 +42,13 @@ pub struct Unmet {
 
 impl Visible {
     /// Notes that a delta of another node in this range is held, or about to be.
-    pub fn hold(&mut self, range: RangeId, origin: NodeId, position: Timestamp, past: Past) {
+    pub fn hold(
+        &mut self,
+        range: RangeId,
+        origin: NodeId,
+        position: Timestamp,
+        past: Dependencies,
+    ) {
         if position > self.of(origin) {
             self.waiting.entry(origin).or_default().insert(position, Waiting { range, past });
         }
@@ -86,7 +92,7 @@ impl Visible {
         &mut self,
         own: NodeId,
         marks: &Watermarks,
-        mut logs_met: impl FnMut(&Past) -> bool,
+        mut logs_met: impl FnMut(&Dependencies) -> bool,
     ) -> bool {
         // Computed once for all deltas, because there may be many deltas and many ranges.
         let (least, taking) = (marks.all_least(), marks.taking());
@@ -185,7 +191,7 @@ impl Visible {
     }
 
     /// The first delta of each origin that is not shown, and its dependencies. If it is held, they hold back the rest.
-    pub fn blocked(&self) -> impl Iterator<Item = (NodeId, Timestamp, &Past)> {
+    pub fn blocked(&self) -> impl Iterator<Item = (NodeId, Timestamp, &Dependencies)> {
         let first = |waiting: &BTreeMap<Timestamp, Waiting>| waiting.keys().next().copied();
         self.waiting.iter().filter_map(move |(origin, waiting)| {
             let position = first(waiting)?;
@@ -205,8 +211,8 @@ mod tests {
     const X: NodeId = NodeId(1);
     const Y: NodeId = NodeId(2);
 
-    fn past(seen: &[(NodeId, u64)]) -> Past {
-        let mut past = Past::default();
+    fn past(seen: &[(NodeId, u64)]) -> Dependencies {
+        let mut past = Dependencies::default();
         seen.iter().for_each(|(node, at)| past.seen.raise(*node, Timestamp(*at)));
         past
     }
@@ -363,9 +369,9 @@ mod tests {
             deltas in prop::collection::vec((1u32..4, any::<u16>()), 1..16),
             arrivals in prop::collection::vec((1u32..4, 0u64..18), 1..20),
         ) {
-            let mut pasts: Vec<(NodeId, Timestamp, Past)> = Vec::new();
+            let mut pasts: Vec<(NodeId, Timestamp, Dependencies)> = Vec::new();
             for (i, (origin, follows)) in deltas.iter().enumerate() {
-                let mut past = Past::default();
+                let mut past = Dependencies::default();
                 for (j, (of, at, earlier)) in pasts.iter().enumerate() {
                     if follows >> j & 1 == 1 {
                         past.join(earlier);

@@ -32,7 +32,7 @@ use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use latitude_gossip::{Frontier, Visible, Watermarks};
-use latitude_types::{CommitTimestamp, Epoch, NodeId, Past, RangeId, Timestamp};
+use latitude_types::{CommitTimestamp, Dependencies, Epoch, NodeId, RangeId, Timestamp};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
@@ -58,11 +58,11 @@ struct Node {
     /// How far the logs are applied here.
     logs: BTreeMap<RangeId, Timestamp>,
     /// Its own stream: the range of each write, and its dependencies.
-    given: BTreeMap<Timestamp, (RangeId, Past)>,
+    given: BTreeMap<Timestamp, (RangeId, Dependencies)>,
     /// What it holds of others and has not folded.
     overlay: BTreeSet<Place>,
     /// What its store has of others, folded or not.
-    stored: BTreeMap<Place, Past>,
+    stored: BTreeMap<Place, Dependencies>,
     /// V of each origin, as it was last shown.
     told: BTreeMap<NodeId, Timestamp>,
 }
@@ -73,7 +73,7 @@ struct Stretch {
     to: Timestamp,
     ranges: Vec<RangeId>,
     dropped: BTreeMap<RangeId, Timestamp>,
-    deltas: Vec<(Place, Past)>,
+    deltas: Vec<(Place, Dependencies)>,
 }
 
 impl goldenscript::Runner for Runner {
@@ -370,8 +370,8 @@ fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Origin timestamps of nodes, and log times of ranges.
-fn past(text: &str) -> Result<Past> {
-    let mut past = Past::default();
+fn past(text: &str) -> Result<Dependencies> {
+    let mut past = Dependencies::default();
     for (of, at) in pairs(text) {
         match range(of) {
             Ok(range) => {
@@ -383,7 +383,7 @@ fn past(text: &str) -> Result<Past> {
     Ok(past)
 }
 
-fn followed(past: &Past) -> String {
+fn followed(past: &Dependencies) -> String {
     let seen = past.seen.by_node.iter().map(|(node, at)| format!("{}@{}", name(*node), at.0));
     let log = past.log.iter().map(|(range, _, stamp)| format!("r{}@{}", range.0, stamp.time.0));
     seen.chain(log).collect::<Vec<_>>().join(", ")

@@ -47,7 +47,8 @@ use latitude_probe::Plant;
 use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    Error, KeySpan, KeyspaceId, NodeId, OperationId, Past, Positions, RangeId, Reason, Timestamp,
+    Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, Positions, RangeId, Reason,
+    Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
@@ -416,7 +417,7 @@ impl Local {
     }
 
     /// Shows what may be shown by now.
-    pub(crate) fn advance(&self, logs_met: impl FnMut(&Past) -> bool) {
+    pub(crate) fn advance(&self, logs_met: impl FnMut(&Dependencies) -> bool) {
         let mut state = self.state();
         let State { marks, visible, .. } = &mut *state;
         let changed = visible.advance(self.inner.node, marks, logs_met);
@@ -431,8 +432,8 @@ impl Local {
         self.state().visible.blocked().next().is_some()
     }
 
-    /// The pasts that keep the first hidden delta of each origin from being shown.
-    pub(crate) fn blocked(&self) -> Vec<Past> {
+    /// The dependencies that keep the first hidden delta of each origin from being shown.
+    pub(crate) fn blocked(&self) -> Vec<Dependencies> {
         self.state().visible.blocked().map(|(_, _, past)| past.clone()).collect()
     }
 

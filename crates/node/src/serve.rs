@@ -25,7 +25,7 @@ use std::time::Duration;
 use latitude_consistency::{Route, Token};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Outcome, Past, Reason};
+use latitude_types::{Dependencies, Error, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::liveness::is_live;
@@ -95,8 +95,8 @@ impl Serving<'_> {
     }
 
     /// What a write of the session follows, without what need not be said.
-    fn past(&self) -> Past {
-        let Some(session) = &self.request.session else { return Past::default() };
+    fn past(&self) -> Dependencies {
+        let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
         let here = self.shared.local();
         let replicas = here.applied_by_all();

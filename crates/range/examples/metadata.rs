@@ -24,8 +24,8 @@ use latitude_storage::key::base::{RowKind, decode};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, Scan, View, key};
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, Timestamp,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Positions, RangeId, Timestamp,
 };
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
@@ -280,7 +280,7 @@ fn stable(meta: &RangeMeta) -> Positions {
 /// origin, and the entry that admitted its own one.
 fn delta(n: u64, at_ms: u64, name: &str, op: Op) -> Delta {
     let admitted = CommitTimestamp { time: Timestamp::from_ms(BEGIN_MS + 1), node: NodeId(1) };
-    let mut past = Past::default();
+    let mut past = Dependencies::default();
     for origin in 1..=ORIGINS {
         past.seen.raise(NodeId(origin), Timestamp::from_ms(at_ms - 2 - u64::from(origin)));
     }

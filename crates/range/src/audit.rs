@@ -9,13 +9,13 @@
 //! Included: metadata (span, epoch, origins and how far each is folded, last commit timestamp, marks of dropped
 //! records), the answers to log writes, values with their commit timestamps, versions and live ids, records of deleted
 //! keys, and the ids beside keys. Not included, because healthy replicas would then look damaged
-//! (pitfall 25): the dependencies of values (pasts), which a node may trim by its own knowledge; and
+//! (pitfall 25): the dependencies of values (dependencies), which a node may trim by its own knowledge; and
 //! everything outside the base: unfolded deltas, watermarks, closed timestamps, the applied position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_storage::key::{self, base::RowKind};
-use latitude_types::{Past, RangeId};
+use latitude_types::{Dependencies, RangeId};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::DecodeError;
@@ -71,7 +71,7 @@ impl Auditor {
             return Ok(());
         }
         if row_key == key::local::meta(self.range) {
-            let meta = RangeMeta { gc_past: Past::default(), ..RangeMeta::decode(row)? };
+            let meta = RangeMeta { gc_past: Dependencies::default(), ..RangeMeta::decode(row)? };
             self.take(row_key, &meta.encode());
         } else if key::local::decode_id_window(row_key).is_some() {
             self.take(row_key, row);
@@ -82,7 +82,8 @@ impl Auditor {
             match named.ok_or_else(|| DecodeError::Damaged { what, message: message() })?.kind {
                 RowKind::Id(_) => self.take(row_key, row),
                 RowKind::Value => {
-                    let value = ValueRow { past: Past::default(), ..ValueRow::decode(row)? };
+                    let value =
+                        ValueRow { past: Dependencies::default(), ..ValueRow::decode(row)? };
                     self.keys += u64::from(value.exists());
                     self.take(row_key, &value.encode());
                 }
@@ -136,8 +137,8 @@ mod tests {
         CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) }
     }
 
-    fn past() -> Past {
-        let mut past = Past::default();
+    fn past() -> Dependencies {
+        let mut past = Dependencies::default();
         past.seen.raise(NodeId(3), Timestamp::from_ms(7));
         past.add_log(RangeId(9), Epoch(1), stamp(6));
         past
@@ -164,7 +165,7 @@ mod tests {
             version: WriteTime::of_log_write(stamp(9), 2),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: vec![],
-            past: Past::default(),
+            past: Dependencies::default(),
         }
     }
 

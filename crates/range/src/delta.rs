@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use latitude_crdt::{Op, Write};
 use latitude_types::{
-    CommitTimestamp, Key, KeyspaceId, Level, NodeId, OperationId, Past, RangeId, Timestamp,
+    CommitTimestamp, Dependencies, Key, KeyspaceId, Level, NodeId, OperationId, RangeId, Timestamp,
     WriteTime,
 };
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ pub struct Delta {
     /// For later versions. Must-understand: this version knows none.
     pub extensions: Vec<Extension>,
     /// Its causal dependencies; none for an eventual write.
-    pub past: Past,
+    pub past: Dependencies,
 }
 
 impl Delta {
@@ -138,7 +138,7 @@ mod tests {
             sequence: 3,
             kind: OperationKind::Local,
         };
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         past.add_log(
             RangeId(4),
             Epoch(1),

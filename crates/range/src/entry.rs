@@ -12,8 +12,8 @@
 use bytes::Bytes;
 use latitude_crdt::{Expected, Op};
 use latitude_types::{
-    CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, Past, Positions,
-    RangeId, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+    Positions, RangeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -143,8 +143,8 @@ pub struct Operation {
     pub named: Vec<OperationId>,
     /// What must have been folded before it: the session's own local writes.
     pub need: Positions,
-    /// The session's past.
-    pub past: Past,
+    /// The session's dependency set.
+    pub past: Dependencies,
     /// For later versions (expiry, transaction, result wish). Must-understand: a replica stops at an entry
     /// with an extension that this version does not know.
     pub extensions: Vec<Extension>,
@@ -354,7 +354,7 @@ mod tests {
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: vec![],
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: vec![],
         };
         Entry {

@@ -6,8 +6,8 @@ use latitude_fuzz::fuzz;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -30,8 +30,8 @@ fn id(sequence: u64, kind: OperationKind) -> OperationId {
     OperationId { birth: Timestamp::from_ms(5), client: ClientId([7; 16]), sequence, kind }
 }
 
-fn past() -> Past {
-    let mut past = Past::default();
+fn past() -> Dependencies {
+    let mut past = Dependencies::default();
     past.add_log(RANGE, Epoch(1), stamp(3));
     past.seen.raise(ORIGIN, Timestamp::from_ms(4));
     past

@@ -5,7 +5,7 @@ use latitude_crdt::{
 };
 use latitude_probe::Plant;
 use latitude_storage::key;
-use latitude_types::{ClientId, Key, KeyspaceId, Past, WriteTime};
+use latitude_types::{ClientId, Dependencies, Key, KeyspaceId, WriteTime};
 
 use crate::codec::DecodeError;
 use crate::delta::Delta;
@@ -28,9 +28,9 @@ enum Merged {
     /// The key's new row.
     Into(ValueRow),
     /// The condition did not hold; `past` has the dependencies of what was found.
-    Mismatch { found: Option<WriteTime>, past: Past },
+    Mismatch { found: Option<WriteTime>, past: Dependencies },
     /// The sum would have been out of bounds; `past` has the dependencies of what was found.
-    OutOfBounds { found: i64, past: Past },
+    OutOfBounds { found: i64, past: Dependencies },
     /// The key is full.
     Full,
 }
@@ -42,7 +42,7 @@ impl Place {
         &self,
         operation: &Operation,
         staged: &mut Staged<'_>,
-    ) -> Result<Result<(Done, Past), Refusal>, ApplyError> {
+    ) -> Result<Result<(Done, Dependencies), Refusal>, ApplyError> {
         let Operation { id, key, op, named, past, .. } = operation;
         let write = Write::log(id, self.at, op, named);
         Ok(Ok(match self.merge(key, &write, past, staged)? {
@@ -61,7 +61,7 @@ impl Place {
                 op if op.tells_what_it_found() => {
                     (Done::Written { version: row.version }, row.past)
                 }
-                _ => (Done::Written { version: row.version }, Past::default()),
+                _ => (Done::Written { version: row.version }, Dependencies::default()),
             },
         }))
     }
@@ -100,7 +100,7 @@ impl Place {
         &self,
         key: &Key,
         write: &Write<'_>,
-        past: &Past,
+        past: &Dependencies,
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);

@@ -2,7 +2,7 @@
 
 use latitude_crdt::ValueType;
 use latitude_types::{
-    CommitTimestamp, Epoch, KeySpan, KeyspaceId, NodeId, Past, RangeId, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +42,7 @@ pub struct RangeMeta {
     /// The largest commit timestamp of a deletion whose record has been dropped.
     pub gc_stamp: CommitTimestamp,
     /// The dependencies of those deletions.
-    pub gc_past: Past,
+    pub gc_past: Dependencies,
     /// Determines which entry kinds may be proposed.
     pub feature_level: u32,
 }
@@ -114,7 +114,7 @@ impl RangeMeta {
             freeze: None,
             origins: Vec::new(),
             gc_stamp: CommitTimestamp::ZERO,
-            gc_past: Past::default(),
+            gc_past: Dependencies::default(),
             feature_level: FEATURE_LEVEL,
         }
     }

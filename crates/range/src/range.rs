@@ -6,7 +6,8 @@ use latitude_crdt::{CONTENT_LEN_MAX, LogPlace};
 use latitude_probe::{Mark, Plant};
 use latitude_storage::{Column, View, key};
 use latitude_types::{
-    CommitTimestamp, Error, NodeId, OperationKind, Past, RangeId, Reason, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Error, NodeId, OperationKind, RangeId, Reason, Timestamp,
+    WriteTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +51,7 @@ pub struct Reply {
     /// The id was known: `result` is the answer to the first copy.
     pub duplicate: bool,
     /// The dependencies of what `result` tells about the previous value; not kept for later copies.
-    pub follows: Past,
+    pub follows: Dependencies,
 }
 
 /// The result of a log write.
@@ -440,7 +441,7 @@ impl Range {
         match self.ids.look_up(id) {
             Lookup::Known(answer) => {
                 Mark::DuplicateAnswered.hit();
-                let (result, follows) = (Ok(answer.done), Past::default());
+                let (result, follows) = (Ok(answer.done), Dependencies::default());
                 return Ok(Reply { result, duplicate: true, follows });
             }
             Lookup::Retired => {
@@ -494,7 +495,7 @@ impl Range {
 
 impl Reply {
     fn refused(refusal: Refusal) -> Self {
-        Self { result: Err(refusal), duplicate: false, follows: Past::default() }
+        Self { result: Err(refusal), duplicate: false, follows: Dependencies::default() }
     }
 }
 
@@ -521,8 +522,8 @@ mod tests {
     use latitude_crdt::{Expected, Op, ValueType};
     use latitude_storage::Rows;
     use latitude_types::{
-        ClientId, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId, OperationKind, Past,
-        Positions,
+        ClientId, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
+        OperationKind, Positions,
     };
 
     use super::*;
@@ -561,7 +562,7 @@ mod tests {
             op,
             named: vec![],
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: vec![],
         }
     }

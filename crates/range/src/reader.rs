@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_crdt::{Content, Ids, Value, ValueType};
 use latitude_storage::{Column, Scan, View, key};
 use latitude_types::{
-    CommitTimestamp, Key, KeySpan, OperationId, Past, RangeId, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Key, KeySpan, OperationId, RangeId, Timestamp, WriteTime,
 };
 
 use crate::id_rows::ReadIds;
@@ -54,7 +54,7 @@ pub struct Page {
     /// The deltas of the keys that were read, if they are merged and not in the snapshot's base.
     pub unfolded: Unfolded,
     /// The dependencies of the rows, including those of deleted keys.
-    pub past: Past,
+    pub past: Dependencies,
     /// The largest commit timestamp of an entry that changed one of the rows, including those of deleted keys.
     pub stamp: CommitTimestamp,
 }
@@ -337,7 +337,7 @@ mod tests {
     fn row(content: Content) -> Vec<u8> {
         let (stamp, ordinal) = (CommitTimestamp::ZERO, 0);
         let version = WriteTime::of_log_write(stamp, ordinal);
-        let (extensions, past) = (Vec::new(), Past::default());
+        let (extensions, past) = (Vec::new(), Dependencies::default());
         ValueRow { stamp, ordinal, version, content, extensions, past }.encode()
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use latitude_crdt::{Content, State, Value, ValueType};
-use latitude_types::{CommitTimestamp, Past, WriteTime};
+use latitude_types::{CommitTimestamp, Dependencies, WriteTime};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
@@ -30,7 +30,7 @@ pub struct ValueRow {
     pub extensions: Vec<Extension>,
     /// The causal dependencies of the value. The last field, and not compared between replicas: each may know
     /// of a different part that it is stable.
-    pub past: Past,
+    pub past: Dependencies,
 }
 
 impl ValueRow {
@@ -92,7 +92,7 @@ mod tests {
             version: WriteTime::of_log_write(stamp, 2),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: vec![],
-            past: Past::default(),
+            past: Dependencies::default(),
         };
         let hex: String = row.encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "0180808012010280808012010102010176000000000000");

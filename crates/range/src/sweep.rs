@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 use latitude_crdt::Horizon;
 use latitude_storage::key::base::{self, RowKind};
 use latitude_types::{
-    CommitTimestamp, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Past, Positions, Timestamp,
+    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Positions,
+    Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -72,7 +73,7 @@ pub(crate) enum Change {
     /// No copy of the operation can arrive any more.
     Id { row: Vec<u8> },
     /// No write that is older than the deletion can arrive any more.
-    Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Past },
+    Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Dependencies },
     /// The same row, with fewer dependencies.
     Shortened { row: Vec<u8>, value: Vec<u8> },
 }

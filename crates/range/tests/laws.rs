@@ -15,8 +15,8 @@ use latitude_range::{
     ValueRow, Write,
 };
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime, Writer,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime, Writer,
 };
 use proptest::prelude::*;
 
@@ -85,7 +85,7 @@ fn log_operation() -> impl Strategy<Value = Operation> {
             op,
             named: Vec::new(),
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: Vec::new(),
         },
     )
@@ -302,7 +302,7 @@ fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap
             op,
             named: Vec::new(),
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: Vec::new(),
         };
         log.push(Entry {
@@ -436,10 +436,10 @@ fn positions() -> impl Strategy<Value = Positions> {
         .prop_map(|(by_node, floor)| Positions { by_node, floor })
 }
 
-fn past() -> impl Strategy<Value = Past> {
+fn past() -> impl Strategy<Value = Dependencies> {
     let exact = (any::<u64>().prop_map(RangeId), any::<u32>().prop_map(Epoch), stamp());
     (positions(), prop::collection::vec(exact, 0..3), stamp())
-        .prop_map(|(seen, log, log_floor)| Past { seen, log, log_floor })
+        .prop_map(|(seen, log, log_floor)| Dependencies { seen, log, log_floor })
 }
 
 fn extensions() -> impl Strategy<Value = Vec<Extension>> {

@@ -55,8 +55,8 @@ use latitude_range::{
 };
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime, Writer,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime, Writer,
 };
 
 use crate::replica::{Logged, Replica};
@@ -253,7 +253,7 @@ impl Script {
         let position = parse_time(args.next_pos().ok_or("at which position?")?)?;
         let stamp = CommitTimestamp { time: position, node: origin };
         let taken = self.parse_operation(args.next_pos().ok_or("what?")?, stamp)?;
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         // Its session has seen a write that another node accepted a millisecond before.
         past.seen.raise(NodeId(9), Timestamp::from_ms(position.ms().saturating_sub(1)));
         self.locals.push(Delta {
@@ -452,7 +452,7 @@ impl Script {
             op,
             named,
             need,
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: Vec::new(),
         })
     }
@@ -612,7 +612,7 @@ fn show_version(version: WriteTime) -> String {
     format!("{}#{}", show_stamp(CommitTimestamp { time: version.time, node }), version.sequence)
 }
 
-fn show_past(past: &Past) -> String {
+fn show_past(past: &Dependencies) -> String {
     let seen = past.seen.by_node.iter();
     let seen = seen.map(|(node, at)| format!("{node}≤{}", show_time(*at)));
     let shown = seen.collect::<Vec<_>>().join(" ");

@@ -5,15 +5,15 @@
 //!         └─ log:  (range, epoch, stamp) × 16 + floor  log entries: exact for some ranges, one bound for the rest
 //! ```
 //!
-//! Both are lattices: [`Past::join`] is commutative, associative and idempotent, and its result demands
+//! Both are lattices: [`Dependencies::join`] is commutative, associative and idempotent, and its result demands
 //! everything that either argument demands. A floor may demand more than was seen, but never less. This keeps
-//! a past small however many ranges a session uses.
+//! a dependency set small however many ranges a session uses.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{CommitTimestamp, Epoch, NodeId, RangeId, Timestamp};
 
-/// The number of ranges that a past names exactly.
+/// The number of ranges that a dependency set names exactly.
 pub const PAST_RANGES_MAX: usize = 16;
 
 /// A position in each origin's stream, and a floor for all origins that are not named.
@@ -75,7 +75,7 @@ impl Positions {
 
 /// The causal dependencies of an operation.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Past {
+pub struct Dependencies {
     /// Local writes.
     pub seen: Positions,
     /// Log entries named exactly: range, epoch and commit timestamp; sorted by range; each commit timestamp above the
@@ -85,7 +85,7 @@ pub struct Past {
     pub log_floor: CommitTimestamp,
 }
 
-impl Past {
+impl Dependencies {
     /// Adds an entry of a range's log. The commit timestamp must be that of an entry that was seen: any other may block
     /// readers forever.
     pub fn add_log(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
@@ -161,10 +161,10 @@ mod tests {
     }
 
     /// Stamps of a few ranges collide; commit timestamps of many ranges exceed the limit.
-    fn pasts() -> impl Strategy<Value = Past> {
+    fn pasts() -> impl Strategy<Value = Dependencies> {
         let entry = (1u64..24, 1u32..3, 1u64..200, 1u32..4);
         (positions(), prop::collection::vec(entry, 0..40)).prop_map(|(seen, entries)| {
-            let mut past = Past { seen, ..Past::default() };
+            let mut past = Dependencies { seen, ..Dependencies::default() };
             for (range, epoch, time, node) in entries {
                 let stamp = CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
                 past.add_log(RangeId(range), Epoch(epoch), stamp);
@@ -173,14 +173,14 @@ mod tests {
         })
     }
 
-    fn joined(a: &Past, b: &Past) -> Past {
+    fn joined(a: &Dependencies, b: &Dependencies) -> Dependencies {
         let mut joined = a.clone();
         joined.join(b);
         joined
     }
 
-    /// The commit timestamp that a past demands of a range.
-    fn demand(past: &Past, range: RangeId) -> CommitTimestamp {
+    /// The commit timestamp that a dependency set demands of a range.
+    fn demand(past: &Dependencies, range: RangeId) -> CommitTimestamp {
         let exact = past.log.iter().find(|(known, _, _)| *known == range);
         exact.map_or(past.log_floor, |(_, _, stamp)| *stamp)
     }
@@ -228,7 +228,7 @@ mod tests {
     /// Pitfall B15: with the highest commit timestamps in the floor, every later reader would wait for the present.
     #[test]
     fn the_lowest_stamps_go_into_the_floor() {
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         for range in 1..=20 {
             let stamp = CommitTimestamp { time: Timestamp(100 + range), node: NodeId(1) };
             past.add_log(RangeId(range), Epoch(1), stamp);

@@ -9,7 +9,7 @@ use latitude_client::{Level, Reason, Session, Timestamp, wire as v1};
 use latitude_consistency::{TOKEN_LEN_MAX, Token};
 use latitude_tests::raw::{self, Raw};
 use latitude_tests::{Bed, eventually};
-use latitude_types::{ClusterId, ClusterIdentity, NodeId, Past};
+use latitude_types::{ClusterId, ClusterIdentity, Dependencies, NodeId};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_128;
@@ -137,7 +137,7 @@ pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
     ensure!(taken > 0, "no noise was a token");
     // A token that names thousands of nodes is not: every session that read its writes would grow by them.
     let mut crowded = genuine.clone();
-    let mut past = Past::default();
+    let mut past = Dependencies::default();
     (1..=8_000).for_each(|node| past.seen.raise(NodeId(node), genuine.clock()));
     crowded.meet_past(&past);
     let command = v1::Command { token: crowded.encode().into(), ..sequential(get("kept")) };

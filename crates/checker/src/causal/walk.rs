@@ -18,7 +18,7 @@ use crate::session_order::Clock;
 
 /// The past of a step, and the step itself.
 #[derive(Clone, Debug)]
-pub(super) struct Past {
+pub(super) struct Dependencies {
     clock: Clock,
     /// The loose steps that were seen, as a bitset.
     loose: Vec<u64>,
@@ -37,7 +37,7 @@ pub(super) struct Replaced {
 pub(super) struct Walked {
     pub(super) replaced: Vec<Replaced>,
     /// The pasts of the steps in `keep`.
-    pub(super) pasts: Vec<Option<Rc<Past>>>,
+    pub(super) pasts: Vec<Option<Rc<Dependencies>>>,
 }
 
 /// Why a step is impossible.
@@ -169,7 +169,7 @@ pub(super) fn before<'p>(
     program.steps[at].after.iter().copied().chain(found)
 }
 
-impl Past {
+impl Dependencies {
     /// Whether a step is in this past.
     pub(super) fn holds(&self, step: &Step<'_>) -> bool {
         step.place.is_some_and(|place| self.clock.holds(place))
@@ -196,7 +196,7 @@ struct Walk<'p, 'a> {
     program: &'p Program<'a>,
     sources: Vec<Source>,
     replaced: Vec<Replaced>,
-    pasts: Vec<Option<Rc<Past>>>,
+    pasts: Vec<Option<Rc<Dependencies>>>,
     keep: Vec<bool>,
     /// How many of the steps just before it are not done.
     waiting: Vec<u32>,
@@ -297,7 +297,7 @@ impl<'p, 'a> Walk<'p, 'a> {
     }
 
     /// The past of a step, without itself, and that of what it found. Pasts that no other step needs are dropped.
-    fn take_past(&mut self, at: usize) -> (Past, Option<Rc<Past>>) {
+    fn take_past(&mut self, at: usize) -> (Dependencies, Option<Rc<Dependencies>>) {
         let found = match self.sources[at] {
             Source::Step(found) => self.pasts[found].clone(),
             _ => None,
@@ -307,7 +307,7 @@ impl<'p, 'a> Walk<'p, 'a> {
             past.join(found);
             return (past, Some(Rc::clone(found)));
         }
-        let mut past: Option<Past> = None;
+        let mut past: Option<Dependencies> = None;
         let before: Vec<usize> = before(self.program, &self.sources, at).collect();
         for before in before {
             self.uses[before] -= 1;
@@ -319,26 +319,26 @@ impl<'p, 'a> Walk<'p, 'a> {
                 Some(past) => past.join(&known),
             }
         }
-        let past = past.unwrap_or_else(|| Past {
+        let past = past.unwrap_or_else(|| Dependencies {
             clock: Clock::new(self.program.chains),
             loose: vec![0; self.program.loose.div_ceil(64)],
         });
         (past, found)
     }
 
-    fn kept(&self, at: usize) -> Rc<Past> {
+    fn kept(&self, at: usize) -> Rc<Dependencies> {
         self.pasts[at].clone().expect("the writes of a key with open questions are kept")
     }
 
     /// Makes a step wait for the delete that it is assumed to have found.
-    fn wait(&mut self, at: usize, delete: usize, past: Past) {
+    fn wait(&mut self, at: usize, delete: usize, past: Dependencies) {
         self.pasts[at] = Some(Rc::new(past));
         self.waiting[at] = 1;
         self.next[delete].push(at);
     }
 
     /// The last writes of its key that a step had to take into account.
-    fn seen(&self, at: usize, past: &Past) -> Vec<usize> {
+    fn seen(&self, at: usize, past: &Dependencies) -> Vec<usize> {
         let step = &self.program.steps[at];
         let writes = &self.program.writes[step.key];
         let log = step.level.is_log();
@@ -361,7 +361,13 @@ impl<'p, 'a> Walk<'p, 'a> {
     }
 
     /// Notes what a found write replaced, except for writes in its own past, which it replaces anyway.
-    fn replace(&mut self, finder: usize, found: usize, past: &Past, found_past: Option<&Past>) {
+    fn replace(
+        &mut self,
+        finder: usize,
+        found: usize,
+        past: &Dependencies,
+        found_past: Option<&Dependencies>,
+    ) {
         for older in self.seen(finder, past) {
             let step = &self.program.steps[older];
             if older != found && !found_past.is_some_and(|past| past.holds(step)) {
@@ -374,7 +380,7 @@ impl<'p, 'a> Walk<'p, 'a> {
     fn look(
         &self,
         at: usize,
-        past: &Past,
+        past: &Dependencies,
         nulls: &mut Nulls<'_>,
     ) -> Result<Option<Source>, Broken> {
         let seen = self.seen(at, past);

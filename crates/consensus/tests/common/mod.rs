@@ -20,8 +20,8 @@ use latitude_range::{
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Generation, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Past, Positions, RangeId, ReplicaId, Timestamp,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Generation, Key, KeySpan, KeyspaceId, Level,
+    NodeId, OperationId, OperationKind, Positions, RangeId, ReplicaId, Timestamp,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -532,7 +532,7 @@ impl Cluster {
             op: Op::Put { value: Bytes::copy_from_slice(value.as_bytes()) },
             named: vec![],
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: vec![],
         };
         let entry = Entry {

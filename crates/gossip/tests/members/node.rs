@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_gossip::{Applied, Followers, Frontier, Members, Visible, Watermarks};
-use latitude_types::{CommitTimestamp, NodeId, Past, Positions, RangeId, Timestamp};
+use latitude_types::{CommitTimestamp, Dependencies, NodeId, Positions, RangeId, Timestamp};
 
 use crate::log::{State, Takes};
 
@@ -125,7 +125,7 @@ impl Node {
     }
 
     pub(crate) fn advance(&mut self, here: NodeId) {
-        self.visible.advance(here, &self.marks, |_: &Past| true);
+        self.visible.advance(here, &self.marks, |_: &Dependencies| true);
     }
 
     /// Notes durably what it may report from now on.

@@ -1,18 +1,18 @@
-//! Whether what a past follows is here: the causes of a delta before it is shown, of a session before it reads or
-//! writes.
+//! Whether what a dependency set follows is here: the causes of a delta before it is shown, of a session before it
+//! reads or writes.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
 
 use latitude_consistency::{Demand, closed_up_to, demand};
 use latitude_directory::{Directory, RangeRecord};
-use latitude_types::{CommitTimestamp, Epoch, KeySpan, Past, RangeId};
+use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
 
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
 
 /// The replicas here that do not have yet what `past` follows of the logs.
-pub(crate) fn unmet_logs(shared: &Shared, past: &Past) -> Vec<RangeHandle> {
+pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<RangeHandle> {
     if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
     }
@@ -20,7 +20,7 @@ pub(crate) fn unmet_logs(shared: &Shared, past: &Past) -> Vec<RangeHandle> {
 }
 
 /// What `past` requires of a replica's log.
-pub(crate) fn demand_of(shared: &Shared, handle: &RangeHandle, past: &Past) -> Demand {
+pub(crate) fn demand_of(shared: &Shared, handle: &RangeHandle, past: &Dependencies) -> Demand {
     Logs::here(shared).demand(handle, past)
 }
 
@@ -29,11 +29,11 @@ fn has_start(handle: &RangeHandle, record: &RangeRecord) -> bool {
     handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
 }
 
-/// The logs of the replicas here, for questions about many pasts.
+/// The logs of the replicas here, for questions about many dependencies.
 struct Logs<'a> {
     shared: &'a Shared,
     directory: Arc<Directory>,
-    /// Looked up once the first past asks for all of them.
+    /// Looked up once the first dependency set asks for all of them.
     all: OnceCell<Vec<RangeHandle>>,
 }
 
@@ -42,11 +42,11 @@ impl<'a> Logs<'a> {
         Self { shared, directory: shared.catalog.current(), all: OnceCell::new() }
     }
 
-    fn are_met(&self, past: &Past) -> bool {
+    fn are_met(&self, past: &Dependencies) -> bool {
         self.unmet(past).next().is_none()
     }
 
-    fn unmet<'b>(&'b self, past: &'b Past) -> Box<dyn Iterator<Item = RangeHandle> + 'b> {
+    fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = RangeHandle> + 'b> {
         let shared = self.shared;
         let is_placed = |range: RangeId| match self.directory.range(range) {
             // No other replica here has the keys of a range that was never a child, or of one that is here.
@@ -80,7 +80,7 @@ impl<'a> Logs<'a> {
             .is_some_and(|handle| has_start(&handle, record))
     }
 
-    fn demand(&self, handle: &RangeHandle, past: &Past) -> Demand {
+    fn demand(&self, handle: &RangeHandle, past: &Dependencies) -> Demand {
         demand(past, handle.id(), |range| match self.directory.range(range) {
             Some(record) => Some(has_start(handle, record)),
             None => self.shared.range(range).map(|_| false),
@@ -88,8 +88,8 @@ impl<'a> Logs<'a> {
     }
 }
 
-/// The replicas here that do not have yet what an earlier life of this node has told of their logs, so that no past
-/// need say it.
+/// The replicas here that do not have yet what an earlier life of this node has told of their logs, so that no
+/// dependency set need say it.
 pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
     let told = shared.local().logs_told().into_iter();
     let told = told.filter_map(|(range, told)| Some((shared.range(range)?, told)));

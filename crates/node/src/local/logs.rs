@@ -1,5 +1,5 @@
 //! How far the replicas of the ranges here have applied their logs: noted durably, told to the nodes that share the
-//! range, and what all of them have, which tokens and pasts need not name.
+//! range, and what all of them have, which tokens and dependencies need not name.
 //!
 //! ```text
 //!   applied here ─▶ noted: rows, synced ─▶ told with each pull ─▶ least of all replicas = applied by all ─▶ tokens drop it

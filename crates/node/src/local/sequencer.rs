@@ -10,7 +10,8 @@ use latitude_probe::{Mark, Plant};
 use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{
-    CommitTimestamp, Error, Key, KeyspaceId, Level, OperationId, Past, RangeId, Reason, Timestamp,
+    CommitTimestamp, Dependencies, Error, Key, KeyspaceId, Level, OperationId, RangeId, Reason,
+    Timestamp,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -34,7 +35,7 @@ pub(crate) struct Draft {
     pub(crate) id: OperationId,
     pub(crate) level: Level,
     pub(crate) named: Vec<OperationId>,
-    pub(crate) past: Past,
+    pub(crate) past: Dependencies,
 }
 
 /// A local write that was taken, durably.

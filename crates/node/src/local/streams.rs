@@ -21,7 +21,7 @@ use latitude_probe::{Mark, Plant};
 use latitude_range::{Delta, Origin};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{Epoch, Error, NodeId, Past, RangeId, Reason, Timestamp};
+use latitude_types::{Dependencies, Epoch, Error, NodeId, RangeId, Reason, Timestamp};
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
@@ -365,7 +365,7 @@ impl Local {
             }
             if let Some(overlay) = overlays.get_mut(&range) {
                 let past = match Plant::CausesIgnored.is_on() {
-                    true => Past::default(),
+                    true => Dependencies::default(),
                     false => causes(&delta, folded.get(&range).map_or(&[], |known| known)),
                 };
                 visible.hold(range, origin, delta.position, past);
@@ -386,7 +386,7 @@ impl Local {
 
 /// What must be here before a delta is shown. An origin may have been admitted again by an entry that is not applied
 /// here yet: then that as well.
-pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Past {
+pub(super) fn causes(delta: &Delta, origins: &[Origin]) -> Dependencies {
     let mut past = delta.past.clone();
     let is_news = |origin: &Origin| origin.node == delta.origin && origin.admitted < delta.admitted;
     if origins.iter().any(is_news) {

@@ -8,8 +8,8 @@ use latitude_consensus::{Committer, FlushInline, Origins};
 use latitude_range::{Delta, Op, Origin, OriginState};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, RangeId, Timestamp,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, RangeId, Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -83,7 +83,7 @@ pub(super) fn delta(origin: NodeId, range: RangeId, position: u64) -> Delta {
         level: Level::Causal,
         named: Vec::new(),
         extensions: Vec::new(),
-        past: Past::default(),
+        past: Dependencies::default(),
     }
 }
 

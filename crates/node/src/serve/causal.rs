@@ -15,7 +15,7 @@ use latitude_consistency::Token;
 use latitude_probe::{Mark, Plant};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, Past, Positions, Reason};
+use latitude_types::{Dependencies, Error, NodeId, Positions, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use super::read::{Proven, Standing};
@@ -29,7 +29,7 @@ fn by_watermarks() -> Proven {
     Proven::in_log(v1::Proof::Watermarks)
 }
 
-/// What of a session's past is not here.
+/// What of a session's dependency set is not here.
 enum Unmet {
     /// Local writes of this node.
     Stream(NodeId),
@@ -101,7 +101,7 @@ impl Serving<'_> {
     }
 
     /// The log of this range as far as the session follows it; with it the origins are known.
-    fn unmet_logs_of_range(&self, past: &Past) -> Option<Unmet> {
+    fn unmet_logs_of_range(&self, past: &Dependencies) -> Option<Unmet> {
         let handle = self.handle;
 
         // The log first: it says which origins there are (pitfall 12).

@@ -8,8 +8,8 @@ use latitude_range::{Done, Op, Origin, OriginState, RangeMeta, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, Past, RangeId,
-    Reason, Timestamp, WriteTime,
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
+    RangeId, Reason, Timestamp, WriteTime,
 };
 use tokio::time::Instant;
 
@@ -103,7 +103,7 @@ impl Serving<'_> {
             id,
             level: request.plan.level,
             named,
-            past: if is_causal { self.past() } else { Past::default() },
+            past: if is_causal { self.past() } else { Dependencies::default() },
         };
         if id.expires_at() < shared.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());

@@ -6,7 +6,9 @@ use latitude_consensus::Base;
 use latitude_consistency::Token;
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
-use latitude_types::{CommitTimestamp, Epoch, Error, Past, Positions, RangeId, Reason, Timestamp};
+use latitude_types::{
+    CommitTimestamp, Dependencies, Epoch, Error, Positions, RangeId, Reason, Timestamp,
+};
 use tokio::time::timeout_at;
 
 use super::{Answer, Serving, internal};
@@ -87,8 +89,12 @@ impl Serving<'_> {
         if !self.request.routing_key().is_in(&meta.span) {
             return Err(latitude_range::Refusal::Moved.into_error());
         }
-        let mut met =
-            Met { range, epoch: meta.epoch, stamps: CommitTimestamp::ZERO, past: Past::default() };
+        let mut met = Met {
+            range,
+            epoch: meta.epoch,
+            stamps: CommitTimestamp::ZERO,
+            past: Dependencies::default(),
+        };
         // What is not there follows the deletions that have been forgotten (pitfalls 16a, B14); and so does what is
         // there, if it was written after one of them.
         met.dropped(meta.gc_stamp, &meta.gc_past);
@@ -154,12 +160,12 @@ impl Serving<'_> {
     }
 }
 
-/// What a read has met: it goes into the session's past.
+/// What a read has met: it goes into the session's dependency set.
 pub(super) struct Met {
     range: RangeId,
     epoch: Epoch,
     stamps: CommitTimestamp,
-    past: Past,
+    past: Dependencies,
 }
 
 impl Met {
@@ -168,7 +174,7 @@ impl Met {
         self.past.join(&row.past);
     }
 
-    fn dropped(&mut self, stamp: CommitTimestamp, past: &Past) {
+    fn dropped(&mut self, stamp: CommitTimestamp, past: &Dependencies) {
         self.stamps = self.stamps.max(stamp);
         self.past.join(past);
     }

@@ -7,7 +7,7 @@ use latitude_probe::Plant;
 use latitude_range::{Done, Op, Operation as LogOperation, Reader, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, OperationKind, Past, Positions, Reason, Timestamp};
+use latitude_types::{Dependencies, Error, Key, OperationKind, Positions, Reason, Timestamp};
 use tokio::time::timeout_at;
 
 use super::local::may_write;
@@ -69,7 +69,8 @@ impl Serving<'_> {
                 origins.iter().for_each(|origin| need.raise(origin.node, session.clock()));
             }
         }
-        let past = if Plant::LogPastDropped.is_on() { Past::default() } else { self.past() };
+        let past =
+            if Plant::LogPastDropped.is_on() { Dependencies::default() } else { self.past() };
         let operation = LogOperation {
             id,
             answered_below,
@@ -122,7 +123,7 @@ impl Serving<'_> {
     }
 
     /// What the key's row follows now.
-    fn row_past(&self, key: &Key) -> Result<Past, Error> {
+    fn row_past(&self, key: &Key) -> Result<Dependencies, Error> {
         let snapshot = self.shared.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut past = reader.meta().gc_past.clone();

@@ -9,8 +9,8 @@ use latitude_range::{
     ScanRequest, Segment, ValueRow, ValueType, Write,
 };
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    OperationKind, Past, Positions, RangeId, Timestamp, WriteTime,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
 };
 use proptest::prelude::*;
 
@@ -56,7 +56,7 @@ fn delta(origin: u32, position: u64, birth: u64, name: &str, op: Op) -> Delta {
         level: Level::Causal,
         named: vec![],
         extensions: vec![],
-        past: Past::default(),
+        past: Dependencies::default(),
     }
 }
 
@@ -88,7 +88,7 @@ fn log_write(need: &[(u32, u64)], sequence: u64, birth: u64, op: Op) -> Operatio
         op,
         named: vec![],
         need: positions,
-        past: Past::default(),
+        past: Dependencies::default(),
         extensions: vec![],
     }
 }

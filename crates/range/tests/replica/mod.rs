@@ -10,7 +10,7 @@ use latitude_range::{
 use latitude_storage::key::base::{RowKind, decode, value_key};
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, Scan, View};
-use latitude_types::{CommitTimestamp, Key, KeyspaceId, NodeId, Past, RangeId, WriteTime};
+use latitude_types::{CommitTimestamp, Dependencies, Key, KeyspaceId, NodeId, RangeId, WriteTime};
 
 /// One replica of one range.
 pub(crate) struct Replica {
@@ -48,7 +48,7 @@ impl Replica {
             version: WriteTime::of_log_write(CommitTimestamp::ZERO, 0),
             content: Content::Plain(Bytes::from_static(b"a neighbour's")),
             extensions: Vec::new(),
-            past: Past::default(),
+            past: Dependencies::default(),
         };
         for (keyspace, key) in neighbours {
             staged.put(value_key(*keyspace, key), row.encode());

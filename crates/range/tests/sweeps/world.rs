@@ -9,9 +9,8 @@ use latitude_range::{
 };
 use latitude_storage::key::base::RowKind;
 use latitude_types::{
-    ClientId, CommitTimestamp, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OPERATION_ID_LIFETIME, OperationId, OperationKind, Past, Positions, RangeId, Timestamp,
-    WriteTime,
+    ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
+    OPERATION_ID_LIFETIME, OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
 };
 
 use crate::replica::Replica;
@@ -301,7 +300,7 @@ impl World {
             None => same("what a write names", named(&node_.swept)?, named(&node_.plain)?)?,
         };
         // Its session has read something from another range, and from some stream.
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         past.seen.raise(node((at + 1) % NODES), Timestamp(position.0 - 7));
         past.add_log(ELSEWHERE, Epoch(1), stamp(Timestamp(position.0 - 5)));
         let delta = Delta {
@@ -452,7 +451,7 @@ impl World {
             Some(row) if seen < NODES => row.state().named_by(&id, &op),
             _ => Vec::new(),
         };
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         past.add_log(ELSEWHERE, Epoch(1), stamp(Timestamp(id.birth.0 - 3)));
         Ok(Operation {
             id,
@@ -603,7 +602,7 @@ impl World {
     ) -> Played {
         let meta = self.nodes[at].swept.range().meta();
         let (mut stamp, mut past) = match self.rule {
-            Rule::WithoutMarks => (CommitTimestamp::ZERO, Past::default()),
+            Rule::WithoutMarks => (CommitTimestamp::ZERO, Dependencies::default()),
             // These drop rows without the range's knowledge, which the reads must show.
             Rule::MinuteEarly | Rule::WithoutIdle | Rule::WithoutLastStamp => return Ok(()),
             Rule::Right => (meta.gc_stamp, meta.gc_past.clone()),
@@ -629,7 +628,7 @@ impl World {
     }
 
     /// Whether `past` includes everything in `wanted`, except for what all nodes show.
-    fn is_followed(&self, wanted: &Past, past: &Past) -> bool {
+    fn is_followed(&self, wanted: &Dependencies, past: &Dependencies) -> bool {
         let stable = self.stable();
         let has = |(node, position): &(NodeId, Timestamp)| {
             past.seen.of(*node) >= *position || stable.of(*node) >= *position
@@ -680,7 +679,7 @@ fn get(
 
 type Rows = Vec<(Key, WriteTime, Value)>;
 
-fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Past), String> {
+fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Dependencies), String> {
     let span = KeySpan::all();
     let shown = overlay.map(|o| o.shown(&span, |_| Timestamp::MAX)).unwrap_or_default();
     let request =

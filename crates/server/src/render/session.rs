@@ -91,7 +91,7 @@ fn positions_json(positions: &Positions) -> Json {
 
 #[cfg(test)]
 mod tests {
-    use latitude_types::{ClusterId, ClusterIdentity, Epoch, NodeId, Past, RangeId};
+    use latitude_types::{ClusterId, ClusterIdentity, Dependencies, Epoch, NodeId, RangeId};
 
     use super::*;
 
@@ -99,7 +99,7 @@ mod tests {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 2 });
         let stamp = CommitTimestamp { time: Timestamp::from_ms(1000), node: NodeId(2) };
         token.meet_entry(RangeId(4), Epoch(1), stamp);
-        let mut past = Past::default();
+        let mut past = Dependencies::default();
         past.seen.raise(NodeId(3), Timestamp::from_ms(900));
         token.meet_past(&past);
         token.meet_clock(Timestamp::from_ms(1300));

@@ -240,7 +240,7 @@ pub(crate) mod tests {
     use bytes::Bytes;
     use latitude_range::Op;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::{ClientId, CommitTimestamp, Key, Level, OperationKind, Past};
+    use latitude_types::{ClientId, CommitTimestamp, Dependencies, Key, Level, OperationKind};
 
     use super::*;
 
@@ -264,7 +264,7 @@ pub(crate) mod tests {
             level: Level::Causal,
             named: vec![],
             extensions: vec![],
-            past: Past::default(),
+            past: Dependencies::default(),
         }
     }
 

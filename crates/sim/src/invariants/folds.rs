@@ -180,7 +180,7 @@ mod tests {
     use std::sync::Arc;
 
     use latitude_range::Segment;
-    use latitude_types::{Epoch, KeySpan, KeyspaceId, Past};
+    use latitude_types::{Dependencies, Epoch, KeySpan, KeyspaceId};
 
     use super::super::deltas::tests::{RANGE, delta, meta, store};
     use super::*;
@@ -247,7 +247,7 @@ mod tests {
                 version: WriteTime::of_log_write(stamp(at), 0),
                 content: Content::Deleted,
                 extensions: vec![],
-                past: Past::default(),
+                past: Dependencies::default(),
             };
             let mut batch = Batch::new();
             let key = key::base::value_key(KeyspaceId(16), &delta(1, 10).key);

@@ -71,8 +71,8 @@ mod tests {
     use bytes::Bytes;
     use latitude_range::{Content, Op, Operation};
     use latitude_types::{
-        ClientId, Epoch, Key, KeyspaceId, Level, NodeId, OperationKind, Past, Positions, RangeId,
-        Timestamp,
+        ClientId, Dependencies, Epoch, Key, KeyspaceId, Level, NodeId, OperationKind, Positions,
+        RangeId, Timestamp,
     };
 
     use super::*;
@@ -95,7 +95,7 @@ mod tests {
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: Vec::new(),
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: Vec::new(),
         };
         Entry {
@@ -117,7 +117,7 @@ mod tests {
             version: WriteTime::of_log_write(stamp(ms), 0),
             content: Content::Plain(Bytes::from_static(b"v")),
             extensions: Vec::new(),
-            past: Past::default(),
+            past: Dependencies::default(),
         };
         let mut batch = Batch::new();
         batch.put(Column::Base, "k", row.encode());

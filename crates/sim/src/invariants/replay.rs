@@ -17,7 +17,7 @@ use bytes::Bytes;
 use latitude_consensus::inspect;
 use latitude_range::{Content, Entry, Range, Staged, ValueRow, image_spans};
 use latitude_storage::{Batch, Column, Result, Rows, Scan, View, Write, key};
-use latitude_types::{CommitTimestamp, Key, NodeId, Past, RangeId, WriteTime};
+use latitude_types::{CommitTimestamp, Dependencies, Key, NodeId, RangeId, WriteTime};
 
 use super::values::Values;
 use crate::violation::{Check, Violation};
@@ -248,7 +248,7 @@ fn is_same(expected: Option<&Bytes>, found: Option<&Bytes>) -> bool {
         return true;
     }
     let content = |row: &Bytes| {
-        ValueRow::decode(row).ok().map(|row| ValueRow { past: Past::default(), ..row })
+        ValueRow::decode(row).ok().map(|row| ValueRow { past: Dependencies::default(), ..row })
     };
     match (expected.and_then(content), found.and_then(content)) {
         (Some(expected), Some(found)) => expected == found,
@@ -291,7 +291,7 @@ mod tests {
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: Vec::new(),
             need: Positions::default(),
-            past: Past::default(),
+            past: Dependencies::default(),
             extensions: Vec::new(),
         };
         Entry {

@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     fn row(content: Content, version: WriteTime) -> ValueRow {
-        let (stamp, past) = (CommitTimestamp::ZERO, latitude_types::Past::default());
+        let (stamp, past) = (CommitTimestamp::ZERO, latitude_types::Dependencies::default());
         ValueRow { stamp, ordinal: 0, version, content, extensions: vec![], past }
     }
 
