@@ -17,8 +17,8 @@
 //! The checksum finds damage, not forgery; the key id leaves room for a code that does.
 
 use latitude_types::{
-    ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, NodeId, Positions,
-    RangeId, Reason, Timestamp,
+    ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, NodeId,
+    OriginTimestamps, RangeId, Reason, Timestamp,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -37,7 +37,7 @@ pub struct Token {
     clock: Timestamp,
     stood: CommitTimestamp,
     past: Dependencies,
-    own: Positions,
+    own: OriginTimestamps,
 }
 
 impl Token {
@@ -48,7 +48,7 @@ impl Token {
             clock: Timestamp::ZERO,
             stood: CommitTimestamp::ZERO,
             past: Dependencies::default(),
-            own: Positions::default(),
+            own: OriginTimestamps::default(),
         }
     }
 
@@ -69,7 +69,7 @@ impl Token {
     }
 
     /// The session's own local writes, which must be folded before a strict or sequential operation.
-    pub fn own(&self) -> &Positions {
+    pub fn own(&self) -> &OriginTimestamps {
         &self.own
     }
 
@@ -125,7 +125,7 @@ impl Token {
     /// range, an epoch and a commit timestamp.
     pub fn forget_stable(
         &mut self,
-        stable: &Positions,
+        stable: &OriginTimestamps,
         is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
         self.past.forget_stable(stable, is_applied);
@@ -269,7 +269,7 @@ impl Writer {
         self.number(u64::from(stamp.node.0));
     }
 
-    fn positions(&mut self, positions: &Positions) {
+    fn positions(&mut self, positions: &OriginTimestamps) {
         self.number(positions.by_node.len() as u64);
         for (node, position) in &positions.by_node {
             self.number(u64::from(node.0));
@@ -346,14 +346,14 @@ impl Reader<'_> {
         u32::try_from(self.number()?).ok().map(NodeId)
     }
 
-    fn positions(&mut self) -> Option<Positions> {
-        let mut positions = Positions::default();
+    fn positions(&mut self) -> Option<OriginTimestamps> {
+        let mut positions = OriginTimestamps::default();
         for _ in 0..self.number()? {
             let node = self.node()?;
             positions.raise(node, self.time()?);
         }
         let floor = self.time()?;
-        positions.join(&Positions { by_node: Vec::new(), floor });
+        positions.join(&OriginTimestamps { by_node: Vec::new(), floor });
         Some(positions)
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_types::{Dependencies, NodeId, Positions, RangeId, Timestamp};
+use latitude_types::{Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use crate::watermarks::Watermarks;
 
@@ -137,7 +137,7 @@ impl Visible {
         &self,
         origin: NodeId,
         position: Timestamp,
-        seen: &Positions,
+        seen: &OriginTimestamps,
         taking: &BTreeSet<NodeId>,
     ) -> bool {
         let own_is_before = |unmet: &Unmet| unmet.origin == origin && unmet.up_to < position;
@@ -147,7 +147,7 @@ impl Visible {
     /// The parts of `seen` that are not shown here, for the streams of these origins.
     pub fn unmet(
         &self,
-        seen: &Positions,
+        seen: &OriginTimestamps,
         origins: impl IntoIterator<Item = NodeId>,
     ) -> impl Iterator<Item = Unmet> {
         origins.into_iter().filter_map(|origin| {
@@ -165,7 +165,7 @@ impl Visible {
         &self,
         own: NodeId,
         range: Option<RangeId>,
-        seen: &Positions,
+        seen: &OriginTimestamps,
         marks: &Watermarks,
     ) -> Option<Unmet> {
         let origins: Vec<_> = match range {

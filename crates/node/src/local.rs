@@ -15,8 +15,8 @@
 //! in the column `Stream` is loaded at the start, so an overlay survives restarts, and a snapshot of the base
 //! that is installed touches none of it (pitfall 10).
 //!
-//! One lock for all of it: a position and its place in the queue, the frontier and what is shown, an overlay and
-//! its watermark must not be seen apart.
+//! One lock for all of it: an origin timestamp and its place in the queue, the frontier and what is shown, an overlay
+//! and its watermark must not be seen apart.
 
 mod causes;
 mod folder;
@@ -47,8 +47,8 @@ use latitude_probe::Plant;
 use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
-    Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, Positions, RangeId, Reason,
-    Timestamp,
+    Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
+    Reason, Timestamp,
 };
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
@@ -92,7 +92,7 @@ struct Inner {
     quota: usize,
     /// See [`Limits::laggards_bytes_max`].
     laggards_bytes_max: usize,
-    /// Seconds from a position given here to its fold being applied here.
+    /// Seconds from an origin timestamp given here to its fold being applied here.
     folded_after: Histogram,
     state: Mutex<State>,
     /// Something of what is held, shown or durable has changed.
@@ -156,7 +156,7 @@ struct State {
     unclaimed: Unclaimed,
     /// Where the rows of streams begin in the store.
     kept: keeper::Kept,
-    /// The position of this node's last local write.
+    /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
     /// What the store has of this node's own stream takes about this much there.
     own_bytes: usize,
@@ -288,7 +288,7 @@ impl Local {
             state;
         let overlay = overlays.entry(range).or_default();
         let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
-        let mut stored = Positions::default();
+        let mut stored = OriginTimestamps::default();
         for delta in claimed.unwrap_or_default() {
             kept.stored(delta.origin, range, delta.position);
             let is_known = origins.iter().any(|origin| origin.node == delta.origin);
@@ -437,16 +437,20 @@ impl Local {
         self.state().visible.blocked().map(|(_, _, past)| past.clone()).collect()
     }
 
-    /// What of these positions, and of what tokens need not say, cannot be read here yet: in one range or, without
-    /// one, in every range here.
-    pub(crate) fn unreadable(&self, range: Option<RangeId>, seen: &Positions) -> Option<Unmet> {
+    /// What of these origin timestamps, and of what tokens need not say, cannot be read here yet: in one range or,
+    /// without one, in every range here.
+    pub(crate) fn unreadable(
+        &self,
+        range: Option<RangeId>,
+        seen: &OriginTimestamps,
+    ) -> Option<Unmet> {
         let seen = self.with_unsaid(seen);
         let state = self.state();
         state.visible.unreadable(self.inner.node, range, &seen, &state.marks)
     }
 
-    /// Of which other origin of a range local writes up to such a position are not held here.
-    pub(crate) fn lacked(&self, range: RangeId, positions: &Positions) -> Option<NodeId> {
+    /// Of which other origin of a range local writes up to such an origin timestamp are not held here.
+    pub(crate) fn lacked(&self, range: RangeId, positions: &OriginTimestamps) -> Option<NodeId> {
         let state = self.state();
         let is_lacked = |(origin, held): &(NodeId, Timestamp)| {
             *origin != self.inner.node && *held < positions.of(*origin)
@@ -455,10 +459,10 @@ impl Local {
     }
 
     /// How far the streams of a range's origins are held and shown here, at least.
-    pub(crate) fn readable(&self, range: RangeId) -> Positions {
+    pub(crate) fn readable(&self, range: RangeId) -> OriginTimestamps {
         let state = self.state();
         let own = self.inner.node;
-        let mut readable = Positions::default();
+        let mut readable = OriginTimestamps::default();
         for (origin, held) in state.marks.taking_in(range) {
             let shown = state.visible.of(origin);
             readable.raise(origin, if origin == own { shown } else { shown.min(held) });
@@ -504,7 +508,7 @@ impl Local {
         range: RangeId,
         span: &KeySpan,
         origins: &[Origin],
-        own: &Positions,
+        own: &OriginTimestamps,
     ) -> Option<NodeId> {
         let cut = Plant::OwnCut.is_on().then(|| self.state().visible.clone());
         let behind = |origin: &&Origin| {
@@ -563,11 +567,11 @@ impl Local {
         changes
     }
 
-    /// Takes a time at or below which no position will be given any more, and tells how far this node's own
+    /// Takes a time at or below which no origin timestamp will be given any more, and tells how far this node's own
     /// writes are durable.
     pub(crate) fn lift(&self) -> Timestamp {
         let mut state = self.state();
-        // Under this lock, as positions are. Without a time (its bound is being raised) the frontier stays.
+        // Under this lock, as origin timestamps are. Without a time (its bound is being raised) the frontier stays.
         if let Ok(now) = self.inner.clock.hybrid().now() {
             let durable = state.frontier.lift(now);
             state.visible.show_own(self.inner.node, durable);

@@ -25,7 +25,7 @@ use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, Scan, View, key};
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Positions, RangeId, Timestamp,
+    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp,
 };
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
@@ -229,7 +229,7 @@ impl Site {
         loop {
             let now = Timestamp::from_ms(self.now_ms);
             let meta = self.range.meta();
-            let stable = if self.stable { stable(meta) } else { Positions::default() };
+            let stable = if self.stable { stable(meta) } else { OriginTimestamps::default() };
             match self.cursor.next(now, meta.last_stamp, &meta.origins, &stable) {
                 Sweeping::Rest => return Ok(()),
                 Sweeping::Lift(_) => self.fold(vec![Vec::new(); ORIGINS as usize])?,
@@ -270,8 +270,8 @@ impl Site {
     }
 }
 
-fn stable(meta: &RangeMeta) -> Positions {
-    let mut stable = Positions::default();
+fn stable(meta: &RangeMeta) -> OriginTimestamps {
+    let mut stable = OriginTimestamps::default();
     meta.origins.iter().for_each(|origin| stable.raise(origin.node, origin.folded));
     stable
 }

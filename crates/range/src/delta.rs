@@ -56,7 +56,7 @@ pub struct Delta {
 }
 
 impl Delta {
-    /// The time with which it is compared with other writes to a register: its birth, below its position.
+    /// The time with which it is compared with other writes to a register: its birth, below its origin timestamp.
     pub fn time(&self) -> WriteTime {
         WriteTime::of_local_write(&self.id)
     }

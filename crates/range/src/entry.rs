@@ -13,7 +13,7 @@ use bytes::Bytes;
 use latitude_crdt::{Expected, Op};
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-    Positions, RangeId, Timestamp,
+    OriginTimestamps, RangeId, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +34,7 @@ pub enum EntryKind {
     Admit = 2,
     /// An origin must stop accepting local writes.
     Seal = 3,
-    /// An origin has stopped, at this position.
+    /// An origin has stopped, at this origin timestamp.
     Sealed = 4,
 
     /// The range is cut in two.
@@ -72,7 +72,7 @@ pub enum Body {
     AdmitAgain(Admission),
     /// Kind [`EntryKind::Seal`]: this origin must stop.
     Seal(Admission),
-    /// Kind [`EntryKind::Sealed`]: this origin has stopped, and accepted nothing above this position.
+    /// Kind [`EntryKind::Sealed`]: this origin has stopped, and accepted nothing above this origin timestamp.
     Sealed(Admission, Timestamp),
     /// Kind [`EntryKind::Sweep`]: drops what is no longer needed of these keys.
     Sweep(Sweep),
@@ -106,13 +106,13 @@ pub struct Write {
 pub struct Segment {
     /// The node that accepted the local writes.
     pub origin: NodeId,
-    /// The segment holds every delta of the origin in the span with a position above this ...
+    /// The segment holds every delta of the origin in the span with an origin timestamp above this ...
     pub from: Timestamp,
     /// ... up to and including this.
     pub to: Timestamp,
     /// The keys it covers.
     pub span: KeySpan,
-    /// The deltas, in the order of their positions.
+    /// The deltas, in the order of their origin timestamps.
     pub deltas: Vec<Carried>,
 }
 
@@ -121,7 +121,7 @@ pub struct Segment {
 pub enum Carried {
     /// The bytes of a [`Delta`](crate::Delta).
     Whole(Bytes),
-    /// Its position and the hash of its bytes.
+    /// Its origin timestamp and the hash of its bytes.
     Stripped(Timestamp, u64),
 }
 
@@ -142,7 +142,7 @@ pub struct Operation {
     /// The ids of the live elements that it ends (sets, maps, flags, siblings).
     pub named: Vec<OperationId>,
     /// What must have been folded before it: the session's own local writes.
-    pub need: Positions,
+    pub need: OriginTimestamps,
     /// The session's dependency set.
     pub past: Dependencies,
     /// For later versions (expiry, transaction, result wish). Must-understand: a replica stops at an entry
@@ -353,7 +353,7 @@ mod tests {
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: vec![],
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: vec![],
         };
@@ -423,7 +423,7 @@ mod tests {
     /// The bytes of a sweep, like those of a write above.
     #[test]
     fn the_layout_of_a_sweep_in_version_1_never_changes() {
-        let mut stable = Positions::default();
+        let mut stable = OriginTimestamps::default();
         stable.raise(NodeId(2), Timestamp::from_ms(3));
         let sweep = Sweep {
             span: KeySpan::new(b"a", Some(b"m")).unwrap(),

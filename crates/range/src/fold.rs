@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use latitude_probe::Plant;
-use latitude_types::{KeySpan, NodeId, Positions, Timestamp};
+use latitude_types::{KeySpan, NodeId, OriginTimestamps, Timestamp};
 
 use crate::entry::{Carried, Segment};
 use crate::meta::{Origin, OriginState};
@@ -34,8 +34,8 @@ impl FoldCursor {
     }
 
     /// The first of these origins that is neither folded nor proposed as far as needed. An origin that has
-    /// stopped for good is only needed up to its last position.
-    pub fn behind(&self, origins: &[Origin], need: &Positions) -> Option<NodeId> {
+    /// stopped for good is only needed up to its last origin timestamp.
+    pub fn behind(&self, origins: &[Origin], need: &OriginTimestamps) -> Option<NodeId> {
         let is_behind = |origin: &&Origin| {
             let proposed = self.proposed.get(&origin.node).copied().unwrap_or_default();
             let needed = need.of(origin.node);
@@ -55,7 +55,7 @@ impl FoldCursor {
         span: &KeySpan,
         overlay: &Overlay,
         marks: impl Fn(NodeId) -> Option<Timestamp>,
-        need: &Positions,
+        need: &OriginTimestamps,
         bytes_max: usize,
     ) -> Vec<Segment> {
         let mut segments = Vec::new();
@@ -96,15 +96,15 @@ impl FoldCursor {
 }
 
 /// Whether a base has folded all that is needed of these origins. An origin that has stopped for good is only
-/// needed up to its last position.
-pub fn has_folded(origins: &[Origin], need: &Positions) -> bool {
+/// needed up to its last origin timestamp.
+pub fn has_folded(origins: &[Origin], need: &OriginTimestamps) -> bool {
     origins.iter().all(|origin| origin.folded >= origin.capped(need.of(origin.node)))
 }
 
-/// The origins that have stopped for good below the given positions, each with its last position.
+/// The origins that have stopped for good below the given origin timestamps, each with its last origin timestamp.
 pub fn capped<'a>(
     origins: &'a [Origin],
-    positions: &'a Positions,
+    positions: &'a OriginTimestamps,
 ) -> impl Iterator<Item = (NodeId, Timestamp)> + 'a {
     origins.iter().filter_map(|origin| {
         let last = origin.last.filter(|last| positions.of(origin.node) > *last)?;

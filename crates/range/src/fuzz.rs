@@ -7,7 +7,7 @@ use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
+    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -68,7 +68,7 @@ fn operation(sequence: u64, op: Op) -> Operation {
         key: Key::new(b"k").unwrap(),
         op,
         named: vec![id(sequence - 1, OperationKind::Log)],
-        need: Positions::default(),
+        need: OriginTimestamps::default(),
         past: past(),
         extensions: vec![],
     }

@@ -86,10 +86,10 @@ impl Place {
 
     /// Whether the new row does not depend on the old one: a log write to a register without a condition.
     ///
-    /// It always wins. Earlier log writes have lower places (INV-3), and a folded write was born below its position,
-    /// which is below the commit timestamp of its fold. The dependencies of the old value are dropped, because a reader
-    /// of the new one is above the entry. Other types still hold, or may show again, something of what was merged
-    /// before.
+    /// It always wins. Earlier log writes have lower places (INV-3), and a folded write was born below its origin
+    /// timestamp, which is below the commit timestamp of its fold. The dependencies of the old value are dropped,
+    /// because a reader of the new one is above the entry. Other types still hold, or may show again, something of what
+    /// was merged before.
     fn overwrites(&self, write: &Write<'_>) -> bool {
         self.value_type == ValueType::Register
             && write.logged.is_some()

@@ -54,11 +54,11 @@ pub struct Origin {
     pub node: NodeId,
     /// Its state.
     pub state: OriginState,
-    /// The commit timestamp that admitted it: its first possible position.
+    /// The commit timestamp that admitted it: its first possible origin timestamp.
     pub admitted: CommitTimestamp,
     /// Every delta of it up to here is in the base.
     pub folded: Timestamp,
-    /// For a sealed or lost origin: it has no delta above this position.
+    /// For a sealed or lost origin: it has no delta above this origin timestamp.
     pub last: Option<Timestamp>,
 }
 
@@ -86,7 +86,7 @@ impl Origin {
         (self.admitted, self.state)
     }
 
-    /// Limits `needed` to the last position of an origin that has stopped for good.
+    /// Limits `needed` to the last origin timestamp of an origin that has stopped for good.
     pub fn capped(&self, needed: Timestamp) -> Timestamp {
         self.last.map_or(needed, |last| needed.min(last))
     }

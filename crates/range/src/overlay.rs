@@ -19,7 +19,7 @@ use latitude_types::{Key, KeySpan, NodeId, OperationId, Timestamp};
 use crate::delta::Delta;
 use crate::meta::Origin;
 
-/// For each origin the number of deltas, and their highest position.
+/// For each origin the number of deltas, and their highest origin timestamp.
 pub type Unfolded = BTreeMap<NodeId, (usize, Timestamp)>;
 
 /// The deltas that a read merges with the base.
@@ -37,7 +37,7 @@ impl Shown {
         self.0.keys()
     }
 
-    /// The deltas that a base with these origins has not folded: their number and highest position by origin.
+    /// The deltas that a base with these origins has not folded: their number and highest origin timestamp by origin.
     pub fn unfolded(&self, origins: &[Origin]) -> Unfolded {
         let mut unfolded = Unfolded::new();
         self.0.keys().for_each(|key| self.count_unfolded(key, origins, &mut unfolded));
@@ -69,7 +69,7 @@ pub struct Overlay {
     by_origin: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
     /// The first copy that arrived of each write.
     by_id: BTreeMap<OperationId, Arc<Delta>>,
-    /// For each origin, the position up to which deltas have been dropped as folded.
+    /// For each origin, the origin timestamp up to which deltas have been dropped as folded.
     dropped: BTreeMap<NodeId, Timestamp>,
     bytes: usize,
 }
@@ -144,12 +144,13 @@ impl Overlay {
         self.by_id.get(id)
     }
 
-    /// The position of the first delta of an origin.
+    /// The origin timestamp of the first delta of an origin.
     pub fn first_of(&self, origin: NodeId) -> Option<Timestamp> {
         Some(*self.by_origin.get(&origin)?.first_key_value()?.0)
     }
 
-    /// The deltas that a read of these keys may show: those of each origin up to the position that `limit` returns.
+    /// The deltas that a read of these keys may show: those of each origin up to the origin timestamp that `limit`
+    /// returns.
     pub fn shown(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> Shown {
         // Most reads have one key.
         let keys = self.by_key.range::<[u8], _>((
@@ -170,7 +171,7 @@ impl Overlay {
         Shown(shown)
     }
 
-    /// Whether it proves that an origin has no delta with a position in (`from`, `to`]. It proves nothing
+    /// Whether it proves that an origin has no delta with an origin timestamp in (`from`, `to`]. It proves nothing
     /// about deltas that it has dropped: a base that has folded only up to `from` may lack them.
     pub fn has_none(&self, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
         let dropped = self.dropped.get(&origin).copied().unwrap_or_default();
@@ -190,7 +191,7 @@ impl Overlay {
         held.into_iter().flat_map(move |held| held.range(span)).map(|(_, delta)| delta)
     }
 
-    /// Each origin with deltas: their number, and the first position.
+    /// Each origin with deltas: their number, and the first origin timestamp.
     pub fn origins(&self) -> impl Iterator<Item = (NodeId, usize, Timestamp)> {
         self.by_origin
             .iter()

@@ -523,7 +523,7 @@ mod tests {
     use latitude_storage::Rows;
     use latitude_types::{
         ClientId, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
-        OperationKind, Positions,
+        OperationKind, OriginTimestamps,
     };
 
     use super::*;
@@ -561,7 +561,7 @@ mod tests {
             key: Key::new(key).unwrap(),
             op,
             named: vec![],
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: vec![],
         }

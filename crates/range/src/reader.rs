@@ -111,7 +111,8 @@ impl<'a> Reader<'a> {
         &self.meta
     }
 
-    /// The merged deltas that are not in the snapshot's base: for each origin their number, and the highest position.
+    /// The merged deltas that are not in the snapshot's base: for each origin their number, and the highest origin
+    /// timestamp.
     pub fn unfolded(&self) -> Unfolded {
         self.shown.unfolded(&self.meta.origins)
     }

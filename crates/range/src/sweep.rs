@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use latitude_crdt::Horizon;
 use latitude_storage::key::base::{self, RowKind};
 use latitude_types::{
-    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, Positions,
+    CommitTimestamp, Dependencies, Key, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps,
     Timestamp,
 };
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ pub struct Sweep {
     pub work_max: u32,
     /// What every node shows of each origin's stream: this is dropped from the dependencies of values. If it
     /// is empty, they do not change.
-    pub stable: Positions,
+    pub stable: OriginTimestamps,
 }
 
 /// The result of a sweep.
@@ -63,7 +63,8 @@ pub struct Looked {
 pub struct Kept {
     /// Once every origin is folded up to here, and the last commit timestamp is there, something more may be dropped.
     pub due: Option<Timestamp>,
-    /// For each origin the least position in the dependencies: once it is stable, something more may be dropped.
+    /// For each origin the least origin timestamp in the dependencies: once it is stable, something more may be
+    /// dropped.
     pub seen: BTreeMap<NodeId, Timestamp>,
 }
 
@@ -193,7 +194,7 @@ impl Looked {
     fn at_value(
         &mut self,
         horizon: &Horizon,
-        stable: &Positions,
+        stable: &OriginTimestamps,
         row_key: &[u8],
         row: &[u8],
     ) -> Result<(), ApplyError> {

@@ -11,7 +11,7 @@
 //! A range without writes is swept until nothing is left to drop, and then never again.
 
 use latitude_types::{
-    CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, Positions, Timestamp,
+    CommitTimestamp, KeySpan, NodeId, OPERATION_ID_LIFETIME, OriginTimestamps, Timestamp,
 };
 
 use crate::meta::{Origin, OriginState};
@@ -28,7 +28,7 @@ pub enum Sweeping {
     /// Nothing, for now.
     Rest,
     /// Fold these origins up to here, even without deltas: only they delay the sweep.
-    Lift(Positions),
+    Lift(OriginTimestamps),
     /// Check this part of the base, propose it as an entry if it finds anything, and call
     /// [`SweepCursor::looked`] once that is applied.
     Look(Sweep),
@@ -76,7 +76,7 @@ impl SweepCursor {
         now: Timestamp,
         last_stamp: CommitTimestamp,
         origins: &[Origin],
-        stable: &Positions,
+        stable: &OriginTimestamps,
     ) -> Sweeping {
         if self.under_way.is_none() {
             let began = *self.began.get_or_insert(now);
@@ -129,7 +129,7 @@ impl SweepCursor {
         now: Timestamp,
         last_stamp: CommitTimestamp,
         origins: &[Origin],
-        stable: &Positions,
+        stable: &OriginTimestamps,
     ) -> bool {
         let Some(whole) = &self.whole else { return last_stamp > CommitTimestamp::ZERO };
         let folded = waited_for(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
@@ -148,14 +148,14 @@ impl SweepCursor {
         if now < self.lifted.plus_ms(EVERY_MS) {
             return Sweeping::Rest;
         }
-        let mut need = Positions::default();
+        let mut need = OriginTimestamps::default();
         for origin in waited_for(origins).filter(|origin| origin.folded < due) {
             // No more deltas of a lost origin can be folded.
             if origin.state != OriginState::Lost {
                 need.raise(origin.node, now);
             }
         }
-        if need == Positions::default() {
+        if need == OriginTimestamps::default() {
             return Sweeping::Rest;
         }
         self.lifted = now;
@@ -201,12 +201,12 @@ mod tests {
     /// The cursor of a leadership that began at 0 and completed a pass at 2 min.
     fn after_a_pass(kept: Kept) -> SweepCursor {
         let mut cursor = SweepCursor::default();
-        assert_eq!(cursor.next(at(0), stamp(1), &[], &Positions::default()), Sweeping::Rest);
-        assert_eq!(cursor.next(at(1), stamp(1), &[], &Positions::default()), Sweeping::Rest);
-        let look = cursor.next(at(2), stamp(1), &[], &Positions::default());
+        assert_eq!(cursor.next(at(0), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
+        assert_eq!(cursor.next(at(1), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
+        let look = cursor.next(at(2), stamp(1), &[], &OriginTimestamps::default());
         assert!(matches!(&look, Sweeping::Look(sweep) if sweep.span == KeySpan::all()));
         assert_eq!(
-            cursor.next(at(2), stamp(1), &[], &Positions::default()),
+            cursor.next(at(2), stamp(1), &[], &OriginTimestamps::default()),
             look,
             "not looked yet"
         );
@@ -216,7 +216,7 @@ mod tests {
     }
 
     fn next(cursor: &mut SweepCursor, now: u64, last: u64, origins: &[Origin]) -> Sweeping {
-        cursor.next(at(now), stamp(last), origins, &Positions::default())
+        cursor.next(at(now), stamp(last), origins, &OriginTimestamps::default())
     }
 
     #[test]
@@ -248,7 +248,7 @@ mod tests {
     fn a_pass_begins_once_what_is_named_is_stable() {
         let seen = BTreeMap::from([(NodeId(2), at(1))]);
         let mut cursor = after_a_pass(Kept { due: None, seen });
-        let mut stable = Positions::default();
+        let mut stable = OriginTimestamps::default();
         stable.raise(NodeId(2), Timestamp(at(1).0 - 1));
         assert_eq!(cursor.next(at(9), stamp(1), &[], &stable), Sweeping::Rest);
         stable.raise(NodeId(2), at(1));
@@ -266,7 +266,7 @@ mod tests {
             origin(3, OriginState::Lost, 5),
         ];
         assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest, "time is waited for");
-        let mut need = Positions::default();
+        let mut need = OriginTimestamps::default();
         need.raise(NodeId(2), at(11));
         assert_eq!(next(&mut cursor, 11, 1, &origins), Sweeping::Lift(need));
         assert_eq!(next(&mut cursor, 12, 1, &origins), Sweeping::Rest, "it is under way");

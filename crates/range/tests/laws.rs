@@ -16,7 +16,7 @@ use latitude_range::{
 };
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime, Writer,
+    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime, Writer,
 };
 use proptest::prelude::*;
 
@@ -84,7 +84,7 @@ fn log_operation() -> impl Strategy<Value = Operation> {
             key,
             op,
             named: Vec::new(),
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: Vec::new(),
         },
@@ -301,7 +301,7 @@ fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap
             key: key.clone(),
             op,
             named: Vec::new(),
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: Vec::new(),
         };
@@ -431,9 +431,9 @@ fn write_time() -> impl Strategy<Value = WriteTime> {
     })
 }
 
-fn positions() -> impl Strategy<Value = Positions> {
+fn positions() -> impl Strategy<Value = OriginTimestamps> {
     (prop::collection::vec((node(), timestamp()), 0..3), timestamp())
-        .prop_map(|(by_node, floor)| Positions { by_node, floor })
+        .prop_map(|(by_node, floor)| OriginTimestamps { by_node, floor })
 }
 
 fn past() -> impl Strategy<Value = Dependencies> {

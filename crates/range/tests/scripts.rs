@@ -56,7 +56,7 @@ use latitude_range::{
 use latitude_storage::key::base::{Row, RowKind, decode};
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime, Writer,
+    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime, Writer,
 };
 
 use crate::replica::{Logged, Replica};
@@ -293,7 +293,7 @@ impl Script {
 
     fn sweep(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
         let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
-        let mut stable = Positions::default();
+        let mut stable = OriginTimestamps::default();
         for word in args.take_key("stable").unwrap_or_default().split_whitespace() {
             let (node, position) = word.split_once('=').ok_or("stable is like 2=10")?;
             stable.raise(NodeId(node.parse()?), parse_time(position)?);
@@ -420,7 +420,7 @@ impl Script {
             _ => return Err(format!("{text}: what is that to do?").into()),
         };
         let (mut expected, mut named) = (None, Vec::new());
-        let mut need = Positions::default();
+        let mut need = OriginTimestamps::default();
         while let Some(word) = words.next() {
             match (word, word.split_once('=')) {
                 ("if", _) => expected = Some(parse_expected(words.next().ok_or("if what?")?)?),

@@ -25,6 +25,6 @@ pub use id::{
 pub use key::{KEY_LEN_MAX, Key, KeySpan};
 pub use level::{Level, ParseLevelError};
 pub use operation_id::{OPERATION_ID_LIFETIME, OperationId, OperationKind, WriteTime, Writer};
-pub use past::{Dependencies, PAST_RANGES_MAX, Positions};
+pub use past::{Dependencies, OriginTimestamps, PAST_RANGES_MAX};
 pub use rate::{Allowance, Rate};
 pub use time::{CommitTimestamp, Timestamp};

@@ -1,4 +1,5 @@
-//! The causal dependencies of an operation: positions in the streams of local writes, and log commit timestamps.
+//! The causal dependencies of an operation: origin timestamps in the streams of local writes, and log commit
+//! timestamps.
 //!
 //! ```text
 //!   Past ─┬─ seen: {node: position} + floor           local writes
@@ -16,17 +17,17 @@ use crate::{CommitTimestamp, Epoch, NodeId, RangeId, Timestamp};
 /// The number of ranges that a dependency set names exactly.
 pub const PAST_RANGES_MAX: usize = 16;
 
-/// A position in each origin's stream, and a floor for all origins that are not named.
+/// An origin timestamp in each origin's stream, and a floor for all origins that are not named.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Positions {
+pub struct OriginTimestamps {
     /// By origin, ascending; each above the floor.
     pub by_node: Vec<(NodeId, Timestamp)>,
-    /// The position for every other origin.
+    /// The origin timestamp for every other origin.
     pub floor: Timestamp,
 }
 
-impl Positions {
-    /// The position in this origin's stream.
+impl OriginTimestamps {
+    /// The origin timestamp in this origin's stream.
     pub fn of(&self, node: NodeId) -> Timestamp {
         match self.by_node.binary_search_by_key(&node, |(node, _)| *node) {
             Ok(at) => self.by_node[at].1.max(self.floor),
@@ -34,7 +35,7 @@ impl Positions {
         }
     }
 
-    /// Raises the position in this origin's stream to at least `position`.
+    /// Raises the origin timestamp in this origin's stream to at least `position`.
     pub fn raise(&mut self, node: NodeId, position: Timestamp) {
         if position <= self.floor {
             return;
@@ -55,7 +56,7 @@ impl Positions {
         self.by_node.retain(|(_, position)| *position > floor);
     }
 
-    /// Drops positions at or below `stable`, which every node has. Returns whether anything was dropped.
+    /// Drops origin timestamps at or below `stable`, which every node has. Returns whether anything was dropped.
     ///
     /// The floor is dropped only if every origin is stable up to it, including those that `stable` does not name.
     pub fn drop_up_to(&mut self, stable: &Self) -> bool {
@@ -67,7 +68,7 @@ impl Positions {
         before != (self.by_node.len(), self.floor)
     }
 
-    /// The highest position.
+    /// The highest origin timestamp.
     pub fn highest(&self) -> Timestamp {
         self.by_node.iter().map(|(_, position)| *position).fold(self.floor, Timestamp::max)
     }
@@ -77,7 +78,7 @@ impl Positions {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Dependencies {
     /// Local writes.
-    pub seen: Positions,
+    pub seen: OriginTimestamps,
     /// Log entries named exactly: range, epoch and commit timestamp; sorted by range; each commit timestamp above the
     /// floor.
     pub log: Vec<(RangeId, Epoch, CommitTimestamp)>,
@@ -107,7 +108,7 @@ impl Dependencies {
     /// the range, at that epoch, has them.
     pub fn forget_stable(
         &mut self,
-        stable: &Positions,
+        stable: &OriginTimestamps,
         is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
         self.seen.drop_up_to(stable);
@@ -152,9 +153,9 @@ mod tests {
 
     use super::*;
 
-    fn positions() -> impl Strategy<Value = Positions> {
+    fn positions() -> impl Strategy<Value = OriginTimestamps> {
         (prop::collection::vec((1u32..6, 1u64..20), 0..6), 0u64..10).prop_map(|(raised, floor)| {
-            let mut positions = Positions { by_node: vec![], floor: Timestamp(floor) };
+            let mut positions = OriginTimestamps { by_node: vec![], floor: Timestamp(floor) };
             raised.iter().for_each(|(node, at)| positions.raise(NodeId(*node), Timestamp(*at)));
             positions
         })

@@ -21,7 +21,7 @@ use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Generation, Key, KeySpan, KeyspaceId, Level,
-    NodeId, OperationId, OperationKind, Positions, RangeId, ReplicaId, Timestamp,
+    NodeId, OperationId, OperationKind, OriginTimestamps, RangeId, ReplicaId, Timestamp,
 };
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -531,7 +531,7 @@ impl Cluster {
             key: Key::new(key.as_bytes()).expect("a short key"),
             op: Op::Put { value: Bytes::copy_from_slice(value.as_bytes()) },
             named: vec![],
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: vec![],
         };

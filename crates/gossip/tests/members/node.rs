@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_gossip::{Applied, Followers, Frontier, Members, Visible, Watermarks};
-use latitude_types::{CommitTimestamp, Dependencies, NodeId, Positions, RangeId, Timestamp};
+use latitude_types::{CommitTimestamp, Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use crate::log::{State, Takes};
 
@@ -16,7 +16,7 @@ pub(crate) struct Node {
     pub(crate) applied: Applied,
     pub(crate) members: Members,
     /// What other origins have called stable.
-    pub(crate) stable: Positions,
+    pub(crate) stable: OriginTimestamps,
     pub(crate) noted: Noted,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
     /// Whether it applies nothing for a while.
@@ -27,7 +27,7 @@ pub(crate) struct Node {
 #[derive(Default)]
 pub(crate) struct Noted {
     /// V.
-    pub(crate) shown: Positions,
+    pub(crate) shown: OriginTimestamps,
     /// W.
     held: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
     pub(crate) logs: BTreeMap<RangeId, CommitTimestamp>,
@@ -62,7 +62,7 @@ impl Node {
             followers: Followers::default(),
             applied: Applied::default(),
             members: Members::new(here),
-            stable: Positions::default(),
+            stable: OriginTimestamps::default(),
             noted: Noted::default(),
             replicas: BTreeMap::new(),
             lags: false,
@@ -151,7 +151,7 @@ impl Node {
         self.followers = Followers::default();
         self.applied = Applied::default();
         self.members = Members::new(here);
-        self.stable = Positions::default();
+        self.stable = OriginTimestamps::default();
         for (range, replica) in &mut self.replicas {
             (replica.is_open, replica.follows) = (false, false);
             replica.applied = replica.synced;
@@ -175,7 +175,7 @@ impl Node {
     }
 
     /// What tokens may omit, as far as this node knows.
-    pub(crate) fn unsaid(&self) -> Positions {
+    pub(crate) fn unsaid(&self) -> OriginTimestamps {
         let mut unsaid = self.noted.shown.clone();
         unsaid.join(&self.stable);
         unsaid

@@ -11,7 +11,7 @@ use latitude_directory::{ChangeError, Directory, Members, RangeRecord};
 use latitude_placement::Step;
 use latitude_range::{Body, Origin, OriginState};
 use latitude_rpc::pb::peer::MemberAnswer;
-use latitude_types::{NodeId, Positions, ReplicaId, Timestamp};
+use latitude_types::{NodeId, OriginTimestamps, ReplicaId, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
@@ -138,13 +138,13 @@ async fn admit(
     let mut origins = handle.group.origins();
     let give_up = Instant::now() + FOLD_WITHIN;
     loop {
-        let mut missing = Positions::default();
+        let mut missing = OriginTimestamps::default();
         for origin in origins.borrow_and_update().iter() {
             if origin.state < OriginState::Sealed && origin.folded < clock {
                 missing.raise(origin.node, clock);
             }
         }
-        if missing == Positions::default() {
+        if missing == OriginTimestamps::default() {
             break;
         }
         if Instant::now() > give_up {

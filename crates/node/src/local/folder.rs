@@ -17,7 +17,7 @@ use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
 use latitude_probe::Plant;
 use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
-use latitude_types::{Error, NodeId, Positions, RangeId, Reason};
+use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -40,10 +40,10 @@ const BYTES_MAX: usize = 256 << 10;
 /// Proposals of one range under way at once.
 const UNDER_WAY: usize = 4;
 
-/// A request wants the range's local writes up to these positions to be folded.
+/// A request wants the range's local writes up to these origin timestamps to be folded.
 pub(super) struct Need {
     range: RangeId,
-    positions: Positions,
+    positions: OriginTimestamps,
     queued: oneshot::Sender<Result<(), Error>>,
 }
 
@@ -68,12 +68,12 @@ enum Settled {
 }
 
 impl Local {
-    /// Has local writes up to these positions proposed for folding by this node, which leads the range. When it
+    /// Has local writes up to these origin timestamps proposed for folding by this node, which leads the range. When it
     /// resolves the fold is ahead of all that is proposed after, and may still fail.
     pub(crate) async fn propose_fold(
         &self,
         range: RangeId,
-        positions: Positions,
+        positions: OriginTimestamps,
     ) -> Result<(), Error> {
         let (queued, answer) = oneshot::channel();
         let gone = || Error::new(Reason::ShuttingDown, "the node is stopping");
@@ -193,7 +193,7 @@ impl Folds {
             self.failed = self.failed.filter(|until| Instant::now() < *until);
         }
         let may_propose = self.failed.is_none();
-        let mut need = Positions::default();
+        let mut need = OriginTimestamps::default();
         let mut change = missing_origin(handle, &origins).map(Body::Admit);
         for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
             // An origin that is to stop reports by its stream when it has.
@@ -268,7 +268,7 @@ impl Local {
         cursor: &mut FoldCursor,
         handle: &RangeHandle,
         origins: &[Origin],
-        need: &Positions,
+        need: &OriginTimestamps,
         bytes_max: usize,
     ) -> Vec<Segment> {
         let range = handle.id();

@@ -107,7 +107,7 @@ impl Kept {
         }
     }
 
-    /// A range has left this node, which may have given positions in it up to `last`.
+    /// A range has left this node, which may have given origin timestamps in it up to `last`.
     pub(super) fn leave(&mut self, own: NodeId, range: RangeId, last: Timestamp) {
         self.share(range, NOWHERE);
         self.0.retain(|(_, of), _| *of != range);

@@ -183,7 +183,7 @@ mod tests {
     use latitude_rpc::pb::peer as pb;
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
-    use latitude_types::Positions;
+    use latitude_types::OriginTimestamps;
 
     use super::super::serve_pull;
     use super::super::testing::{HERE, keyspace, local, origins, row};
@@ -268,7 +268,7 @@ mod tests {
             assert_eq!((stretch.deltas.len(), stretch.refused.len()), (sent, 0), "{subscription}");
         }
         // A sequential read took its snapshot before the split, and checks the overlay after it.
-        let own = Positions { floor: Timestamp(10), ..Positions::default() };
+        let own = OriginTimestamps { floor: Timestamp(10), ..OriginTimestamps::default() };
         assert_eq!(local.own_unfolded(PARENT, &whole.span, &whole, &own), Some(HERE));
         local.give_up_all_but(|_, _| false);
         assert!(local.stable(HERE) > Timestamp::ZERO);

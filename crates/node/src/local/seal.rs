@@ -27,7 +27,8 @@ use crate::shared::Shared;
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Origins that have stopped, by range and node: under which admission, and above which position they took nothing.
+/// Origins that have stopped, by range and node: under which admission, and above which origin timestamp they took
+/// nothing.
 #[derive(Default)]
 pub(super) struct Stopped(BTreeMap<(RangeId, NodeId), (CommitTimestamp, Timestamp)>);
 
@@ -97,7 +98,7 @@ impl Local {
     /// Finds out up to where this node took local writes in a range in which it takes none any more, and says it.
     async fn stop(&self, range: RangeId, of: Admission) -> Result<(), Error> {
         let mut changes = self.changes();
-        // Every position in the range was given before this.
+        // Every origin timestamp in the range was given before this.
         let given = self.state().frontier.last();
         let at = loop {
             let durable = self.lift();
@@ -132,7 +133,7 @@ impl Local {
         self.tell();
     }
 
-    /// Above which position an origin took nothing in a range, if it has said so.
+    /// Above which origin timestamp an origin took nothing in a range, if it has said so.
     pub(crate) fn stopped_at(&self, range: RangeId, of: Admission) -> Option<Timestamp> {
         self.state().stopped.at(range, of)
     }

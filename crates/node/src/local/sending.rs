@@ -323,8 +323,8 @@ impl Local {
 }
 
 impl State {
-    /// Above which position all of a stream in a range is kept here. `None` if it is not known here; or stands still,
-    /// because the base is behind what the origin keeps: it would hold up the other ranges.
+    /// Above which origin timestamp all of a stream in a range is kept here. `None` if it is not known here; or stands
+    /// still, because the base is behind what the origin keeps: it would hold up the other ranges.
     pub(super) fn kept_above(
         &self,
         here: NodeId,

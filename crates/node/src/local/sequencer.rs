@@ -1,4 +1,4 @@
-//! Giving positions to local writes, and writing them in that order (INV-5).
+//! Giving origin timestamps to local writes, and writing them in that order (INV-5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const IN_FLIGHT: usize = 4;
 /// How long a write waits at most because the quota is nearly used up.
 const SLOWED_MAX: Duration = Duration::from_millis(100);
 
-/// A local write before it has a position.
+/// A local write before it has an origin timestamp.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(crate) range: RangeId,
@@ -41,7 +41,7 @@ pub(crate) struct Draft {
 /// A local write that was taken, durably.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Taken {
-    /// The origin that took it first, as far as is known here, and its position there.
+    /// The origin that took it first, as far as is known here, and its origin timestamp there.
     pub(crate) delta: (latitude_types::NodeId, Timestamp),
     /// The entry that admitted that origin.
     pub(crate) admitted: CommitTimestamp,
@@ -101,7 +101,7 @@ impl Local {
         Some(SLOWED_MAX.mul_f64(share))
     }
 
-    /// One critical section: the look for an earlier copy, the position, the place in the queue.
+    /// One critical section: the look for an earlier copy, the origin timestamp, the place in the queue.
     fn attempt(&self, draft: &Draft) -> Result<Attempt, Error> {
         let mut state = self.state();
         if state
@@ -145,7 +145,7 @@ impl Local {
                 return Err(Refusal::IdExpired.into_error());
             }
             Ok(position) if frontier.give(position) => position,
-            // A clock gives each time once. Even if it did not, no position would be given twice.
+            // A clock gives each time once. Even if it did not, no origin timestamp would be given twice.
             Ok(_) | Err(ClockError::BeyondBound { .. }) => return Ok(Attempt::AtBound),
             Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
         };
@@ -197,7 +197,8 @@ impl Local {
                         answers.push(answer);
                     }
                     self.state().own_bytes += bytes;
-                    // Written in the order of the positions, before anything else is: so a sync covers a prefix.
+                    // Written in the order of the origin timestamps, before anything else is: so a sync covers a
+                    // prefix.
                     self.inner.engine.write(batch).map_err(|error| error.to_string())?;
                     let committer = self.inner.committer.clone();
                     under_way.push_back(async move { (up_to, answers, committer.durable().await) });

@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use latitude_gossip::{Members, Spans, Told};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{CommitTimestamp, Error, KeyspaceId, NodeId, Positions, RangeId, Timestamp};
+use latitude_types::{
+    CommitTimestamp, Error, KeyspaceId, NodeId, OriginTimestamps, RangeId, Timestamp,
+};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -36,15 +38,15 @@ const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// How far a node stands, as its store says, and what it knows of others.
 pub(super) struct Standing {
     /// V of each origin, as noted. No session is served below it.
-    noted: Positions,
-    /// The highest position of a delta of each origin that came, by the stream or by the log.
+    noted: OriginTimestamps,
+    /// The highest origin timestamp of a delta of each origin that came, by the stream or by the log.
     heard: BTreeMap<NodeId, Timestamp>,
     /// The ranges whose marks have risen over a delta since they were noted.
     risen: BTreeSet<RangeId>,
     /// W as the store had it at the start, of ranges that are not open yet.
     former: BTreeMap<RangeId, Vec<(NodeId, Timestamp)>>,
     /// Every node shows each of these streams up to there.
-    stable: Positions,
+    stable: OriginTimestamps,
     /// The members of the ranges here in which there can be local writes.
     pub(super) members: Members,
     /// The other nodes among them; `None` while those of some range are unknown.
@@ -56,11 +58,11 @@ pub(super) struct Standing {
 impl Standing {
     pub(super) fn load(engine: &dyn Engine, here: NodeId) -> Result<Self, String> {
         let mut standing = Self {
-            noted: Positions::default(),
+            noted: OriginTimestamps::default(),
             heard: BTreeMap::new(),
             risen: BTreeSet::new(),
             former: BTreeMap::new(),
-            stable: Positions::default(),
+            stable: OriginTimestamps::default(),
             members: Members::new(here),
             sharers: None,
             logs: Logs::load(engine)?,
@@ -241,7 +243,7 @@ impl Local {
 
     /// What a session follows here of other nodes: what it says, and what it need not say because this node has told
     /// that it shows it.
-    pub(super) fn with_unsaid(&self, seen: &Positions) -> Positions {
+    pub(super) fn with_unsaid(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = seen.clone();
         let state = self.state();
         all.join(&state.standing.noted);
@@ -251,7 +253,7 @@ impl Local {
 
     /// The same and, of this node's own stream, everything. For what ends all that its session has seen: shown
     /// everywhere is not folded.
-    pub(crate) fn all_it_may_have_seen(&self, seen: &Positions) -> Positions {
+    pub(crate) fn all_it_may_have_seen(&self, seen: &OriginTimestamps) -> OriginTimestamps {
         let mut all = self.with_unsaid(seen);
         all.raise(self.inner.node, self.state().frontier_of_writes());
         all
@@ -310,7 +312,7 @@ impl Local {
     }
 
     /// The same of all streams.
-    pub(crate) fn all_stable(&self) -> Positions {
+    pub(crate) fn all_stable(&self) -> OriginTimestamps {
         let mut stable = self.state().standing.stable.clone();
         stable.raise(self.inner.node, self.stable(self.inner.node));
         stable

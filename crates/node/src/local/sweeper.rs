@@ -16,7 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::LeaderToken;
 use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
-use latitude_types::{Positions, RangeId, Timestamp};
+use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use crate::awake::Visits;
@@ -47,7 +47,7 @@ enum Settled {
 
 /// Sweeps what this node's ranges have to sweep, for as long as it runs. `stable` says what every node shows of each
 /// origin's stream.
-pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> Positions + Send) {
+pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimestamps + Send) {
     let mut ranges: BTreeMap<RangeId, Sweeps> = BTreeMap::new();
     let mut visits = Visits::default();
     let mut settling = FuturesUnordered::new();
@@ -116,7 +116,7 @@ impl Sweeps {
         &mut self,
         shared: &Arc<Shared>,
         handle: &RangeHandle,
-        stable: &Positions,
+        stable: &OriginTimestamps,
     ) -> Option<futures::future::BoxFuture<'static, Settled>> {
         let now = now(shared);
         let (_, last_stamp) = handle.group.applied_position();

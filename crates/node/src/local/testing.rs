@@ -19,7 +19,7 @@ use crate::config::Limits;
 
 /// The node.
 pub(super) const HERE: NodeId = NodeId(1);
-/// Its clock: all positions in the tests are far below.
+/// Its clock: all origin timestamps in the tests are far below.
 const NOW: Timestamp = Timestamp::from_ms(1_000_000);
 
 /// The local writes that a store has.
@@ -95,7 +95,7 @@ pub(super) fn row(origin: NodeId, range: RangeId, position: u64) -> Batch {
     batch
 }
 
-/// The positions of an origin's rows.
+/// The origin timestamps of an origin's rows.
 pub(super) fn rows(engine: &Arc<dyn Engine>, origin: NodeId) -> Vec<u64> {
     let rows = engine.scan(Column::Stream, key::stream::span(origin, ..).into());
     let position = |row: latitude_storage::Result<(Bytes, Bytes)>| {

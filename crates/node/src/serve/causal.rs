@@ -15,7 +15,7 @@ use latitude_consistency::Token;
 use latitude_probe::{Mark, Plant};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, NodeId, Positions, Reason};
+use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use super::read::{Proven, Standing};
@@ -65,7 +65,7 @@ impl Serving<'_> {
         let here = self.shared.local();
         let shown_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
-            _ => Positions::default(),
+            _ => OriginTimestamps::default(),
         };
         let shown = here.causal_look(self.handle.id(), &span);
         let standing = Standing::Causal;
@@ -219,7 +219,7 @@ impl Serving<'_> {
     /// it; else the leader has them folded first. Of which origin something is missing.
     pub(super) fn own_unfolded(&self, reader: &Reader<'_>) -> Option<NodeId> {
         let own = self.request.session.as_ref()?.own();
-        if *own == Positions::default() {
+        if *own == OriginTimestamps::default() {
             return None;
         }
         self.shared.local().own_unfolded(

@@ -8,7 +8,7 @@ use latitude_consistency::Token;
 use latitude_directory::KeyspaceRecord;
 use latitude_probe::Mark;
 use latitude_range::has_folded;
-use latitude_types::{Error, NodeId, Positions, Reason};
+use latitude_types::{Error, NodeId, OriginTimestamps, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Serving;
@@ -50,9 +50,9 @@ impl Serving<'_> {
         self.soon().min(self.started + WAIT_MAX)
     }
 
-    /// At the leader: has local writes up to these positions folded, as far as any of this range is missing from
-    /// its base. Every later snapshot shows them.
-    pub(super) async fn have_folded(&self, needed: &Positions) -> Result<(), Error> {
+    /// At the leader: has local writes up to these origin timestamps folded, as far as any of this range is missing
+    /// from its base. Every later snapshot shows them.
+    pub(super) async fn have_folded(&self, needed: &OriginTimestamps) -> Result<(), Error> {
         let patience = self.fold_by();
         let mut origins = self.handle.group.origins();
         loop {
@@ -75,10 +75,10 @@ impl Serving<'_> {
         }
     }
 
-    /// At the leader: has local writes up to these positions proposed ahead of what is proposed next.
-    pub(super) async fn have_fold_proposed(&self, needed: &Positions) -> Result<(), Error> {
+    /// At the leader: has local writes up to these origin timestamps proposed ahead of what is proposed next.
+    pub(super) async fn have_fold_proposed(&self, needed: &OriginTimestamps) -> Result<(), Error> {
         let is_folded = has_folded(&self.handle.group.origins().borrow(), needed);
-        if *needed == Positions::default() || is_folded {
+        if *needed == OriginTimestamps::default() || is_folded {
             return Ok(());
         }
         Mark::FoldedForWrite.hit();

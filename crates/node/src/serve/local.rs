@@ -38,7 +38,7 @@ struct Found {
 
 impl Found {
     /// A write of a register ends nothing and always has room. If it was born after the last commit timestamp, no copy
-    /// of it is folded: a fold is stamped above the positions of its writes, and these are above their births.
+    /// of it is folded: a fold is stamped above the origin timestamps of its writes, and these are above their births.
     fn without_reading(meta: &RangeMeta, key: &Key, birth: Timestamp) -> Option<Self> {
         let is_new = meta.value_type == ValueType::Register
             && birth > meta.last_stamp.time
@@ -74,7 +74,7 @@ impl Serving<'_> {
             (None, None) => return Err(Error::new(Reason::Internal, "a write without an id")),
         };
         let origin = self.own_origin(self.soon()).await?;
-        // A position is above the birth and above the admission: the node that gives it has merged both.
+        // An origin timestamp is above the birth and above the admission: the node that gives it has merged both.
         // What a context names was born before it was read.
         let births = context.iter().map(|named| named.birth);
         let admitted = async {
@@ -241,7 +241,7 @@ impl Serving<'_> {
                 Some(origin)
                     if origin.state == OriginState::Active || Plant::SealIgnored.is_on() =>
                 {
-                    // The node that gives positions must know as much.
+                    // The node that gives origin timestamps must know as much.
                     self.know_origins(self.handle);
                     return Ok(origin);
                 }

@@ -7,7 +7,7 @@ use latitude_consistency::Token;
 use latitude_range::{ApplyError, Origin, Reader, ScanRequest, Unfolded, ValueRow, capped};
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    CommitTimestamp, Dependencies, Epoch, Error, Positions, RangeId, Reason, Timestamp,
+    CommitTimestamp, Dependencies, Epoch, Error, OriginTimestamps, RangeId, Reason, Timestamp,
 };
 use tokio::time::timeout_at;
 
@@ -25,7 +25,7 @@ pub(super) struct Proven {
     /// Whether all the session follows was here before the read looked.
     pub(super) covers_session: bool,
     /// For a causal scan: how far the streams of the range's origins were shown before it looked.
-    pub(super) shown_to: Positions,
+    pub(super) shown_to: OriginTimestamps,
 }
 
 impl Proven {
@@ -37,7 +37,7 @@ impl Proven {
             closed: None,
             standing: Standing::InLog,
             covers_session: true,
-            shown_to: Positions::default(),
+            shown_to: OriginTimestamps::default(),
         }
     }
 }
@@ -202,8 +202,8 @@ fn unfolded_to_wire(unfolded: Unfolded) -> Vec<v1::Unfolded> {
         .collect()
 }
 
-/// The origins of which less than these positions was waited for.
-pub(super) fn capped_to_wire(origins: &[Origin], positions: &Positions) -> Vec<v1::Capped> {
+/// The origins of which less than these origin timestamps was waited for.
+pub(super) fn capped_to_wire(origins: &[Origin], positions: &OriginTimestamps) -> Vec<v1::Capped> {
     capped(origins, positions)
         .map(|(node, last)| v1::Capped { node: node.0, last: last.0 })
         .collect()

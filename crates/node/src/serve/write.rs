@@ -7,7 +7,9 @@ use latitude_probe::Plant;
 use latitude_range::{Done, Op, Operation as LogOperation, Reader, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Dependencies, Error, Key, OperationKind, Positions, Reason, Timestamp};
+use latitude_types::{
+    Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason, Timestamp,
+};
 use tokio::time::timeout_at;
 
 use super::local::may_write;
@@ -57,7 +59,7 @@ impl Serving<'_> {
         let admitted = shared.clock.admit(births.fold(id.birth, Timestamp::max));
         in_time(self.give_up_at(), admitted).await?;
         let mut need =
-            request.session.as_ref().map_or_else(Positions::default, |s| s.own().clone());
+            request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
         if let Some(session) =
             request.session.as_ref().filter(|_| ends_what_it_saw(handle.record.value_type, op))
         {

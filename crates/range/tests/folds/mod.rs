@@ -10,7 +10,7 @@ use latitude_range::{
 };
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
+    OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp, WriteTime,
 };
 use proptest::prelude::*;
 
@@ -78,7 +78,7 @@ fn segment(origin: u32, from: u64, to: u64, deltas: &[Delta]) -> Segment {
 }
 
 fn log_write(need: &[(u32, u64)], sequence: u64, birth: u64, op: Op) -> Operation {
-    let mut positions = Positions::default();
+    let mut positions = OriginTimestamps::default();
     need.iter().for_each(|(node, at)| positions.raise(NodeId(*node), ms(*at)));
     Operation {
         id: id(OperationKind::Log, birth, sequence),
@@ -275,7 +275,7 @@ proptest! {
         let mut entries = 0;
         loop {
             let origins = replica.range().meta().origins.clone();
-            let need = Positions::default();
+            let need = OriginTimestamps::default();
             let marks = |_| Some(ms(90));
             let segments =
                 cursor.next(&origins, &KeySpan::all(), &overlay, marks, &need, bytes_max);
@@ -386,7 +386,7 @@ fn a_fold_stays_small_and_takes_turns() {
     for at in 10..20 {
         overlay.insert(large(1, 2 * at));
         overlay.insert(large(2, 2 * at + 1));
-        let (need, marks) = (Positions::default(), |_| Some(ms(90)));
+        let (need, marks) = (OriginTimestamps::default(), |_| Some(ms(90)));
         let segments = cursor.next(&origins, &KeySpan::all(), &overlay, marks, &need, 256 << 10);
         assert!(segments.iter().map(Segment::size).sum::<usize>() < 2 << 20);
         for segment in segments {

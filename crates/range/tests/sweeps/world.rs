@@ -10,7 +10,8 @@ use latitude_range::{
 use latitude_storage::key::base::RowKind;
 use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId,
-    OPERATION_ID_LIFETIME, OperationId, OperationKind, Positions, RangeId, Timestamp, WriteTime,
+    OPERATION_ID_LIFETIME, OperationId, OperationKind, OriginTimestamps, RangeId, Timestamp,
+    WriteTime,
 };
 
 use crate::replica::Replica;
@@ -460,7 +461,7 @@ impl World {
             key,
             op,
             named,
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past,
             extensions: vec![],
         })
@@ -468,7 +469,7 @@ impl World {
 
     fn sweep(&mut self, leader: usize, keys: usize, work: u8, stable: bool) -> Played {
         self.apply(leader, self.log.len())?;
-        let stable = if stable { self.stable() } else { Positions::default() };
+        let stable = if stable { self.stable() } else { OriginTimestamps::default() };
         let key = KEYS.get(keys).copied().map(key);
         let span = key.as_ref().map_or_else(KeySpan::all, KeySpan::of_key);
         let mut sweep = Sweep { span, ids_from: None, work_max: work.max(1).into(), stable };
@@ -502,8 +503,8 @@ impl World {
     }
 
     /// What every node shows of each stream.
-    fn stable(&self) -> Positions {
-        let mut stable = Positions::default();
+    fn stable(&self) -> OriginTimestamps {
+        let mut stable = OriginTimestamps::default();
         for origin in 0..NODES {
             let shown = self.nodes.iter().map(|node| node.held[origin]).min();
             stable.raise(node(origin), shown.unwrap_or_default());

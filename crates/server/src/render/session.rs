@@ -1,7 +1,7 @@
 //! What a session's token holds, for people and for machines.
 
 use latitude_consistency::Token;
-use latitude_types::{CommitTimestamp, Positions, Timestamp};
+use latitude_types::{CommitTimestamp, OriginTimestamps, Timestamp};
 use serde_json::{Value as Json, json};
 
 use crate::text::date;
@@ -80,7 +80,7 @@ fn stamp_json(stamp: CommitTimestamp) -> Json {
     object
 }
 
-fn positions_json(positions: &Positions) -> Json {
+fn positions_json(positions: &OriginTimestamps) -> Json {
     let nodes: Vec<_> = positions
         .by_node
         .iter()

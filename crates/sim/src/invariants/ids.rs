@@ -71,8 +71,8 @@ mod tests {
     use bytes::Bytes;
     use latitude_range::{Content, Op, Operation};
     use latitude_types::{
-        ClientId, Dependencies, Epoch, Key, KeyspaceId, Level, NodeId, OperationKind, Positions,
-        RangeId, Timestamp,
+        ClientId, Dependencies, Epoch, Key, KeyspaceId, Level, NodeId, OperationKind,
+        OriginTimestamps, RangeId, Timestamp,
     };
 
     use super::*;
@@ -94,7 +94,7 @@ mod tests {
             key: Key::new(b"k").unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: Vec::new(),
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: Vec::new(),
         };

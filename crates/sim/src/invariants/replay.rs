@@ -269,7 +269,7 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{
-        ClientId, Epoch, KeySpan, KeyspaceId, Level, OperationId, OperationKind, Positions,
+        ClientId, Epoch, KeySpan, KeyspaceId, Level, OperationId, OperationKind, OriginTimestamps,
         Timestamp,
     };
 
@@ -290,7 +290,7 @@ mod tests {
             key: Key::new(key.as_bytes()).unwrap(),
             op: Op::Put { value: Bytes::from_static(b"v") },
             named: Vec::new(),
-            need: Positions::default(),
+            need: OriginTimestamps::default(),
             past: Dependencies::default(),
             extensions: Vec::new(),
         };

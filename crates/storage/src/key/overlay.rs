@@ -4,7 +4,7 @@ use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, Timestamp};
 
 use super::{Span, done, escape, take};
 
-/// A delta of a key, by its origin and its position there.
+/// A delta of a key, by its origin and its origin timestamp there.
 pub fn delta(keyspace: KeyspaceId, key: &Key, origin: NodeId, position: Timestamp) -> Vec<u8> {
     let mut out = escape::prefix(keyspace, key.as_bytes(), 4 + 8);
     out.extend_from_slice(&origin.0.to_be_bytes());
@@ -12,7 +12,7 @@ pub fn delta(keyspace: KeyspaceId, key: &Key, origin: NodeId, position: Timestam
     out
 }
 
-/// The deltas of one key, by origin and then by position.
+/// The deltas of one key, by origin and then by origin timestamp.
 pub fn span_of_key(keyspace: KeyspaceId, key: &Key) -> Span {
     let start = escape::prefix(keyspace, key.as_bytes(), 0);
     let mut end = start.clone();

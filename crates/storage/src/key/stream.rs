@@ -1,4 +1,4 @@
-//! Deltas by origin and position, in the column `Stream`, to be sent to other nodes.
+//! Deltas by origin and origin timestamp, in the column `Stream`, to be sent to other nodes.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -6,7 +6,7 @@ use latitude_types::{NodeId, Timestamp};
 
 use super::{Span, done, take};
 
-/// The delta of an origin at a position.
+/// The delta of an origin at an origin timestamp.
 pub fn delta(origin: NodeId, position: Timestamp) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 + 8);
     out.extend_from_slice(&origin.0.to_be_bytes());
@@ -14,9 +14,9 @@ pub fn delta(origin: NodeId, position: Timestamp) -> Vec<u8> {
     out
 }
 
-/// The deltas of an origin at these positions.
+/// The deltas of an origin at these origin timestamps.
 pub fn span(origin: NodeId, positions: impl RangeBounds<Timestamp>) -> Span {
-    // A key ends with the position, so the least key above a delta is the delta's with 00 after it.
+    // A key ends with the origin timestamp, so the least key above a delta is the delta's with 00 after it.
     let after = |position| {
         let mut key = delta(origin, position);
         key.push(0);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use latitude_types::{CommitTimestamp, NodeId, Positions, Timestamp};
+use latitude_types::{CommitTimestamp, NodeId, OriginTimestamps, Timestamp};
 
 use super::World;
 use crate::log::{Entry, Takes};
@@ -119,7 +119,7 @@ impl World {
         let (leader, of_leader) = (range.leader, &self.nodes[&range.leader]);
         let is_origin = range.log.now().takes(leader).is_some();
         let has_folded = if is_origin || self.leaves_out(Rule::StrangerFoldsAll) {
-            let mut seen: Positions = of_leader.unsaid();
+            let mut seen: OriginTimestamps = of_leader.unsaid();
             seen.raise(leader, of_leader.frontier.durable());
             self.has_folded(at, |origin| seen.of(origin))
         } else {
