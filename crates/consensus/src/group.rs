@@ -745,7 +745,7 @@ impl Group {
                     Response::Agreed(agreed)
                 }
                 // This includes the vote of a transfer: it makes voters break their promise to the leader
-                // that began it, which may have been another life of that leader (pitfall 9).
+                // that began it, which may have been another incarnation of that leader (pitfall 9).
                 Request::Vote(_) | Request::PreVote(_) if silent => {
                     Mark::SilentVoteRefused.hit();
                     refuse_vote(raft).await?

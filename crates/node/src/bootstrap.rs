@@ -399,7 +399,7 @@ async fn wait_until_furnished(shared: &Arc<Shared>, deadline: Instant) -> Result
     admin::wait_until_served(shared, "default", deadline).await
 }
 
-/// Goes on with a founding that this node began in an earlier life.
+/// Goes on with a founding that this node began in an earlier incarnation.
 pub(crate) async fn resume(shared: Arc<Shared>) {
     while let Err(error) = init(&shared, RESUME_PATIENCE).await {
         tracing::warn!(%error, "the cluster this node began to found is not finished yet");

@@ -3,7 +3,7 @@
 //! A node with a replica of the meta range reads it from its own base whenever an entry is applied; any
 //! other asks those nodes, all of them, because none knows whether it has the latest. Either way it may be a
 //! little old: who acts on it is told so by the range he reaches, and asks for a newer one. Right after a
-//! start it may be very old, older than what an earlier life of the node has acted on: see
+//! start it may be very old, older than what an earlier incarnation of the node has acted on: see
 //! [`replicas`](crate::replicas).
 
 use std::future::{pending, ready};

@@ -32,7 +32,7 @@ struct Inner {
     committer: Committer,
     /// One raise at a time.
     raising: Mutex<()>,
-    /// Whether this life may give times: until then the bound stays where the last one left it.
+    /// Whether this incarnation may give times: until then the bound stays where the last one left it.
     settled: AtomicBool,
 }
 
@@ -199,7 +199,7 @@ impl Clock {
     }
 
     /// The last thing of a node's life: lowers the durable bound to what the clock has reached, so that the
-    /// next life need not wait for real time to come near it. Nothing may be given or merged afterwards.
+    /// next incarnation need not wait for real time to come near it. Nothing may be given or merged afterwards.
     pub(crate) async fn seal(&self) {
         let Inner { hybrid, engine, committer, raising, .. } = &*self.inner;
         let _nobody_raises = raising.lock().await;

@@ -6,8 +6,8 @@
 //!   a read: grant (clocks, promises) ─▶ group (acknowledgements) ─▶ still holds? ─▶ answer; else read index
 //! ```
 //!
-//! The promise in the store is that of this life or, while the node is silent, of the life before if that was
-//! longer: a leader may have counted on either, and the next life begins with a silence.
+//! The promise in the store is that of this incarnation or, while the node is silent, of the incarnation before if that
+//! was longer: a leader may have counted on either, and the next incarnation begins with a silence.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,9 +26,9 @@ use crate::shared::NO_PANIC;
 /// What a node keeps of its promises over its restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Promise {
-    /// What the node promises in this life; zero: nothing.
+    /// What the node promises in this incarnation; zero: nothing.
     own: Duration,
-    /// What it or its life before promised: the longer one.
+    /// What it or its incarnation before promised: the longer one.
     longest: Duration,
 }
 
@@ -59,7 +59,7 @@ impl Promise {
         (!self.longest.is_zero()).then(|| Instant::now() + silence_after_start(self.longest))
     }
 
-    /// What must be in the store before another node hears of this life.
+    /// What must be in the store before another node hears of this incarnation.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         stage(self.longest, batch);
     }

@@ -1,25 +1,25 @@
-//! The lives of stores, and what nodes remember of each other's.
+//! The incarnations of stores, and what nodes remember of each other's.
 //!
 //! A store that is put back from a copy lacks what its node acknowledged after the copy was made. Of two
 //! copies that run, each lacks what the other acknowledges. The store itself does not show it. So each
-//! start is a *life* with a number drawn at random, durable before another node hears of it, and the other
-//! nodes remember the last life they heard:
+//! start is a *incarnation* with a number drawn at random, durable before another node hears of it, and the other
+//! nodes remember the last incarnation they heard:
 //!
 //! ```text
 //!   n3's store:   1:a7 ── 2:3c ── 3:f0 ──▶         n1 remembers: start 3 of n3 was f0, and how much was durable
 //!                    └─ a copy: 2:91 ── 3:5e ──▶   n1 hears that start 3 was 5e, and refuses it
 //! ```
 //!
-//! A node names its last lives on every connection, with how much the store held when each began. A node
-//! that remembers a life that is not among them, or one that had more durable than the next began with,
+//! A node names its last incarnations on every connection, with how much the store held when each began. A node
+//! that remembers an incarnation that is not among them, or one that had more durable than the next began with,
 //! refuses the connection and says why. The refused node stops voting and serving for good. Each frame
-//! names the life that speaks and how much of its store is durable. So an acknowledgement comes with what
-//! it rests on, and an older life that still runs is turned away as soon as a newer one was heard.
+//! names the incarnation that speaks and how much of its store is durable. So an acknowledgement comes with what
+//! it rests on, and an older incarnation that still runs is turned away as soon as a newer one was heard.
 //!
-//! A life that was heard is noted durably. How far it was durable is kept in memory, and noted when the
+//! An incarnation that was heard is noted durably. How far it was durable is kept in memory, and noted when the
 //! node that remembers it stops.
 //!
-//! If all nodes that heard a life are away, the file system mostly tells: files that are copied are made at
+//! If all nodes that heard an incarnation are away, the file system mostly tells: files that are copied are made at
 //! another time. After that a node opens a replica only once so many others have let it in that one of them
 //! belongs to every quorum the node may have been part of.
 //!
@@ -43,7 +43,7 @@ use crate::bootstrap;
 use crate::identity::IdentityError;
 use crate::shared::{NO_PANIC, Shared};
 
-/// So many lives are kept and told. A node that was away for more starts takes the last life's word.
+/// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
 const LIVES_MAX: usize = 64;
 /// Sets these random numbers apart from others of the same seed.
 const OWN_STREAM: u64 = 0x006c_6976_6573;
@@ -68,25 +68,25 @@ pub(crate) fn has_left(node: NodeId) -> String {
 /// One start of a node on its store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Life {
-    /// Drawn at random. 0: the life of a version that drew none.
+    /// Drawn at random. 0: the incarnation of a version that drew none.
     id: u64,
     /// How many writes the store held when it began, all of them durable.
     held: u64,
 }
 
-/// The lives of this node's store, the present one first.
+/// The incarnations of this node's store, the present one first.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     starts: u32,
     lives: Vec<Life>,
     /// When the store's files were made, as they are now.
     made_at: Option<u64>,
-    /// The files were copied since the last life that was let in.
+    /// The files were copied since the last incarnation that was let in.
     copied: bool,
 }
 
 impl History {
-    /// Begins the life of that number.
+    /// Begins the incarnation of that number.
     pub(crate) fn begin(
         engine: &dyn Engine,
         starts: u32,
@@ -110,7 +110,7 @@ impl History {
         Ok(Self { starts, lives, made_at, copied })
     }
 
-    /// What must be durable before another node hears of this life.
+    /// What must be durable before another node hears of this incarnation.
     pub(crate) fn stage(&self, batch: &mut Batch) {
         let Life { id, held } = self.lives[0];
         batch.put(
@@ -155,7 +155,7 @@ impl Known {
         };
         let since = since as usize;
         let Some(same) = lives.get(since) else {
-            // An older version names none: its start is not the one that drew this life.
+            // An older version names none: its start is not the one that drew this incarnation.
             return match since == 0 && self.life != 0 {
                 true => Err(format!("its start {starts} was another one")),
                 false => Ok(()),
@@ -208,9 +208,9 @@ fn damaged(what: &str) -> IdentityError {
     IdentityError::Damaged(format!("the record of {what}"))
 }
 
-/// This node's life, and what it remembers of others. Cheap to clone; all clones are the same.
+/// This node's incarnation, and what it remembers of others. Cheap to clone; all clones are the same.
 #[derive(Clone)]
-pub(crate) struct Lives {
+pub(crate) struct Incarnations {
     inner: Arc<Inner>,
 }
 
@@ -225,13 +225,13 @@ struct Inner {
     meeting: tokio::sync::Mutex<()>,
     /// The nodes that are refused, and why: said once.
     refused: Mutex<BTreeMap<NodeId, String>>,
-    /// The nodes that have let this life in.
+    /// The nodes that have let this incarnation in.
     let_in_by: watch::Sender<BTreeSet<NodeId>>,
-    /// Why this life must end, once another node has said so.
+    /// Why this incarnation must end, once another node has said so.
     left_behind: watch::Sender<Option<String>>,
 }
 
-impl Lives {
+impl Incarnations {
     pub(crate) fn new(
         history: History,
         engine: Arc<dyn Engine>,
@@ -258,7 +258,7 @@ impl Lives {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// This node's last lives, as it names them on each connection.
+    /// This node's last incarnations, as it names them on each connection.
     pub(crate) fn told(&self) -> Vec<pb::Life> {
         let lives = self.inner.history.lives.iter();
         lives.map(|Life { id, held }| pb::Life { id: *id, held: *held }).collect()
@@ -270,7 +270,7 @@ impl Lives {
         Frame { life, durable: self.inner.engine.durable(), ..frame }
     }
 
-    /// Takes in which life speaks on a new connection, before anything it says counts; or refuses it.
+    /// Takes in which incarnation speaks on a new connection, before anything it says counts; or refuses it.
     pub(crate) async fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
         let _one_at_a_time = self.inner.meeting.lock().await;
         let lives: Vec<_> =
@@ -305,7 +305,7 @@ impl Lives {
         Ok(())
     }
 
-    /// Takes in which life has sent a frame and how far it is durable; or refuses it, if a later one was
+    /// Takes in which incarnation has sent a frame and how far it is durable; or refuses it, if a later one was
     /// heard.
     pub(crate) fn hear(&self, node: NodeId, frame: &Frame) -> Result<(), String> {
         let mut known = self.inner.known.lock().expect(NO_PANIC);
@@ -332,7 +332,7 @@ impl Lives {
         why
     }
 
-    /// A node has let this life in, as far as it remembers.
+    /// A node has let this incarnation in, as far as it remembers.
     pub(crate) fn let_in(&self, by: NodeId) {
         self.inner.let_in_by.send_if_modified(|nodes| nodes.insert(by));
     }
@@ -350,7 +350,7 @@ impl Lives {
         }
     }
 
-    /// Resolves once another node has let this life in.
+    /// Resolves once another node has let this incarnation in.
     pub(crate) async fn are_let_in(&self) {
         // This end holds the other.
         let _ = self.inner.let_in_by.subscribe().wait_for(|nodes| !nodes.is_empty()).await;

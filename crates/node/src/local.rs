@@ -320,7 +320,7 @@ impl Local {
             let folded = marks.of(range, origin).unwrap_or_default();
             marks.lift(range, origin, folded, noted);
         }
-        // What an earlier life has dropped is folded.
+        // What an earlier incarnation has dropped is folded.
         state.keep_own_above(range, folded_of(origins, here));
         self.tell();
     }

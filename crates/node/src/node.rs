@@ -28,7 +28,7 @@ use crate::controller;
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::leases::{Leases, Promise};
 use crate::limiter::Limiter;
-use crate::lives::{History, Lives};
+use crate::lives::{History, Incarnations};
 use crate::local::{Local, LocalMarks};
 use crate::login::Logins;
 use crate::metrics::Metrics;
@@ -117,7 +117,7 @@ impl Node {
             config.max_clock_offset,
         );
         first_batch(&*engine, &committer, &identity, &history, &promise).await?;
-        let lives = Lives::new(history, Arc::clone(&engine), committer.clone())?;
+        let lives = Incarnations::new(history, Arc::clone(&engine), committer.clone())?;
         let clock = Clock::new(hybrid, Arc::clone(&engine), committer.clone());
         let leases = Leases::new(promise, silent_until, physical, clock.clone());
         let (listens_on, incoming) = net
@@ -239,8 +239,8 @@ impl Node {
     }
 }
 
-/// What a start writes first, synced: the start is counted, what was found is noted; and what this life promises to
-/// leaders, or a former one did, is kept.
+/// What a start writes first, synced: the start is counted, what was found is noted; and what this incarnation promises
+/// to leaders, or a former one did, is kept.
 async fn first_batch(
     engine: &dyn latitude_storage::Engine,
     committer: &Committer,
@@ -334,7 +334,7 @@ async fn watch_committer(shared: Arc<Shared>) {
     }
 }
 
-/// Once the node has been silent for it, no leader counts on what a former life promised.
+/// Once the node has been silent for it, no leader counts on what a former incarnation promised.
 async fn forget_former_promise(shared: Arc<Shared>) {
     let Some(until) = shared.leases.silent_until() else { return };
     tokio::select! {

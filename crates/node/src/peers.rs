@@ -36,7 +36,7 @@ use crate::catalog::Catalog;
 use crate::clock_keeper::Clock;
 use crate::frames::{FRAME_BYTES_MAX, first_of};
 use crate::leases::Leases;
-use crate::lives::Lives;
+use crate::lives::Incarnations;
 use crate::repeated::Repeated;
 
 /// Pause before a broken connection is made again: doubles up to the last.
@@ -99,7 +99,7 @@ struct Inner {
     clock: Clock,
     catalog: Catalog,
     leases: Leases,
-    lives: Lives,
+    lives: Incarnations,
     greeting: Greeting,
     region: String,
     connect_timeout: Duration,
@@ -122,7 +122,7 @@ pub(crate) struct PeersConfig {
     pub(crate) clock: Clock,
     pub(crate) catalog: Catalog,
     pub(crate) leases: Leases,
-    pub(crate) lives: Lives,
+    pub(crate) lives: Incarnations,
     /// What this node says of itself first; class and receiver are filled in.
     pub(crate) greeting: Greeting,
     /// This node's region: decides by which of a peer's addresses it is reached.
@@ -598,7 +598,7 @@ impl Peers {
         }
         self.inner.lives.hear(node, &frame).map_err(refused)?;
         self.heard(node);
-        // The first frame of a connection: before any answer of the life that speaks here counts.
+        // The first frame of a connection: before any answer of the incarnation that speaks here counts.
         if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
             self.met(node, &greeting);
             self.inner.leases.heard(node, greeting.store_starts, greeting.lease_us);

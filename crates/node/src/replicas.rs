@@ -1,7 +1,7 @@
 //! Which replicas the store holds, and which directories may change that.
 //!
 //! The directory says which replicas a node is to have. A node does not keep it over a restart, and hears of it from
-//! others that may have missed the latest, so it may begin a life with an older one than it has seen before:
+//! others that may have missed the latest, so it may begin an incarnation with an older one than it has seen before:
 //!
 //! ```text
 //!   entries of the meta range: ···── 90 ──···── 100: R is created ──···── 110: R is dropped ──···▶

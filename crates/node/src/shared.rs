@@ -25,7 +25,7 @@ use crate::connections::Connections;
 use crate::identity::{Identity, Membership};
 use crate::leases::Leases;
 use crate::limiter::Limiter;
-use crate::lives::Lives;
+use crate::lives::Incarnations;
 use crate::loads::Meters;
 use crate::local::Local;
 use crate::login::Logins;
@@ -50,8 +50,8 @@ pub(crate) struct Shared {
     pub(crate) snapshots: Snapshots,
     pub(crate) clock: Clock,
     pub(crate) leases: Leases,
-    /// This life of the store, and what is remembered of others.
-    pub(crate) lives: Lives,
+    /// This incarnation of the store, and what is remembered of others.
+    pub(crate) lives: Incarnations,
     pub(crate) registry: Registry,
     pub(crate) catalog: Catalog,
     pub(crate) metrics: Arc<Metrics>,

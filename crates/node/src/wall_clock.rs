@@ -41,7 +41,7 @@ pub(crate) async fn settle(shared: &Shared) {
     let began = Instant::now();
     loop {
         let told = ask(shared, &others).await;
-        // No time of this life has been given: it begins where the wall clock is now.
+        // No time of this incarnation has been given: it begins where the wall clock is now.
         clock.go_by(clock.wall_us());
         match judge_wall(&told, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {

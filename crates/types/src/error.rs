@@ -134,7 +134,7 @@ reasons! {
     IdRetired = "ID_RETIRED", Precondition;
     /// The session token is damaged, or of a version this server does not know.
     TokenInvalid = "TOKEN_INVALID", Invalid;
-    /// The session token was made by another cluster, or in an earlier life of this one.
+    /// The session token was made by another cluster, or in an earlier incarnation of this one.
     TokenForeign = "TOKEN_FOREIGN", Invalid;
     /// The session token is further ahead of this node's clock than clocks may differ: ask another node,
     /// whose clock may be right.

@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// Starts a node, in the place of the one that runs. No two seeds are the same in the world.
-    fn start(&mut self, seed: u64) -> Lives {
+    fn start(&mut self, seed: u64) -> Incarnations {
         self.starts += 1;
         self.disk.crash(|unsynced| unsynced);
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&self.disk).unwrap());
@@ -36,11 +36,11 @@ impl Store {
         engine.sync().unwrap();
         let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
         tokio::spawn(run);
-        Lives::new(history, engine, committer).unwrap()
+        Incarnations::new(history, engine, committer).unwrap()
     }
 }
 
-fn greeting(lives: &Lives) -> Greeting {
+fn greeting(lives: &Incarnations) -> Greeting {
     Greeting {
         store_id: STORE.0.to_vec().into(),
         store_starts: lives.inner.history.starts,
@@ -49,13 +49,13 @@ fn greeting(lives: &Lives) -> Greeting {
     }
 }
 
-async fn meets(peer: &Lives, speaker: &Lives) -> Result<(), String> {
+async fn meets(peer: &Incarnations, speaker: &Incarnations) -> Result<(), String> {
     peer.meet(NODE, &greeting(speaker)).await?;
     peer.hear(NODE, &speaker.sign(Frame::default()))
 }
 
 /// Something the node acknowledges.
-fn write(lives: &Lives) {
+fn write(lives: &Incarnations) {
     let mut batch = Batch::new();
     batch.put(Column::Base, "k", "v");
     lives.inner.engine.write(batch).unwrap();
@@ -99,7 +99,7 @@ async fn a_store_that_was_more_durable_in_a_life_than_at_the_next_start_is_refus
     let peer = other.start(100);
     let first = node.start(1);
     meets(&peer, &first).await.unwrap();
-    // The disk as it is now comes back later: every life that is remembered is in it.
+    // The disk as it is now comes back later: every incarnation that is remembered is in it.
     let mut copy = node.copied();
     write(&first);
     assert_eq!(peer.hear(NODE, &first.sign(Frame::default())), Ok(()), "an acknowledgement");

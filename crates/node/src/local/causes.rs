@@ -88,7 +88,7 @@ impl<'a> Logs<'a> {
     }
 }
 
-/// The replicas here that do not have yet what an earlier life of this node has told of their logs, so that no
+/// The replicas here that do not have yet what an earlier incarnation of this node has told of their logs, so that no
 /// dependency set need say it.
 pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
     let told = shared.local().logs_told().into_iter();
@@ -132,7 +132,7 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
     let mut epoch = handle.record.epoch;
-    // What an earlier life held, which nothing else may announce: the others may be out of reach.
+    // What an earlier incarnation held, which nothing else may announce: the others may be out of reach.
     shared.show_what_may_be();
     loop {
         let next = handle.group.applied_position().0.index + 1;

@@ -18,8 +18,8 @@ use super::Local;
 
 /// Nudges on their way, and what the last answer said.
 pub(super) struct Fresh {
-    /// Of the last nudge. They begin at the clock, which no earlier life of this node has reached: an origin that
-    /// remembers a nudge of that life answers none of these.
+    /// Of the last nudge. They begin at the clock, which no earlier incarnation of this node has reached: an origin
+    /// that remembers a nudge of that incarnation answers none of these.
     number: u64,
     /// When the last nudge of each origin left, or will.
     last: BTreeMap<NodeId, Instant>,

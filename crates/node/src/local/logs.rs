@@ -29,7 +29,7 @@ pub(super) struct Logs {
     noted: BTreeMap<RangeId, (u64, CommitTimestamp)>,
     /// How often something was noted.
     number: u64,
-    /// An earlier life has told that these logs are applied so far, and they are not here yet.
+    /// An earlier incarnation has told that these logs are applied so far, and they are not here yet.
     behind: BTreeMap<RangeId, CommitTimestamp>,
     /// What was told.
     told: Applied,
@@ -120,8 +120,8 @@ impl Logs {
 }
 
 impl Local {
-    /// How far the log of a range must be applied before a session is served, because an earlier life of this node has
-    /// told that it is.
+    /// How far the log of a range must be applied before a session is served, because an earlier incarnation of this
+    /// node has told that it is.
     pub(crate) fn log_told(&self, range: RangeId) -> CommitTimestamp {
         self.state().standing.logs.behind.get(&range).copied().unwrap_or_default()
     }

@@ -124,7 +124,7 @@ impl Standing {
         self.sharers = Some(nodes.into_iter().collect());
     }
 
-    /// W of a range, as noted by an earlier life of this node.
+    /// W of a range, as noted by an earlier incarnation of this node.
     pub(super) fn take_former(&mut self, range: RangeId) -> Vec<(NodeId, Timestamp)> {
         self.former.remove(&range).unwrap_or_default()
     }

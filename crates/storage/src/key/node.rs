@@ -54,7 +54,7 @@ pub fn cluster() -> Vec<u8> {
     vec![CLUSTER]
 }
 
-/// The life that began with a start of the node.
+/// The incarnation that began with a start of the node.
 pub fn life(start: u32) -> Vec<u8> {
     let mut out = vec![LIFE];
     out.extend_from_slice(&start.to_be_bytes());
