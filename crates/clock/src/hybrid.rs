@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hlc_gen::source::ManualClock as Input;
 use hlc_gen::{HlcGenerator, HlcTimestamp};
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_types::Timestamp;
 
 use crate::PhysicalClock;
@@ -276,7 +276,7 @@ impl HybridClock {
     pub fn receive(&self, reading: Reading) -> Result<(), ReceiveError> {
         self.check_peer(reading.physical_us)?;
         self.check_hlc(reading.clock)?;
-        if Plant::PeerNotMerged.is_on() {
+        if InjectedBug::PeerNotMerged.is_on() {
             return Ok(());
         }
         Ok(self.merge(reading.clock)?)

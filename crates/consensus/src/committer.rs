@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::BoxFuture;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::Engine;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -86,7 +86,7 @@ impl Committer {
         let run = async move {
             let mut group = Vec::new();
             while waiting.recv_many(&mut group, usize::MAX).await > 0 {
-                if Plant::AckBeforeSync.is_on() {
+                if InjectedBug::AckBeforeSync.is_on() {
                     group.drain(..).for_each(|waiter: Waiter| waiter.complete(&Ok(())));
                 }
                 let result = flush.flush().await;

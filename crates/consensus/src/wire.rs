@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_range::encode_between;
 use latitude_types::ReplicaId;
 use openraft::entry::RaftEntry;
@@ -167,7 +167,7 @@ impl Response {
     /// the leader, even if it could not accept the entries.
     pub(crate) fn acknowledges(&self) -> bool {
         match self {
-            Self::Append(AppendAnswer::HigherVote(_)) => Plant::AckWithoutVote.is_on(),
+            Self::Append(AppendAnswer::HigherVote(_)) => InjectedBug::AckWithoutVote.is_on(),
             Self::Append(
                 AppendAnswer::Success | AppendAnswer::PartialSuccess(_) | AppendAnswer::Conflict,
             ) => true,

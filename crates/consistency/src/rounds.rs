@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 
 /// The most rounds of one range in flight at once.
 ///
@@ -109,7 +109,7 @@ impl<W> Rounds<W> {
 
     /// A read arrives. It takes part in the next round to start.
     pub fn join(&mut self, waiter: W) {
-        if Plant::JoinsRoundUnderWay.is_on()
+        if InjectedBug::JoinsRoundUnderWay.is_on()
             && let Some(mut round) = self.in_flight.last_entry()
         {
             round.get_mut().waiters.push(waiter);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use latitude_clock::{Admission, ClockError, HybridClock, Reading, ReceiveError, Refusal};
 use latitude_consensus::Committer;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{Error, Reason, Timestamp};
 use tokio::sync::Mutex;
@@ -185,7 +185,7 @@ impl Clock {
         if hybrid.bound() >= enough {
             return true;
         }
-        if Plant::BoundNotPersisted.is_on() {
+        if InjectedBug::BoundNotPersisted.is_on() {
             hybrid.raise_bound(bound);
             return true;
         }

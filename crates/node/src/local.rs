@@ -43,7 +43,7 @@ use std::time::Duration;
 
 use latitude_consensus::{Bases, Committer, Origins};
 use latitude_gossip::{Followers, Frontier, Spans, Unmet, Visible, Watermarks};
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{
@@ -510,14 +510,14 @@ impl Local {
         origins: &[Origin],
         own: &OriginTimestamps,
     ) -> Option<NodeId> {
-        let cut = Plant::OwnCut.is_on().then(|| self.state().visible.clone());
+        let cut = InjectedBug::OwnCut.is_on().then(|| self.state().visible.clone());
         let behind = |origin: &&Origin| {
             let needed = own.of(origin.node);
             let is_cut = cut.as_ref().is_some_and(|cut| needed <= cut.of(origin.node));
             !is_cut && origin.folded < origin.capped(needed)
         };
         let mut behind = origins.iter().filter(behind).peekable();
-        behind.peek().filter(|_| !Plant::OwnIgnored.is_on())?;
+        behind.peek().filter(|_| !InjectedBug::OwnIgnored.is_on())?;
         let state = self.state();
         let first = behind.peek().map(|origin| origin.node);
         // After a later split the overlay lacks deltas of that base's keys.

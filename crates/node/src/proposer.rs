@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::{Appended, Group, LeaderToken, LogPosition, ProposeError, ReadError};
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{AUDIT_FORMAT, Audit, Body, Entry, Operation, Reply, Segment, Sweep, Write};
 use latitude_types::{
     CommitTimestamp, Error, KeyspaceId, LeaderHint, NodeId, RangeId, Reason, ReplicaId, Timestamp,
@@ -494,7 +494,7 @@ impl Stamper {
         // above each.
         let time = match &body {
             Body::Write(Write { operations, .. })
-                if Plant::StampOutsideSection.is_on() && !operations.is_empty() =>
+                if InjectedBug::StampOutsideSection.is_on() && !operations.is_empty() =>
             {
                 let births = operations.iter().map(|operation| operation.id.birth);
                 births.fold(group.stamp_max().time, Timestamp::max).next()

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use latitude_consensus::{Group, LogPosition, ReadError, Role};
 
 use latitude_directory::RangeRecord;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_rpc::pb::v1::{self, Proof};
 use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Reason, Timestamp};
 use tokio::task::AbortHandle;
@@ -142,10 +142,11 @@ impl RangeHandle {
         .boxed()
     }
 
-    /// The bugs [`Plant::FollowerAnswersStrict`] and [`Plant::NoReadIndex`].
+    /// The bugs [`InjectedBug::FollowerAnswersStrict`] and [`InjectedBug::NoReadIndex`].
     fn answers_at_once(&self) -> bool {
         let leads = || self.group.leadership().token.is_some();
-        Plant::FollowerAnswersStrict.is_on() && !leads() || Plant::NoReadIndex.is_on() && leads()
+        InjectedBug::FollowerAnswersStrict.is_on() && !leads()
+            || InjectedBug::NoReadIndex.is_on() && leads()
     }
 
     /// The index that a read of a session which stands above what is applied must see applied, if the lease
@@ -183,7 +184,7 @@ impl RangeHandle {
     pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
         let section = self.proposer.section().await?;
         let round = async {
-            if Plant::ClosedWithoutQuorum.is_on() {
+            if InjectedBug::ClosedWithoutQuorum.is_on() {
                 return Ok(self.group.applied_position().0.index);
             }
             self.reads.ask().await.map_err(|error| self.read_error(error))

@@ -2,7 +2,7 @@
 //!
 //! * A [`Mark`] counts how often a rare branch is taken. A simulation that never takes it shows nothing about
 //!   it, so its standard run must take them all; `docs/testing.md` lists them.
-//! * A [`Plant`] is a bug at its real place in the code. It is compiled only with the feature `planted`,
+//! * A [`InjectedBug`] is a bug at its real place in the code. It is compiled only with the feature `planted`,
 //!   which only `latitude-sim` forwards, and there one is selected at run time. A simulation that does not
 //!   find it is not worth much.
 //!
@@ -15,7 +15,7 @@ mod mark;
 mod plant;
 
 pub use mark::{Mark, Marks};
-pub use plant::Plant;
+pub use plant::InjectedBug;
 
 /// Whether this build has injected bugs in it. No program with real data may have them.
 pub const PLANTED: bool = cfg!(feature = "planted");

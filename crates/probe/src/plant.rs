@@ -4,11 +4,11 @@ macro_rules! plants {
     ($($(#[doc = $meaning:literal])+ $plant:ident = $name:literal,)+) => {
         /// A bug that can be injected.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub enum Plant {
+        pub enum InjectedBug {
             $($(#[doc = $meaning])+ $plant,)+
         }
 
-        impl Plant {
+        impl InjectedBug {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$plant,)+];
 
@@ -94,7 +94,7 @@ plants! {
     CountedTwice = "retry-counted-twice",
 }
 
-impl Plant {
+impl InjectedBug {
     /// Whether this bug is active: the constant `false` in every build without the feature `planted`.
     #[cfg(not(feature = "planted"))]
     #[inline(always)]
@@ -108,7 +108,7 @@ impl Plant {
     /// It names no bug.
     #[cfg(feature = "planted")]
     pub fn is_on(self) -> bool {
-        static PICKED: std::sync::OnceLock<Option<Plant>> = std::sync::OnceLock::new();
+        static PICKED: std::sync::OnceLock<Option<InjectedBug>> = std::sync::OnceLock::new();
         *PICKED.get_or_init(|| {
             let name = std::env::var("PLANT").unwrap_or_default();
             if name.is_empty() {

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 
 fn root() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
@@ -57,8 +57,8 @@ fn every_mark_is_listed_with_its_place() {
 
 #[test]
 fn every_planted_bug_is_listed_with_its_place() {
-    let plants = Plant::ALL.iter();
-    let plants =
-        plants.map(|plant| (plant.name(), plant.meaning(), format!("Plant::{plant:?}.is_on()")));
+    let plants = InjectedBug::ALL.iter();
+    let plants = plants
+        .map(|plant| (plant.name(), plant.meaning(), format!("InjectedBug::{plant:?}.is_on()")));
     is_documented(&table("bug", plants));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use latitude_probe::{Mark, Marks, PLANTED, Plant};
+use latitude_probe::{InjectedBug, Mark, Marks, PLANTED};
 
 fn is_kebab(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_ascii_lowercase() || c == '-')
@@ -11,7 +11,7 @@ fn is_kebab(name: &str) -> bool {
 #[test]
 fn every_mark_and_every_plant_has_a_name_of_its_own_and_a_sentence() {
     let marks = Mark::ALL.iter().map(|mark| (mark.name(), mark.meaning()));
-    let plants = Plant::ALL.iter().map(|plant| (plant.name(), plant.meaning()));
+    let plants = InjectedBug::ALL.iter().map(|plant| (plant.name(), plant.meaning()));
     let mut names = BTreeSet::new();
     for (name, meaning) in marks.chain(plants) {
         assert!(is_kebab(name) && names.insert(name), "{name}");
@@ -32,11 +32,11 @@ fn a_mark_counts_its_own_hits() {
 #[test]
 fn without_the_feature_no_bug_is_there() {
     assert_eq!(
-        Plant::ALL.iter().any(|plant| plant.is_on()),
+        InjectedBug::ALL.iter().any(|plant| plant.is_on()),
         PLANTED && std::env::var("PLANT").is_ok()
     );
-    for plant in Plant::ALL {
-        assert_eq!(Plant::named(plant.name()), Some(*plant));
+    for plant in InjectedBug::ALL {
+        assert_eq!(InjectedBug::named(plant.name()), Some(*plant));
     }
-    assert_eq!(Plant::named("none"), None);
+    assert_eq!(InjectedBug::named("none"), None);
 }

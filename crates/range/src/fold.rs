@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_types::{KeySpan, NodeId, OriginTimestamps, Timestamp};
 
 use crate::entry::{Carried, Segment};
@@ -86,7 +86,7 @@ impl FoldCursor {
             if deltas.is_empty() && need.of(origin.node) <= from {
                 continue;
             }
-            if !Plant::FoldTwice.is_on() {
+            if !InjectedBug::FoldTwice.is_on() {
                 self.proposed.insert(origin.node, to);
             }
             segments.push(Segment { origin: origin.node, from, to, span: span.clone(), deltas });

@@ -3,7 +3,7 @@
 use latitude_crdt::{
     Content, Element, Ids, LogPlace, MergeError, Op, Outcome, State, Value, ValueType, Write,
 };
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_storage::key;
 use latitude_types::{ClientId, Dependencies, Key, KeyspaceId, WriteTime};
 
@@ -68,7 +68,7 @@ impl Place {
 
     /// Folds a delta into the base.
     pub(crate) fn fold(&self, delta: &Delta, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
-        if Plant::RemoveSkipped.is_on() {
+        if InjectedBug::RemoveSkipped.is_on() {
             let ids = StagedIds { staged, keyspace: self.keyspace, key: &delta.key };
             if ids.fate(&delta.id)?.is_some() {
                 return Ok(());
@@ -76,7 +76,7 @@ impl Place {
         }
         let mut write = delta.write();
         let mut id = delta.id;
-        if Plant::CountedTwice.is_on() && matches!(delta.op, Op::Add { .. }) {
+        if InjectedBug::CountedTwice.is_on() && matches!(delta.op, Op::Add { .. }) {
             id.sequence += u64::from(delta.origin.0) << 32;
             write.id = &id;
         }
@@ -131,7 +131,7 @@ impl Place {
             Outcome::Applied { .. } | Outcome::Duplicate => {}
         }
         if let Content::Live(elements) = &mut state.content
-            && Plant::LiveIdsDropped.is_on()
+            && InjectedBug::LiveIdsDropped.is_on()
         {
             let folded = |element: &Element| element.logged.is_none();
             for element in elements.iter_mut().filter(|element| folded(element)) {
@@ -152,7 +152,7 @@ impl Place {
             extensions: Vec::new(),
             past: followed,
         };
-        match row.content == Content::Deleted && Plant::TombstoneEarly.is_on() {
+        match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
             true => staged.delete(row_key),
             false => staged.put(row_key, row.encode()),
         }

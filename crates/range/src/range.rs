@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use latitude_crdt::{CONTENT_LEN_MAX, LogPlace};
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::{Column, View, key};
 use latitude_types::{
     CommitTimestamp, Dependencies, Error, NodeId, OperationKind, RangeId, Reason, Timestamp,
@@ -404,7 +404,7 @@ impl Range {
         if segment.from < folded && folded < to {
             Mark::SegmentFoldedInPart.hit();
         }
-        if segment.from > folded && !Plant::FoldGap.is_on()
+        if segment.from > folded && !InjectedBug::FoldGap.is_on()
             || to <= folded
             || stamp.time <= to
             || !covers
@@ -416,7 +416,7 @@ impl Range {
                 return Err(ApplyError::Unsupported("a delta that is not there"));
             };
             let delta = Delta::decode(bytes)?;
-            let is_folded = delta.position <= folded && !Plant::FoldTwice.is_on();
+            let is_folded = delta.position <= folded && !InjectedBug::FoldTwice.is_on();
             if is_folded || delta.position > to {
                 continue;
             }

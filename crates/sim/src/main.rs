@@ -27,7 +27,7 @@ use std::{env, thread};
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use latitude_probe::{PLANTED, Plant};
+use latitude_probe::{InjectedBug, PLANTED};
 use latitude_sim::scenario::{self, Length, Ran, STANDARD};
 use latitude_sim::{Check, Trace};
 use tally::{Report, Tally};
@@ -116,7 +116,7 @@ fn main() -> ExitCode {
             .init();
     }
     if arguments.plants {
-        let plants = Plant::ALL.iter().filter(|_| PLANTED);
+        let plants = InjectedBug::ALL.iter().filter(|_| PLANTED);
         plants.for_each(|plant| println!("{}", plant.name()));
         return ExitCode::SUCCESS;
     }

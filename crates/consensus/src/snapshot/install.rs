@@ -28,7 +28,7 @@
 use std::io;
 use std::sync::Arc;
 
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::image_spans;
 use latitude_storage::{Batch, Column, Engine, SetName, View, key};
 use latitude_types::{Generation, RangeId};
@@ -51,7 +51,7 @@ pub(crate) struct Place {
 
 /// Installs a complete set. The caller updates the log, if it is open.
 pub(crate) async fn install(place: &Place, header: &Header, set: SetName) -> io::Result<()> {
-    if Plant::SnapshotWipesFirst.is_on() {
+    if InjectedBug::SnapshotWipesFirst.is_on() {
         return wipe_and_install(place, header, set).await;
     }
     let mut batch = Batch::new();
@@ -73,7 +73,7 @@ pub(crate) async fn install_with(
     mut batch: Batch,
 ) -> io::Result<()> {
     let marker = Installing { set: set.0, header: header.encode() };
-    if Plant::InstallWipes.is_on() {
+    if InjectedBug::InstallWipes.is_on() {
         let everything = key::stream::everything();
         batch.delete_range(Column::Stream, everything.start, everything.end);
     }
@@ -84,7 +84,7 @@ pub(crate) async fn install_with(
     finish(place, header, set).await
 }
 
-/// The bug [`Plant::SnapshotWipesFirst`].
+/// The bug [`InjectedBug::SnapshotWipesFirst`].
 async fn wipe_and_install(place: &Place, header: &Header, set: SetName) -> io::Result<()> {
     let mut batch = Batch::new();
     for span in image_spans(&header.meta) {

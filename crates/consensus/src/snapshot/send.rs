@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_range::{ImageChecksum, image_spans};
 use latitude_storage::{Column, key};
 use openraft::RPCTypes;
@@ -100,7 +100,7 @@ impl Transfer<'_> {
                 };
                 let (key, value) = row.map_err(|error| broken(&error.to_string()))?;
                 let is_id = || key::local::decode_id_window(&key).is_some();
-                if Plant::SnapshotWithoutIds.is_on() && is_id() {
+                if InjectedBug::SnapshotWithoutIds.is_on() && is_id() {
                     continue;
                 }
                 checksum.add(&key, &value);

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason};
 use tokio::sync::{mpsc, oneshot};
@@ -187,7 +187,7 @@ impl Folds {
         let mut settling = Vec::new();
         // What was applied and skipped, behind a gap say, is proposed again too.
         if self.under_way == 0 {
-            if !Plant::FoldGap.is_on() {
+            if !InjectedBug::FoldGap.is_on() {
                 self.cursor.reset();
             }
             self.failed = self.failed.filter(|until| Instant::now() < *until);
@@ -286,7 +286,7 @@ impl Local {
             false => marks.of(range, origin),
         };
         let segments = cursor.next(origins, span, overlay, marks, need, bytes_max);
-        if Plant::OverlayDropped.is_on() {
+        if InjectedBug::OverlayDropped.is_on() {
             for segment in &segments {
                 let dropped = origins.iter().find(|origin| origin.node == segment.origin);
                 let dropped = dropped.map(|origin| Origin { folded: segment.to, ..origin.clone() });

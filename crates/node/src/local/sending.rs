@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use latitude_gossip::{Spans, Told};
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Delta;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Column, key};
@@ -261,7 +261,8 @@ impl Local {
         for wanted in unchecked {
             // A range that is not here, or not yet, is refused for the moment.
             let above = state.sends_above(self.inner.node, origin, wanted);
-            let is_kept = |above| from.max(wanted.after) >= above || Plant::RelayForgets.is_on();
+            let is_kept =
+                |above| from.max(wanted.after) >= above || InjectedBug::RelayForgets.is_on();
             if !above.is_some_and(is_kept) {
                 refused.push(wanted.refused(above.unwrap_or_default()));
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use latitude_clock::ClockError;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{
@@ -121,7 +121,7 @@ impl Local {
         let own = folded.get(&draft.range).and_then(|origins| {
             origins.iter().find(|origin| origin.node == self.inner.node).map(Origin::stands)
         });
-        if own != Some((draft.admitted, OriginState::Active)) && !Plant::SealIgnored.is_on() {
+        if own != Some((draft.admitted, OriginState::Active)) && !InjectedBug::SealIgnored.is_on() {
             return Err(Error::new(
                 Reason::NotOrigin,
                 format!("this node has just stopped taking local writes in range {}", draft.range),
@@ -150,7 +150,7 @@ impl Local {
             Err(error) => return Err(Error::new(Reason::ClockUnsynced, error.to_string())),
         };
         let delta = Arc::new(draft.clone().at(self.inner.node, position));
-        if Plant::PublishedEarly.is_on() {
+        if InjectedBug::PublishedEarly.is_on() {
             frontier.synced(position);
         }
         overlay.insert(Arc::clone(&delta));

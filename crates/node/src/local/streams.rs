@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Origin};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, key};
@@ -266,7 +266,7 @@ impl Local {
     fn subscribed(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) -> Vec<pb::SubscribedRange> {
         let state = self.state();
         let held = |range: &RangeId| state.marks.of(*range, origin).unwrap_or_default().0;
-        let furthest = ranges.iter().map(held).max().filter(|_| Plant::LiftOverGap.is_on());
+        let furthest = ranges.iter().map(held).max().filter(|_| InjectedBug::LiftOverGap.is_on());
         // Also where the base is further: what is stored without a gap can be relayed.
         let streamed = |range| state.marks.kept(range, origin).unwrap_or_default().1.0;
         let after = |range| furthest.unwrap_or_else(|| streamed(range));
@@ -364,7 +364,7 @@ impl Local {
                 continue;
             }
             if let Some(overlay) = overlays.get_mut(&range) {
-                let past = match Plant::CausesIgnored.is_on() {
+                let past = match InjectedBug::CausesIgnored.is_on() {
                     true => Dependencies::default(),
                     false => causes(&delta, folded.get(&range).map_or(&[], |known| known)),
                 };
@@ -373,7 +373,7 @@ impl Local {
                 unfolded.insert(range);
             }
         }
-        let from = if Plant::LiftOverGap.is_on() { Timestamp::ZERO } else { from };
+        let from = if InjectedBug::LiftOverGap.is_on() { Timestamp::ZERO } else { from };
         let whole = marks.lift_all(ranges, origin, from, to);
         if visible.of(origin) < to {
             Mark::HeldAndNotShown.hit();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::Token;
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Reader;
 use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason};
@@ -93,7 +93,7 @@ impl Serving<'_> {
     /// INV-7 for this range: the streams of its origins shown as far as the session has seen, its log and the floor
     /// met.
     fn unmet_in_range(&self, session: Option<&Token>) -> Option<Unmet> {
-        let past = session.filter(|_| !Plant::SeenIgnored.is_on())?.past();
+        let past = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.past();
         self.unmet_logs_of_range(past).or_else(|| {
             let unseen = self.shared.local().unreadable(Some(self.handle.id()), &past.seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))

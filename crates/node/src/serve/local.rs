@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Done, Op, Origin, OriginState, RangeMeta, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
@@ -239,7 +239,7 @@ impl Serving<'_> {
                 origins.borrow_and_update().iter().find(|origin| origin.node == node).cloned();
             match found {
                 Some(origin)
-                    if origin.state == OriginState::Active || Plant::SealIgnored.is_on() =>
+                    if origin.state == OriginState::Active || InjectedBug::SealIgnored.is_on() =>
                 {
                     // The node that gives origin timestamps must know as much.
                     self.know_origins(self.handle);

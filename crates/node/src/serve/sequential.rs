@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use latitude_consistency::{Known, SequentialRead, Token, closed_up_to, staleness};
-use latitude_probe::{Mark, Plant};
+use latitude_probe::{InjectedBug, Mark};
 use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -115,7 +115,7 @@ impl Serving<'_> {
         }
         let base = self.base();
         let mut reader = base.reader().map_err(internal)?;
-        if Plant::TwoSnapshots.is_on() {
+        if InjectedBug::TwoSnapshots.is_on() {
             sleep(Duration::from_millis(5)).await;
             let later = self.shared.engine.snapshot();
             reader.stand_where(&*later).map_err(internal)?;
@@ -128,7 +128,8 @@ impl Serving<'_> {
         let age = closed.map(|closed| closed.age(now));
         let max_offset = in_step.then(|| clock.max_offset());
         let staleness = staleness(closed, now, last_stamp, clock.physical_us(), max_offset);
-        let session = self.request.session.as_ref().filter(|_| !Plant::SessionIgnored.is_on());
+        let session =
+            self.request.session.as_ref().filter(|_| !InjectedBug::SessionIgnored.is_on());
         let stood = session.map_or(CommitTimestamp::ZERO, Token::stood);
         let most = self.request.staleness_max;
         match (Known { last_stamp, closed, staleness: age }.sequential_read(stood, most)) {

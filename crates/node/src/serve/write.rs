@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_probe::Plant;
+use latitude_probe::InjectedBug;
 use latitude_range::{Done, Op, Operation as LogOperation, Reader, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
@@ -72,7 +72,7 @@ impl Serving<'_> {
             }
         }
         let past =
-            if Plant::LogPastDropped.is_on() { Dependencies::default() } else { self.past() };
+            if InjectedBug::LogPastDropped.is_on() { Dependencies::default() } else { self.past() };
         let operation = LogOperation {
             id,
             answered_below,
