@@ -56,7 +56,7 @@ pub struct Value {
     pub version: WriteTime,
 }
 
-/// How a conditional write went. Both are successes: the condition was judged.
+/// How a conditional write went. Both are successes: the condition was checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CasOutcome {
     /// The key held what was expected; the new value has this version.

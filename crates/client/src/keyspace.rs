@@ -163,7 +163,7 @@ impl Keyspace {
 
     /// Takes these weaker levels instead, in this order, if the one asked for cannot be served; the
     /// receipt says which was given. A write that gives way does so with another id, and not once it may have
-    /// happened at its own level; one with a condition is judged in the log alone and never gives way. An operation
+    /// happened at its own level; one with a condition is checked in the log alone and never gives way. An operation
     /// that lists a level not weaker than its own fails with [`Reason::ArgumentInvalid`].
     #[must_use]
     pub fn with_accept(mut self, levels: impl IntoIterator<Item = Level>) -> Self {

@@ -76,7 +76,7 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// The levels at which a write may be tried after its own: a condition is judged in the log alone, and a level
+    /// The levels at which a write may be tried after its own: a condition is checked in the log alone, and a level
     /// that goes the same way as the one asked for finds the same in its way.
     fn accepted_for_a_write(&self) -> Vec<Level> {
         let options = self.keyspace.options();

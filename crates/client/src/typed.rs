@@ -67,7 +67,7 @@ pub struct Added {
     pub sum: Option<i64>,
 }
 
-/// How an add within bounds went. Both are successes: the bounds were judged.
+/// How an add within bounds went. Both are successes: the bounds were checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddOutcome {
     /// The sum is within the bounds.
@@ -246,7 +246,7 @@ impl Keyspace {
         })
     }
 
-    /// Adds to a counter if the sum is within the bounds afterwards, judged at the add's place in the log. Bounds
+    /// Adds to a counter if the sum is within the bounds afterwards, checked at the add's place in the log. Bounds
     /// that would be left are no error but [`AddOutcome::OutOfBounds`]. Adds of others at levels that do not write
     /// through the log may carry the sum beyond the bounds all the same, unless the keyspace is log-only.
     ///

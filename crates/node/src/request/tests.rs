@@ -79,7 +79,7 @@ fn swap(expected: v1::compare_and_set::Expected) -> Wire {
     Wire::CompareAndSet(v1::CompareAndSet { key: bytes("k"), expected, new_value })
 }
 
-/// Every write, the operation it is, the types that have it and those where it is judged in the log.
+/// Every write, the operation it is, the types that have it and those where it is checked in the log.
 pub(super) fn writes() -> Vec<(Wire, Op, &'static [ValueType], &'static [ValueType])> {
     use ValueType::{Counter, Flag, Map, Register, Set, Siblings};
     let key = bytes("k");
