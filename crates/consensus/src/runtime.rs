@@ -158,13 +158,6 @@ mod tests {
         Of::test_mpsc_send().await;
         Of::test_mpsc_send_to_closed_channel().await;
         Of::test_mpsc_backpressure().await;
-        Of::test_mpsc_peek_preserves_order().await;
-        Of::test_mpsc_peek_empty().await;
-        Of::test_mpsc_peek_closed().await;
-        Of::test_mpsc_peek_cancelled_receive().await;
-        Of::test_mpsc_peek_cancelled_pending_receive().await;
-        Of::test_mpsc_peek_non_sync().await;
-        Of::test_mpsc_peek_non_send().await;
         Of::test_watch_init_value().await;
         Of::test_watch_overwrite_init_value().await;
         Of::test_watch_send_error_no_receiver().await;

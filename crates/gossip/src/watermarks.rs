@@ -246,35 +246,7 @@ mod tests {
 
     proptest! {
         /// INV-6 by its definition, with stretches that arrive in any order, repeatedly, or not at all.
-        proptest::proptest! {
         #[test]
-        fn passes_over_many_ranges_agree_with_single_steps(
-            steps in proptest::collection::vec((0..3u8, 0..32u64, 0..9u64, 0..9u64), 0..60),
-        ) {
-            let mut marks = Watermarks::default();
-            for (kind, bits, from, to) in steps {
-                let (from, to) = (Timestamp(from), Timestamp(to));
-                let named: BTreeSet<_> = (0..5).filter(|at| (bits >> at) & 1 == 1).map(RangeId).collect();
-                match kind {
-                    0 => marks.folded(RangeId(bits % 5), ORIGIN, to),
-                    1 => marks.forget(RangeId(bits % 9)),
-                    _ => {
-                        let (mut single, mut whole) = (marks.clone(), true);
-                        for range in &named {
-                            whole &= single.lift(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
-                        }
-                        assert_eq!(marks.lift_all(&named, ORIGIN, from, to), whole);
-                        assert_eq!(marks, single);
-                    }
-                }
-                let of = |range| marks.of(range, ORIGIN);
-                assert_eq!(marks.least(ORIGIN), (0..5).map(RangeId).filter_map(of).min());
-                assert_eq!(marks.least_in(&named, ORIGIN), named.iter().copied().map(of).min().flatten());
-            }
-        }
-    }
-
-    #[test]
         fn every_delta_up_to_the_mark_is_held(
             deltas in prop::collection::btree_set(1u64..50, 0..20),
             messages in prop::collection::vec((0u64..50, 0u64..20, act()), 1..30),
@@ -444,5 +416,33 @@ mod tests {
         marks.folded(RANGE, ORIGIN, Timestamp(40));
         marks.seal(RANGE, ORIGIN, false);
         assert_eq!(marks.taking_in(RANGE).collect::<Vec<_>>(), [(ORIGIN, Timestamp(40))]);
+    }
+
+    proptest! {
+        #[test]
+        fn passes_over_many_ranges_agree_with_single_steps(
+            steps in proptest::collection::vec((0..3u8, 0..32u64, 0..9u64, 0..9u64), 0..60),
+        ) {
+            let mut marks = Watermarks::default();
+            for (kind, bits, from, to) in steps {
+                let (from, to) = (Timestamp(from), Timestamp(to));
+                let named: BTreeSet<_> = (0..5).filter(|at| (bits >> at) & 1 == 1).map(RangeId).collect();
+                match kind {
+                    0 => marks.folded(RangeId(bits % 5), ORIGIN, to),
+                    1 => marks.forget(RangeId(bits % 9)),
+                    _ => {
+                        let (mut single, mut whole) = (marks.clone(), true);
+                        for range in &named {
+                            whole &= single.lift(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
+                        }
+                        assert_eq!(marks.lift_all(&named, ORIGIN, from, to), whole);
+                        assert_eq!(marks, single);
+                    }
+                }
+                let of = |range| marks.of(range, ORIGIN);
+                assert_eq!(marks.least(ORIGIN), (0..5).map(RangeId).filter_map(of).min());
+                assert_eq!(marks.least_in(&named, ORIGIN), named.iter().copied().map(of).min().flatten());
+            }
+        }
     }
 }

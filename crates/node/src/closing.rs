@@ -27,6 +27,9 @@ use crate::shared::{NO_PANIC, Shared};
 const REFRESH_EVERY: Duration = Duration::from_millis(150);
 /// A range is in use for so long after it was read or written.
 const IN_USE: Duration = Duration::from_secs(10);
+/// At most this many ranges that are read are refreshed at once. More take turns, and a read that needs a newer time
+/// asks for it.
+const READ_MAX: usize = 32;
 /// Ranges that were written and not read are refreshed only while there are at most this many. A refresh costs as much
 /// as a write, and only saves a first read its question.
 const UNREAD_MAX: usize = 16;
@@ -128,22 +131,30 @@ fn place(position: LogPosition) -> LogPlace {
 
 /// Refreshes what is in use, for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut last = RangeId(0);
     loop {
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => return,
             () = sleep(REFRESH_EVERY) => {}
         }
-        let (now, mut unread) = (Instant::now(), Vec::new());
+        let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
         for handle in shared.awake_ranges() {
             let (_, last_stamp) = handle.group.applied_position();
             let usage = handle.closing.state().usage(last_stamp, now);
             match usage {
-                Usage::Read => handle.closing.nudge(),
+                Usage::Read => read.push(handle),
                 Usage::Written => unread.push(handle),
                 Usage::None => {}
             }
         }
+        if read.len() > READ_MAX {
+            let done = read.partition_point(|handle| handle.id() <= last);
+            read.rotate_left(done);
+            read.truncate(READ_MAX);
+            last = read[READ_MAX - 1].id();
+        }
+        read.iter().for_each(|handle| handle.closing.nudge());
         if unread.len() <= UNREAD_MAX {
             unread.iter().for_each(|handle| handle.closing.nudge());
         }
