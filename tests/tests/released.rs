@@ -1,6 +1,7 @@
 //! Compatibility with earlier releases: their stores open with the same content, and their command lines work.
 //!
-//! `released/store-N` is the store of one node, written by the first release of format N.
+//! `released/store-N` is the store of one node, written by the first release of format N. `store-splits` has ranges
+//! that have split; its node was killed.
 
 use std::fs;
 use std::path::Path;
@@ -77,6 +78,29 @@ async fn the_store_of_format_1_opens_and_holds_what_it_held() -> Result<()> {
 
     let written = latitude(dir.path(), &node, "put alpha 2 --level strict")?;
     ensure!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
+    let dir = Kept::new("released-splits")?;
+    let store = dir.path().join("store");
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/store-splits"), &store)?;
+    let node = Single::start(&store, Single::free_address()?, &[])?;
+    node.serves().await?;
+    for (line, expected) in [
+        ("scan --level strict", "a\t1\nh\t1\nx\t2\n"),
+        ("scan --level causal --keyspace likes", "a\t2\nh\t2\nx\t5\n"),
+        ("admin range split m", "r4 begins at \"m\" already.\n"),
+        ("admin range split r4", ""),
+        ("admin range split t", "r4 of default is split: r7 begins at \"t\".\n"),
+        ("scan --level strict --reverse", "x\t2\nh\t1\na\t1\n"),
+    ] {
+        let found = latitude(dir.path(), &node, line)?;
+        ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");
+    }
     node.stop().await?;
     dir.discard();
     Ok(())
