@@ -12,7 +12,7 @@ mod repair;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_consensus::Configuration;
+use latitude_consensus::{Bases, Configuration};
 use latitude_directory::{
     Change, Counter, Directory, RangeRecord, SPLIT_LEVEL, key as directory_key,
 };
@@ -25,12 +25,12 @@ use tokio::time::{Instant, timeout_at};
 use crate::admin::{self, others};
 use crate::bootstrap::put_if_absent;
 use crate::closing::gone;
-use crate::controller;
 use crate::moves::{self, WRITE_WITHIN};
-use crate::range_handle::RangeHandle;
+use crate::range_handle::{RangeHandle, no_quorum};
 use crate::request::RoutingKey;
 use crate::router::{DEFAULT, find_range};
 use crate::shared::Shared;
+use crate::{catalog, controller, liveness};
 
 pub(crate) use repair::keep;
 
@@ -42,7 +42,12 @@ pub(crate) async fn answer(
 ) -> Result<v1::SplitRangeReply, Error> {
     shared.node()?;
     let at = Key::new(&request.key)?;
-    let directory = moves::newest(shared, Instant::now()).await?;
+    if !catalog::refresh(shared).await {
+        let meta = shared.catalog.current().range(RangeId::META).cloned();
+        meta.iter().try_for_each(|meta| check_quorum(shared, meta))?;
+        moves::newest(shared, Instant::now()).await?;
+    }
+    let directory = shared.catalog.current();
     let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     let keyspace = directory.keyspace(name, None)?;
     let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;
@@ -55,6 +60,7 @@ pub(crate) async fn answer(
     if left.id != right.id {
         return Ok(reply(right.id, false));
     }
+    check_quorum(shared, &left)?;
     if shared.range(left.id).is_some_and(|handle| handle.leads()) {
         return Ok(reply(Box::pin(split(shared, left.id, at)).await?, true));
     }
@@ -65,8 +71,17 @@ pub(crate) async fn answer(
     };
     let reply = others::at_leader(shared, &left, passed_on, pass_on).await?;
     // The operator's next question to this node must find the new range.
-    crate::catalog::refresh(shared).await;
+    catalog::refresh(shared).await;
     Ok(reply)
+}
+
+/// Names the silent voters of a range that has no quorum without them.
+fn check_quorum(shared: &Shared, record: &RangeRecord) -> Result<(), Error> {
+    let silent = liveness::silent(shared, &record.voters);
+    match silent.len() * 2 < record.voters.len() {
+        true => Ok(()),
+        false => Err(no_quorum(record.id, record.voters.len(), silent)),
+    }
 }
 
 /// Splits a range that this node leads. Returns the child once the directory here has it.
@@ -80,7 +95,7 @@ pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Resu
     let child = RangeId(admin::allocate(shared, Counter::Range, 1, deadline).await?);
     let divide = async {
         handle.proposer.change_origins(Body::Split(Split { child, ..checked })).await?;
-        if latitude_consensus::Bases::read(&*shared.engine, child).is_err() {
+        if Bases::read(&*shared.engine, child).is_err() {
             return Err(changing(range, "has just changed"));
         }
         tracing::info!(%range, %child, "a range has split");

@@ -2,7 +2,7 @@
 
 use latitude_placement::plan::{self, Explanation};
 use latitude_rpc::pb::v1::{self, Heat};
-use latitude_types::{Error, RangeId, Reason};
+use latitude_types::{Error, NodeId, RangeId, Reason};
 
 use super::view::cluster;
 use crate::admin::load::range_load;
@@ -37,6 +37,31 @@ pub(crate) async fn explain(shared: &Shared, id: RangeId) -> Result<v1::ExplainR
         Heat::OneKey => Some(ONE_KEY.into()),
         Heat::Moving => Some(MOVING.into()),
     });
+    let is_silent = |node: &NodeId| !loads.nodes.contains_key(node);
+    let silent: Vec<_> = record
+        .voters
+        .iter()
+        .map(|voter| voter.node)
+        .filter(is_silent)
+        .map(|node| node.to_string())
+        .collect();
+    if silent.len() * 2 >= record.voters.len() {
+        improvements.insert(
+            0,
+            format!(
+                "It has NO QUORUM without {}: it serves no strict requests.",
+                silent.join(", ")
+            ),
+        );
+    } else if range.leader == 0 {
+        improvements
+            .insert(0, "It has no leader at the moment: see `latitude admin status`.".into());
+    }
+    if range.regions.iter().any(|sender| sender.region.is_empty()) {
+        improvements.push(
+            "Some clients name no region, so nothing follows them: give them --region.".into(),
+        );
+    }
     let replicas = record.voters.iter().chain(&record.learners).filter_map(|replica| {
         let node = directory.node(replica.node)?;
         Some(v1::ReplicaPlace {

@@ -114,7 +114,7 @@ pub enum AdminCommand {
     ///
     /// Changes nothing.
     Plan(PlanArgs),
-    /// Move the replicas and the leader of a range
+    /// Split a range, or move its replicas and its leader
     #[command(subcommand)]
     Range(RangeCommand),
     /// Have a node leave the cluster, or stay

@@ -29,6 +29,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 use crate::render;
+use crate::text;
 use crate::units::ByteCount;
 
 /// The note for a cluster in which no replica moves by itself.
@@ -103,6 +104,10 @@ pub(super) async fn run(
         AdminCommand::Hot { keyspace, limit } => {
             let mut load = admin.load(&keyspace.unwrap_or_default(), limit).await?;
             load.ranges.retain(|range| !range.regions.is_empty());
+            for silent in load.nodes.iter().filter(|node| !node.answered) {
+                output
+                    .note(&format!("n{} does not answer: its load is not counted", silent.node))?;
+            }
             match output.format() {
                 Format::Text if load.ranges.is_empty() => output.note("no range has load")?,
                 Format::Text => output.line(&render::hot(&load))?,
@@ -135,14 +140,21 @@ pub(super) async fn run(
             }
         }
         AdminCommand::Range(RangeCommand::Split { key, keyspace, hex }) => {
-            let split = admin.split_range(&keyspace, crate::text::key(&key, hex)?).await?;
+            // The commands beside this one take a range, and a split cannot be undone.
+            if !hex && key.starts_with('r') && text::parse_range(&key).is_ok() {
+                let hex = text::to_hex(key.as_bytes());
+                return Err(Failure::Usage(format!(
+                    "{key} looks like a range: name a key in it, or `--hex {hex}` for the key {key:?}"
+                )));
+            }
+            let split = admin.split_range(&keyspace, text::key(&key, hex)?).await?;
             let (left, right) = (split.left_range_id, split.right_range_id);
             match output.format() {
                 Format::Json => output
                     .json(&json!({ "left": left, "right": right, "created": split.created }))?,
-                Format::Text if split.created => {
-                    output.line(&format!("r{left} is split: r{right} begins at {key:?}."))?
-                }
+                Format::Text if split.created => output.line(&format!(
+                    "r{left} of {keyspace} is split: r{right} begins at {key:?}."
+                ))?,
                 Format::Text => output.line(&format!("r{right} begins at {key:?} already."))?,
             }
         }

@@ -37,13 +37,15 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
         return Ok(Exit::Success);
     }
     for left in (0..args.count.unwrap_or(1)).rev() {
-        let (load, moves) = look(&admin, RANGES.0).await?;
+        let (load, moves, down) = look(&admin, RANGES.0).await?;
         let columns =
             Term::stdout().size_checked().map_or(usize::MAX, |(_, columns)| columns.into());
         let screen = Screen { columns, lines: usize::MAX, is_styled: false };
         match output.format() {
-            Format::Text => output.line(&(render::top(&load, &moves, screen).join("\n") + "\n"))?,
-            Format::Json => output.json(&render::top_json(&load, &moves))?,
+            Format::Text => {
+                output.line(&(render::top(&load, &moves, down, screen).join("\n") + "\n"))?
+            }
+            Format::Json => output.json(&render::top_json(&load, &moves, down))?,
         }
         output.flush()?;
         if left > 0 {
@@ -62,7 +64,7 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
         let (lines, columns) = Term::stdout().size();
         let (lines, columns) = (usize::from(lines).saturating_sub(1), usize::from(columns));
         let screen = Screen { columns, lines, is_styled: console::colors_enabled() };
-        let mut lines = render::top(&view.0, &view.1, screen);
+        let mut lines = render::top(&view.0, &view.1, view.2, screen);
         if let Some((first, trouble)) = lines.first_mut().zip(trouble.take()) {
             *first = truncate_str(&trouble, columns, "…").into();
         }
@@ -77,9 +79,13 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
     }
 }
 
-/// The load, and the moves under way.
-async fn look(admin: &Admin, ranges: u32) -> latitude_types::Result<(LoadReply, ListMovesReply)> {
-    let (load, mut moves) = futures::try_join!(admin.load("", ranges), admin.moves())?;
+/// The load, the moves under way, and the number of ranges without a quorum.
+async fn look(
+    admin: &Admin,
+    ranges: u32,
+) -> latitude_types::Result<(LoadReply, ListMovesReply, usize)> {
+    let (load, mut moves, status) =
+        futures::try_join!(admin.load("", ranges), admin.moves(), admin.status())?;
     moves.moves.retain(|of| matches!(of.state(), MoveState::Joining | MoveState::Leaving));
-    Ok((load, moves))
+    Ok((load, moves, status.health.map_or(0, |health| health.without_quorum.len())))
 }

@@ -1,5 +1,7 @@
 //! Answers about the cluster: tables for people, objects for machines.
 
+use std::collections::BTreeMap;
+
 use comfy_table::{Table, presets};
 use latitude_client::wire::{
     AuditReply, AuditVerdict, ClusterHealth, HeldBack, InitReply, KeyspaceStatus, NodeState,
@@ -254,10 +256,16 @@ pub fn ranges(ranges: &[RangeStatus]) -> String {
             replicas.join(" "),
             leader(range).map_or("?".to_string(), |node| node.to_string()),
             range.term.to_string(),
-            range.applied_index.to_string(),
+            // The node that was asked may have no replica.
+            if range.applied_index == 0 { "-".into() } else { range.applied_index.to_string() },
         ]
     };
-    table(header, ranges.iter().map(row))
+    // Keyspaces in the order of their first ranges, and the ranges of each by key.
+    let first: BTreeMap<_, _> =
+        ranges.iter().rev().map(|range| (&range.keyspace, range.range_id)).collect();
+    let mut sorted: Vec<_> = ranges.iter().collect();
+    sorted.sort_by_key(|range| (first[&range.keyspace], &range.start));
+    table(header, sorted.into_iter().map(row))
 }
 
 fn replica(replica: &latitude_client::wire::ReplicaStatus) -> String {

@@ -32,8 +32,8 @@ pub struct Screen {
     pub is_styled: bool,
 }
 
-/// The lines of a view. `moves` are those under way.
-pub fn top(load: &LoadReply, moves: &ListMovesReply, screen: Screen) -> Vec<String> {
+/// The lines of a view. `moves` are those under way; `down` ranges have no quorum.
+pub fn top(load: &LoadReply, moves: &ListMovesReply, down: usize, screen: Screen) -> Vec<String> {
     // Each with the number of its rows: the reply lists only some ranges.
     let nodes = (nodes(&load.nodes), load.nodes.len());
     let regions = (load::regions(&load.regions), load.regions.len());
@@ -41,7 +41,7 @@ pub fn top(load: &LoadReply, moves: &ListMovesReply, screen: Screen) -> Vec<Stri
     let keys = (load::keys(&load.keys), load.keys.len());
     let moving = (moving(moves), moves.moves.len());
     let below = Screen { lines: screen.lines.saturating_sub(1), ..screen };
-    let mut lines = vec![cut(&summary(load, moves), screen.columns)];
+    let mut lines = vec![cut(&summary(load, moves, down), screen.columns)];
     if (WIDE..usize::MAX).contains(&screen.columns) {
         let half = (screen.columns - BETWEEN.len()) * 11 / 20;
         let left = stack(&[nodes, ranges], Screen { columns: half, ..below });
@@ -59,7 +59,7 @@ pub fn top(load: &LoadReply, moves: &ListMovesReply, screen: Screen) -> Vec<Stri
 }
 
 /// A view as JSON.
-pub fn top_json(load: &LoadReply, moves: &ListMovesReply) -> Json {
+pub fn top_json(load: &LoadReply, moves: &ListMovesReply, down: usize) -> Json {
     let node = |of: &NodeLoad| {
         json!({
             "node": of.node,
@@ -76,6 +76,7 @@ pub fn top_json(load: &LoadReply, moves: &ListMovesReply) -> Json {
     };
     let mut all = hot_json(load);
     all["range_count"] = load.range_count.into();
+    all["without_quorum"] = down.into();
     all["nodes"] = load.nodes.iter().map(node).collect();
     all["regions"] = load.regions.iter().map(region_json).collect();
     all["moves"] = moves.moves.iter().map(move_json).collect();
@@ -84,12 +85,13 @@ pub fn top_json(load: &LoadReply, moves: &ListMovesReply) -> Json {
     all
 }
 
-fn summary(load: &LoadReply, moves: &ListMovesReply) -> String {
+fn summary(load: &LoadReply, moves: &ListMovesReply, down: usize) -> String {
     let (reads, writes) = reads_and_writes(load.nodes.iter().filter_map(|node| node.served));
     let silent = load.nodes.iter().filter(|node| !node.answered).count();
     let mut parts = vec![count(load.nodes.len() as u64, "node")];
     parts.extend((silent > 0).then(|| format!("{silent} SILENT")));
     parts.push(count(load.range_count, "range"));
+    parts.extend((down > 0).then(|| format!("{down} WITHOUT QUORUM")));
     parts.push(format!("{} reads/s, {} writes/s", number(reads), number(writes)));
     parts.push(count(moves.moves.len() as u64, "move"));
     parts.extend(moves.paused.then(|| "rebalancer paused".into()));

@@ -335,6 +335,19 @@ fn get_x(level: wire::Level) -> wire::Command {
     }
 }
 
+#[test]
+fn a_split_without_a_quorum_names_the_silent_nodes() {
+    let mut bed = Bed::new(coarse(7));
+    [2, 3].into_iter().for_each(|node| bed.cluster.crash(node, Crash::PowerLost));
+    bed.wait(10);
+    let split = run_near(&mut bed.cluster, 1, |host| async move {
+        Ok(host.client.admin().split_range(THINGS, "m").await)
+    });
+    let error = split.unwrap_err();
+    assert!(!error.may_have_applied(), "{error}");
+    assert_eq!(error.missing_quorum.unwrap().silent, [NodeId(2), NodeId(3)]);
+}
+
 /// Two of three nodes are up, and only one of them has the child.
 #[test]
 fn a_follower_creates_the_replica_that_a_child_needs_for_a_quorum() {

@@ -52,7 +52,12 @@ fn view(nodes: u32, key: &str, screen: Screen) -> Vec<String> {
         progress: "the new replica receives a snapshot from the leader".into(),
         ..MoveStatus::default()
     };
-    top(&load, &ListMovesReply { moves: vec![moving], paused: false, now_unix_ms: 12_000 }, screen)
+    top(
+        &load,
+        &ListMovesReply { moves: vec![moving], paused: false, now_unix_ms: 12_000 },
+        0,
+        screen,
+    )
 }
 
 fn plain(columns: usize, lines: usize) -> Screen {
