@@ -25,11 +25,11 @@ use crate::violation::{Check, Violation, catch};
 use crate::workload::{KEYSPACE, Summary, Workload};
 
 /// The seeds that `latitude-sim` runs unless it is told others. Together they must hit every [`Mark`].
-pub const STANDARD: Range<u64> = 0..60;
+pub const STANDARD: Range<u64> = 0..64;
 /// Those of them that are run before every commit. They hit every mark too, nearly all of them twice, in two fifths
 /// of the time.
-pub const QUICK: [u64; 20] =
-    [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59];
+pub const QUICK: [u64; 21] =
+    [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 62];
 /// How long a healthy quorum may take to serve everything, and then all nodes.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// A clock that was 10 s ahead is slewed back over 10 s, and its node is refused until then.
