@@ -21,6 +21,7 @@ mod header;
 pub(crate) mod install;
 mod pace;
 pub(crate) mod receive;
+mod recipients;
 pub(crate) mod send;
 mod steps;
 
@@ -142,6 +143,7 @@ pub struct Snapshots {
     pub(crate) outgoing: Arc<Semaphore>,
     pub(crate) pace: Arc<Pace>,
     bases: Bases,
+    pub(crate) recipients: recipients::Recipients,
     /// Numbers sets and transfers.
     next: Arc<AtomicU64>,
 }
@@ -172,6 +174,7 @@ impl Snapshots {
             settings,
             stats: Arc::default(),
             bases: Bases::default(),
+            recipients: Default::default(),
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),

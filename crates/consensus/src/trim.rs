@@ -3,7 +3,7 @@
 //! ```text
 //!   ├─────── purged ───────┤◀──── kept: half the limit ────▶│ last entry
 //!                          cut: not above what is applied, nor above what a follower that answers lacks,
-//!                               unless the log has grown to four times the limit
+//!                               unless the log has grown to four times the limit, plus a snapshot just sent
 //! ```
 //!
 //! openraft purges what a snapshot holds. Building one costs nothing here, so one is built for each purge: it
@@ -93,7 +93,10 @@ impl Group {
                 .is_some_and(|all| all.contains_key(replica))
         };
         read_by_all = self.made.spare(is_member).map_or(read_by_all, |made| made.min(read_by_all));
-        let spared = self.log.bytes() <= settings.log_bytes_hard_max();
+        let (spare, more) =
+            self.snapshots.recipients.needs(self.range(), |replica| self.matched(replica));
+        read_by_all = read_by_all.min(spare);
+        let spared = self.log.bytes() <= settings.log_bytes_hard_max().saturating_add(more);
         let upto = if spared { read_by_all } else { applied };
         if upto < applied {
             Mark::LogCutWaits.hit();

@@ -147,6 +147,28 @@ async fn a_second_follower_does_not_cancel_the_snapshot_of_the_first() {
     cluster.open_made(expecting).await;
 }
 
+/// The writes during the snapshot exceed the log's hard limit, and are less than the snapshot.
+#[tokio::test(start_paused = true)]
+async fn m20_one_snapshot_is_enough_under_steady_writes() {
+    let slow = SnapshotSettings { bytes_per_second: 64 << 10, ..SMALL };
+    let (mut cluster, token) = Cluster::with(Duration::from_millis(5), slow).await.lead().await;
+    fill(&cluster, 1, token, "before", 500).await;
+    let expecting = cluster.expect(NEW);
+    let writes = async {
+        for second in 0..14 {
+            fill(&cluster, 1, token, &format!("{second}/"), 15).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let (made, ()) = tokio::join!(cluster.group(1).make_replica(token, NEW), writes);
+    made.expect("the node expects it");
+    cluster.open_made(expecting).await;
+    configure(&cluster, token, &[&[1, 2, 3].map(replica)], &[NEW]).await;
+    let read = cluster.group(1).read_index(WAIT).await.expect("all are up");
+    cluster.applied_everywhere(read).await;
+    assert_eq!(cluster.node(1).context.snapshots.stats().sent(), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_is_not_expected_is_not_made() {
     let (mut cluster, token) = cluster().await;

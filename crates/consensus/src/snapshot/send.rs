@@ -47,6 +47,11 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
         transfer.drain().await?.into_sent()
     }
     .await;
+    let to = (peer.network.range, peer.target);
+    match sent {
+        Ok(_) => snapshots.recipients.progress(to, 0),
+        Err(_) => snapshots.recipients.fail(to),
+    }
     // An unreachable peer is tried again and again, which need not be counted.
     SnapshotStats::count(&snapshots.stats.sent, u64::from(sent.is_ok()));
     SnapshotStats::count(&snapshots.stats.broken, u64::from(sent.is_err() && transfer.begun));
@@ -86,6 +91,7 @@ impl Transfer<'_> {
             return Ok(Some(answer));
         }
         self.begun = true;
+        snapshots.recipients.begin((range, self.peer.target), header.last.index);
         let spans = image_spans(&header.meta);
         let mut rows = spans.iter().flat_map(|span| view.scan(Column::Base, span.clone().scan()));
         let chunk_bytes = snapshots.settings.chunk_bytes();
@@ -107,6 +113,7 @@ impl Transfer<'_> {
                 bytes += key.len() + value.len();
                 chunk.push((key, value));
             }
+            snapshots.recipients.progress((range, self.peer.target), bytes as u64);
             if chunk.is_empty() {
                 break;
             }
