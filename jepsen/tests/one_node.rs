@@ -1,6 +1,6 @@
 //! Checks that need only one real node.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
@@ -57,17 +57,15 @@ async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
     let marker = node.store().join("SYNCED");
     let old_marker = fs::read(&marker)?;
     let mut logs = Vec::new();
-    for entry in fs::read_dir(node.store().join("db"))? {
-        let entry = entry?;
-        if entry.path().extension().is_some_and(|end| end == "log") {
-            logs.push((entry.path(), entry.metadata()?.len()));
-        }
+    for entry in fs::read_dir(node.store().join("journal"))? {
+        let log = entry?.path();
+        logs.push((fs::read(&log)?, log));
     }
     node.resume().await?;
     keyspace.put("lost", "2").await?;
     node.kill9().await?;
-    for (log, len) in logs {
-        File::options().write(true).open(log)?.set_len(len)?;
+    for (old, log) in logs {
+        fs::write(log, old)?;
     }
     if !writes_marker {
         fs::write(marker, old_marker)?;

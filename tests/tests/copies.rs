@@ -177,14 +177,13 @@ async fn a_copy_that_takes_over_is_the_node_and_the_original_is_refused() -> Res
     Ok(())
 }
 
-/// The newest file of the write-ahead log.
+/// The newest file of the journal.
 fn log_file(store: &Path) -> Result<PathBuf> {
     let mut logs = Vec::new();
-    for entry in fs::read_dir(store.join("db"))? {
-        let path = entry?.path();
-        logs.extend(path.extension().is_some_and(|kind| kind == "log").then_some(path));
+    for entry in fs::read_dir(store.join("journal"))? {
+        logs.push(entry?.path());
     }
-    logs.into_iter().max().context("there is no write-ahead log")
+    logs.into_iter().max().context("the journal is empty")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,18 +193,20 @@ async fn a_log_that_lost_its_end_with_the_power_is_noticed_by_the_others() -> Re
     let keyspace = bed.client("eu").keyspace("default").with_level(Level::Strict);
     keyspace.put("k", "old").await?;
     let (marker, log) = (node.store().join("SYNCED"), log_file(node.store())?);
-    let (noted, length) = (fs::read(&marker)?, fs::metadata(&log)?.len());
+    // Zeros follow the records.
+    let records = || fs::read(&log)?.iter().rposition(|byte| *byte != 0).context("no record");
+    let (noted, old, length) = (fs::read(&marker)?, fs::read(&log)?, records()?);
     // The node has the write when its log has grown. The others know that after one or two heartbeats.
     keyspace.put("k", "new").await?;
     eventually("the node has the write", async || {
-        ensure!(fs::metadata(&log)?.len() > length + 100, "not yet");
+        ensure!(records()? > length + 100, "not yet");
         Ok(())
     })
     .await?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     node.kill9().await?;
     fs::write(marker, noted)?;
-    fs::OpenOptions::new().write(true).open(log)?.set_len(length)?;
+    fs::write(log, old)?;
     node.start().await?;
     eventually("the others remember more", async || {
         let why = quarantine(&bed, &node.address().to_string()).await?;

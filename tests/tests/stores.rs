@@ -30,10 +30,10 @@ async fn a_store_of_a_newer_format_is_refused_and_the_reason_is_told() -> Result
 
     let identity = store.join("LATITUDE");
     let text = fs::read_to_string(&identity)?;
-    ensure!(text.contains("format 1\n"), "{text}");
-    fs::write(&identity, text.replace("format 1\n", "format 2\n"))?;
+    ensure!(text.contains("format 2\n"), "{text}");
+    fs::write(&identity, text.replace("format 2\n", "format 3\n"))?;
     let said = Single::start(&store, address, &[])?.refused().await?;
-    ensure!(said.contains("newer Latitude") && said.contains("format 2"), "{said}");
+    ensure!(said.contains("newer Latitude") && said.contains("format 3"), "{said}");
 
     fs::write(&identity, text)?;
     let node = Single::start(&store, address, &[])?;
@@ -242,7 +242,7 @@ async fn a_shortened_log_is_quarantined(
     }
     sleep(SYNC_NOTED).await;
     node.kill9().await?;
-    shorten_log(&node.store().join("db"))?;
+    shorten_log(&node.store().join("journal"))?;
     node.restart(PATIENCE).await?;
     let status = eventually("the node tells its status", async || status(bed, node).await).await?;
     ensure!(!status.quarantine.is_empty(), "the damage was not noticed: {status:?}");
@@ -266,18 +266,13 @@ async fn a_shortened_log_is_quarantined(
     Ok(())
 }
 
-/// Removes the second half of the newest write-ahead log that is not empty.
-fn shorten_log(database: &Path) -> Result<()> {
-    let mut logs = Vec::new();
-    for entry in fs::read_dir(database)? {
-        let path = entry?.path();
-        let length = fs::metadata(&path)?.len();
-        if path.extension().is_some_and(|extension| extension == "log") && length > 0 {
-            logs.push((path, length));
-        }
-    }
-    logs.sort();
-    let (newest, length) = logs.pop().context("there is no write-ahead log")?;
-    fs::OpenOptions::new().write(true).open(newest)?.set_len(length / 2)?;
+/// Removes the second half of the records in the newest file of the journal. Zeros follow them.
+fn shorten_log(journal: &Path) -> Result<()> {
+    let files =
+        fs::read_dir(journal)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let newest = files.iter().max().context("the journal is empty")?;
+    let length =
+        fs::read(newest)?.iter().rposition(|byte| *byte != 0).context("it has no record")?;
+    fs::OpenOptions::new().write(true).open(newest)?.set_len(length as u64 / 2)?;
     Ok(())
 }

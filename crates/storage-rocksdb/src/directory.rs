@@ -10,8 +10,10 @@ use latitude_types::StoreId;
 
 use crate::marker::Marker;
 
-/// The format this version writes and reads. Raised when an older version could not read the store.
-const FORMAT: u32 = 1;
+/// The format this version writes. Raised when an older version could not read the store.
+///
+/// 1: RocksDB with its write-ahead log. 2: RocksDB and the journal.
+const FORMAT: u32 = 2;
 
 const IDENTITY: &str = "LATITUDE";
 /// The identity while it is being written. A crash may leave it behind.
@@ -20,6 +22,7 @@ const FIRST_LINE: &str = "Latitude store";
 /// What file systems put into an empty directory.
 const LOST_AND_FOUND: &str = "lost+found";
 const DATABASE: &str = "db";
+const JOURNAL: &str = "journal";
 
 /// A store's directory, locked until this is dropped.
 pub(crate) struct Directory {
@@ -75,6 +78,26 @@ impl Directory {
         self.path.join(DATABASE)
     }
 
+    /// The directory of the journal.
+    pub(crate) fn journal(&self) -> PathBuf {
+        self.path.join(JOURNAL)
+    }
+
+    /// Prepares the store for the journal, durably. Versions without one refuse it afterwards.
+    pub(crate) fn upgrade(&self) -> Result<()> {
+        let upgrade = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(self.journal())?;
+            // In place, because a new file would make the store look like a copy. The text lies in one sector.
+            let (path, text) = (self.path.join(IDENTITY), identity(FORMAT, self.store));
+            if fs::read(&path)? != text.as_bytes() {
+                File::options().write(true).open(&path)?.write_all(text.as_bytes())?;
+            }
+            File::open(path)?.sync_data()?;
+            self.handle.sync_all()
+        };
+        upgrade().map_err(|error| io_error(&self.path, "cannot be given a journal", &error))
+    }
+
     /// When the identity file was created, in nanoseconds of the Unix epoch, if the file system records it.
     /// The time stays if the directory is moved, but a copy has its own.
     pub(crate) fn made_at(&self) -> Option<u64> {
@@ -111,7 +134,7 @@ impl Directory {
         Marker::create(&self.path)?;
         let new = self.path.join(IDENTITY_NEW);
         let mut file = File::create(&new)?;
-        file.write_all(identity(self.store).as_bytes())?;
+        file.write_all(identity(FORMAT, self.store).as_bytes())?;
         file.sync_all()?;
         self.handle.sync_all()?;
         fs::rename(new, self.path.join(IDENTITY))?;
@@ -154,8 +177,8 @@ fn foreign_entry(path: &Path) -> io::Result<Option<String>> {
 }
 
 /// The identity file's text.
-fn identity(store: StoreId) -> String {
-    let text = format!("{FIRST_LINE}\nformat {FORMAT}\nstore {store}\n");
+pub(crate) fn identity(format: u32, store: StoreId) -> String {
+    let text = format!("{FIRST_LINE}\nformat {format}\nstore {store}\n");
     let checksum = crc32c::crc32c(text.as_bytes());
     format!("{text}crc32c {checksum:08x}\n")
 }
@@ -190,7 +213,7 @@ fn parse_identity(text: &str) -> Result<StoreId, (Kind, String)> {
     }
     let store: StoreId =
         field(lines.next(), "store").and_then(|id| id.parse().ok()).ok_or_else(damaged)?;
-    if text != identity(store) { Err(damaged()) } else { Ok(store) }
+    if text != identity(format, store) { Err(damaged()) } else { Ok(store) }
 }
 
 fn no_store(path: &Path, why: &str) -> Error {
@@ -273,10 +296,10 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_named_and_a_damaged_file_is_not_guessed_at() {
-        let text = identity(ID);
+        let text = identity(1, ID);
         assert_eq!(parse_identity(&text), Ok(ID));
-        let newer = "Latitude store\nformat 2\nanything";
-        let why = "written by a newer Latitude (format 2; this one knows 1)".to_string();
+        let newer = "Latitude store\nformat 3\nanything";
+        let why = "written by a newer Latitude (format 3; this one knows 2)".to_string();
         assert_eq!(parse_identity(newer), Err((Kind::Format, why)));
         let kind = |text: &str| parse_identity(text).map_err(|(kind, _)| kind);
         assert_eq!(kind("something else\n"), Err(Kind::Format));

@@ -3,32 +3,51 @@
 //!
 //! ```text
 //!   store directory (0700)
-//!   ├── LATITUDE     the identity of the store: format and id. Written once, when it is created
-//!   ├── SYNCED       how far the store is known to be durable, noted outside its log
+//!   ├── LATITUDE     the identity of the store: format and id
+//!   ├── SYNCED       how far the store is known to be durable, noted outside its journal
 //!   ├── staging/     rows that will replace others: table files, outside the database until then
-//!   └── db/          RocksDB: five column families, one write-ahead log
+//!   ├── journal/     every batch, in the order of writing
+//!   └── db/          RocksDB without a write-ahead log: a family for each column, and one for the checkpoint
 //!
-//!   write ──▶ log buffer + memtable          no system call
-//!   sync  ──▶ write the buffer, fdatasync    one for all writers since the last
+//!   write ──▶ record in memory + memtable     no system call
+//!   sync  ──▶ write the records, fdatasync    one for all writers since the last
 //! ```
+//!
+//! Log entries and deltas are deleted soon, so RocksDB gets only pointers to them, and neither flushes nor compacts
+//! their values.
 //!
 //! Opening the store locks the directory, so a second process is refused before it reads anything.
 //!
-//! RocksDB recovers its log up to the first invalid record (point-in-time recovery). That is right for a tail
-//! torn off by a crash, but hides decayed data: so each opening compares what was recovered with the marker
-//! in `SYNCED`. It is noted with every sync, and made durable once a second. RocksDB itself notices a log
-//! file that is missing between others.
+//! A replay ends at the first invalid record. That is right for a tail torn off by a crash, but hides decayed data: so
+//! each opening compares what was recovered with the marker in `SYNCED`. It is noted with every sync, and made durable
+//! once a second.
 //!
 //! HAZARD: Damage that begins after the last durable note is not noticed here if the power was lost as well.
 //! What other nodes remember of this one reveals it.
 
+mod checkpoint;
+mod collector;
+mod database;
 mod directory;
 mod engine;
+mod journal;
 mod marker;
 mod options;
+mod recovery;
 mod staging;
+mod status;
+mod store;
 #[cfg(test)]
 mod tests;
+mod ticker;
+mod view;
+
+use std::sync::{Mutex, MutexGuard};
 
 pub use engine::{RocksEngine, Wait};
 pub use options::Options;
+
+/// A panic under a lock may leave the journal and RocksDB apart, so no thread may go on after it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no thread has panicked in the store")
+}

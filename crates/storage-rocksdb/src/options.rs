@@ -15,6 +15,10 @@ pub struct Options {
     /// How much a busy column (log, base) collects in memory before it writes a file; bytes. The others
     /// collect half of that or less, and each column may have three such buffers at a time.
     pub write_buffer_bytes: usize,
+    /// The size at which the journal begins another file; bytes.
+    pub segment_bytes: u64,
+    /// The size of the journal at which its oldest values move into RocksDB; bytes. Less on a small disk.
+    pub journal_bytes_max: u64,
     /// Threads for flushes and compactions.
     pub background_jobs: i32,
     /// The most that flushes and compactions write together; bytes per second.
@@ -31,6 +35,8 @@ impl Default for Options {
         Self {
             block_cache_bytes: 256 * MIB,
             write_buffer_bytes: 32 * MIB,
+            segment_bytes: 32 * MIB as u64,
+            journal_bytes_max: 1024 * MIB as u64,
             background_jobs: 2,
             background_bytes_per_second: 128 * MIB as i64,
             staged_file_bytes: 64 * MIB as u64,
@@ -49,19 +55,10 @@ impl Options {
         options.create_if_missing(true);
         options.create_missing_column_families(true);
 
-        // The log. Writes fill a buffer and only `sync` makes system calls. The oldest log file can only be
-        // deleted once every column has flushed its data. An idle column would keep all of them, so beyond
-        // this size it is flushed.
-        options.set_manual_wal_flush(true);
+        // The journal is the write-ahead log, so a crash leaves what was flushed: that must be a prefix of the batches.
+        options.set_atomic_flush(true);
+        // For the log of a store of format 1. The manifest names its closed files, so that a missing one is noticed.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        options.set_max_total_wal_size(256 * MIB as u64);
-        // Recycled log files would save the file system some work, and RocksDB 11.8 accepts them with this
-        // recovery mode, but its source still mentions a hole in recovered data with the two together
-        // (SanitizeOptions in db_impl_open.cc). Not worth the risk.
-        options.set_recycle_log_file_num(0);
-
-        // The manifest names the closed log files, so that a missing one is noticed. The marker covers the
-        // current file.
         options.set_track_and_verify_wals_in_manifest(true);
         let files = self.open_files_max.map_or(-1, |most| i32::try_from(most).unwrap_or(i32::MAX));
         options.set_max_open_files(files);
@@ -84,7 +81,14 @@ impl Options {
         options
     }
 
-    /// RocksDB's options of each column. The family `default`, which RocksDB requires, stays empty.
+    /// RocksDB's options of the family with the checkpoint.
+    pub(crate) fn checkpoints(&self) -> rocksdb::Options {
+        let mut options = self.column(Column::Node, &Cache::new_lru_cache(MIB));
+        options.set_write_buffer_size(self.write_buffer_bytes / 4);
+        options
+    }
+
+    /// RocksDB's options of each column.
     pub(crate) fn columns(&self) -> Vec<ColumnFamilyDescriptor> {
         let cache = Cache::new_hyper_clock_cache(self.block_cache_bytes, 0);
         Column::ALL
@@ -136,7 +140,8 @@ impl Options {
     }
 }
 
-/// Whether the column's rows are read about once and deleted soon, so that it does not pay to compress or cache them.
+/// Whether the column's rows are read about once and deleted soon. Their values stay in the journal, and it does not
+/// pay to compress or cache them.
 pub(crate) fn is_transient(column: Column) -> bool {
     matches!(column, Column::Log | Column::Stream)
 }

@@ -32,8 +32,9 @@ use latitude_storage::key::Span;
 use latitude_storage::{Column, Done, Error, Kind, Result, SetName, Staging};
 use rocksdb::{DB, IngestExternalFileOptions, SstFileWriter};
 
+use crate::database::convert;
 use crate::directory::io_error;
-use crate::engine::convert;
+use crate::store::Store;
 
 const UNFINISHED: &str = "new";
 const TABLE: &str = "sst";
@@ -103,14 +104,14 @@ impl StagingArea {
     }
 
     /// Ingests a complete set into the database, on its own thread.
-    pub(crate) fn replace(&self, set: SetName, db: Arc<DB>, keep: impl Send + 'static, done: Done) {
+    pub(crate) fn replace(&self, set: SetName, store: Arc<Store>, done: Done) {
         let directory = self.finished(set);
         let (sender, receiver) = mpsc::sync_channel::<Done>(1);
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
-            let result = ingest(&db, &directory);
+            let result = ingest(&store.db, &directory);
             // Before the caller is told, because it may then open the store again.
-            drop((db, keep));
+            drop(store);
             done(result);
         };
         match Builder::new().name("storage-replace".into()).spawn(ingestion) {

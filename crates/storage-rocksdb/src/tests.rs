@@ -1,6 +1,8 @@
 //! Tests of the engine as a whole, on real files.
 
+mod collection;
 mod crash;
 mod files;
+mod migration;
 mod mirror;
 mod suite;

@@ -77,7 +77,8 @@ pub trait Engine: View + 'static {
     fn snapshot(&self) -> Box<dyn View + '_>;
 
     /// Begins a set of rows that is to [replace](Engine::replace) everything in `spans` of `column`. It is
-    /// stored beside the store's rows, not among them. The spans ascend and do not touch.
+    /// stored beside the store's rows, not among them. The spans ascend and do not touch. The column is not
+    /// `Log` or `Stream`.
     ///
     /// There must be no set with this name: [discard](Engine::discard) it first.
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>>;

@@ -1,44 +1,135 @@
 //! What survives a crash, and what is noticed if the disk loses more than that.
-//!
-//! Closing RocksDB writes its buffers. So a crash is simulated by noting the length of the log at some
-//! moment, closing, and truncating the log to that length.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use latitude_storage::{Batch, Column, Damage, Engine, Scan, SetName, conformance};
+use latitude_storage::{Batch, Column, Damage, Engine, Kind, Scan, SetName, View, conformance};
 
-use super::files::{keys, length, live_log, open, put, truncate};
+use super::files::{Sync, copied, end, keys, killed, live_log, open, put, segments, truncate};
+use crate::database;
+
+const KEYS: [&str; 16] =
+    ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"];
+
+/// The sync ends one segment and begins the next. Every subset of its sectors is tried.
+#[test]
+fn a_power_cut_spares_what_was_synced_and_a_prefix_of_the_rest() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    KEYS[..5].iter().for_each(|key| put(&engine, key));
+    engine.sync().unwrap();
+    KEYS[5..8].iter().for_each(|key| put(&engine, key));
+    let (sync, mut sectors) = (Sync::of(&engine), 0);
+    assert_eq!(segments(directory.path()).len(), 2);
+    sync.cut(|| {
+        sectors += 1;
+        true
+    });
+    let mut counts = BTreeSet::new();
+    for subset in 0..1u32 << sectors {
+        let mut bits = (0..sectors).map(|at| subset >> at & 1 == 1);
+        let left = sync.cut(|| bits.next().unwrap());
+        let found = open(left.path());
+        let count = keys(&found).len();
+        assert_eq!(keys(&found), KEYS[..count]);
+        assert_eq!(found.damage(), None, "what was not synced may be lost");
+        counts.insert(count);
+
+        put(&found, KEYS[count]);
+        found.sync().unwrap();
+        assert_eq!(
+            keys(&open(killed(&found).path())),
+            KEYS[..=count],
+            "records after a hole stay lost"
+        );
+    }
+    assert_eq!(counts, [5, 6, 7, 8].into());
+}
 
 #[test]
-fn a_crash_spares_what_was_synced_and_a_prefix_of_the_rest() {
+fn a_flush_syncs_the_journal_first() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     put(&engine, "a");
+    let _older = engine.snapshot();
     put(&engine, "b");
-    engine.sync().unwrap();
-    let log = live_log(directory.path());
-    let synced = length(&log);
-    for key in ["c", "d", "e"] {
-        put(&engine, key);
-    }
-    assert_eq!(length(&log), synced, "a write makes no system call");
-    drop(engine);
+    // RocksDB flushes by itself before it compacts.
+    let db = &engine.store.db;
+    db.compact_range_cf(database::family(db, Column::Base), None::<&[u8]>, None::<&[u8]>);
+    assert_eq!(keys(&open(killed(&engine).path())), ["a", "b"]);
+}
 
-    // From the complete log down to what was synced: fewer and fewer batches, each complete or absent.
-    let all = ["a", "b", "c", "d", "e"];
-    let mut counts = Vec::new();
-    for cut in (synced..=length(&log)).rev().step_by(7).chain([synced]) {
-        let copy = copied(directory.path());
-        truncate(&live_log(copy.path()), cut);
-        let engine = open(copy.path());
-        let survivors = keys(&engine);
-        assert_eq!(survivors, all[..survivors.len()]);
-        assert_eq!(engine.damage(), None, "what was not synced may be lost");
-        counts.push(survivors.len());
+#[test]
+fn nothing_is_flushed_after_the_journal_failed() {
+    for flushes_first in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = open(directory.path());
+        KEYS[..7].iter().for_each(|key| put(&engine, key));
+        engine.sync().unwrap();
+        let next = directory.path().join("journal/000000000002.seg");
+        std::os::unix::fs::symlink("/dev/full", &next).unwrap();
+        put(&engine, "lost");
+        match flushes_first {
+            true => assert!(database::flush(&engine.store.db).is_err()),
+            false => assert_eq!(engine.sync().unwrap_err().kind, Kind::Full),
+        }
+        fs::remove_file(next).unwrap();
+        assert_eq!(engine.sync().unwrap_err().kind, Kind::Fatal);
+        drop(engine);
+        let found = open(directory.path());
+        assert_eq!(keys(&found), KEYS[..7]);
+        assert_eq!(found.damage(), None);
     }
-    counts.dedup();
-    assert_eq!(counts, [5, 4, 3, 2]);
+}
+
+#[test]
+fn a_sync_covers_a_batch_that_is_visible_before_its_write_returns() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    let (store, mut batch) = (&engine.store, Batch::new());
+    batch.put(Column::Node, "a", "1");
+    let survives = || {
+        engine.sync().unwrap();
+        open(killed(&engine).path()).get(Column::Node, b"a").unwrap().is_some()
+    };
+    let (end, pointers) = store.journal.prepare(&batch);
+    assert!(!survives(), "RocksDB may still refuse it");
+    store.db.write_without_wal(database::writes(&store.db, &batch, end, &pointers)).unwrap();
+    assert!(survives());
+}
+
+#[test]
+fn a_refused_batch_leaves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (engine, mut batch) = (open(directory.path()), Batch::new());
+    batch.put(Column::Log, "refused", vec![1; 2000]);
+    engine.store.journal.prepare(&batch);
+    engine.store.journal.abort();
+    put(&engine, "a");
+    engine.sync().unwrap();
+    assert_eq!(keys(&engine), ["a"]);
+    assert_eq!(keys(&open(killed(&engine).path())), ["a"]);
+}
+
+#[test]
+fn damage_before_the_checkpoint_is_noticed() {
+    let directory = tempfile::tempdir().unwrap();
+    put(&open(directory.path()), "a");
+    let log = live_log(directory.path());
+    let found = || {
+        let engine = open(directory.path());
+        assert_eq!(engine.get(Column::Log, b"a").unwrap_err().kind, Kind::Corrupt);
+        engine.damage().cloned()
+    };
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[300] ^= 1;
+    fs::write(&log, bytes).unwrap();
+    found();
+    truncate(&log, 300);
+    assert!(matches!(found(), Some(Damage::LogIncomplete(_))));
+    fs::remove_file(&log).unwrap();
+    assert!(matches!(found(), Some(Damage::LogIncomplete(_))));
 }
 
 #[test]
@@ -61,12 +152,11 @@ fn a_log_cut_off_before_what_was_synced_is_noticed_until_the_next_sync() {
     let engine = open(directory.path());
     put(&engine, "a");
     engine.sync().unwrap();
-    let log = live_log(directory.path());
-    let first = length(&log);
+    let first = end(&engine);
     put(&engine, "b");
     engine.sync().unwrap();
-    drop(engine);
-    truncate(&log, first);
+    let directory = killed(&engine);
+    truncate(&live_log(directory.path()), first);
 
     for _ in 0..2 {
         let engine = open(directory.path());
@@ -90,17 +180,12 @@ fn a_bit_flipped_in_the_synced_log_is_noticed() {
     let engine = open(directory.path());
     put(&engine, "a");
     engine.sync().unwrap();
-    let log = live_log(directory.path());
-    let first = length(&log) as usize;
-    // Longer than the blocks in which the log is read, so that later records could be found again.
-    let mut batch = Batch::new();
-    for column in [Column::Base, Column::Log] {
-        batch.put(column, "b", vec![0; 100_000]);
-    }
-    engine.write(batch).unwrap();
+    let first = end(&engine) as usize;
+    put(&engine, "b");
     put(&engine, "c");
     engine.sync().unwrap();
-    drop(engine);
+    let directory = killed(&engine);
+    let log = live_log(directory.path());
     let mut bytes = fs::read(&log).unwrap();
     bytes[first + 10] ^= 1;
     fs::write(&log, bytes).unwrap();
@@ -116,7 +201,7 @@ fn a_log_that_is_gone_is_noticed() {
     let engine = open(directory.path());
     put(&engine, "a");
     engine.sync().unwrap();
-    drop(engine);
+    let directory = killed(&engine);
     fs::remove_file(live_log(directory.path())).unwrap();
     let engine = open(directory.path());
     assert_eq!(engine.damage(), Some(&Damage::WritesMissing { recovered: 0, synced: 2 }));
@@ -129,7 +214,7 @@ fn a_log_cut_off_right_after_the_last_sync_is_noticed() {
     let engine = open(directory.path());
     put(&engine, "a");
     engine.sync().unwrap();
-    let first = length(&live_log(directory.path()));
+    let first = end(&engine);
     put(&engine, "b");
     engine.sync().unwrap();
     let left = copied(directory.path());
@@ -143,23 +228,13 @@ fn a_log_cut_off_right_after_the_last_sync_is_noticed() {
 fn a_log_file_that_is_missing_between_others_is_noticed_until_the_next_sync() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
-    put(&engine, "a");
+    KEYS.iter().for_each(|key| put(&engine, key));
     engine.sync().unwrap();
-    let first = live_log(directory.path());
-    // One column flushes its data and starts another file; the others still need the first.
-    let mut batch = Batch::new();
-    batch.put(Column::Stream, "s", "delta");
-    engine.write(batch).unwrap();
-    engine.begin_log_file(Column::Stream);
-    put(&engine, "b");
-    engine.sync().unwrap();
-    assert_ne!(live_log(directory.path()), first);
-    let left = copied(directory.path());
-    let lost = left.path().join("db").join(first.file_name().unwrap());
-    fs::remove_file(lost).unwrap();
+    let left = killed(&engine);
+    fs::remove_file(&segments(left.path())[1]).unwrap();
 
     let found = open(left.path());
-    assert!(matches!(found.damage(), Some(Damage::LogIncomplete(_))), "{:?}", found.damage());
+    assert_eq!(found.damage(), Some(&Damage::WritesMissing { recovered: 14, synced: 32 }));
     drop(found);
     assert!(open(left.path()).damage().is_some(), "nothing was synced since");
     let found = open(left.path());
@@ -219,25 +294,6 @@ fn a_marker_that_is_gone_is_damage_too() {
     assert_eq!(open(directory.path()).damage(), None);
 }
 
-/// A copy of the current files of a store.
-fn copied(store: &Path) -> tempfile::TempDir {
-    fn copy(from: &Path, to: &Path) {
-        for entry in fs::read_dir(from).unwrap() {
-            let entry = entry.unwrap();
-            let to = to.join(entry.file_name());
-            if entry.file_type().unwrap().is_dir() {
-                fs::create_dir(&to).unwrap();
-                copy(&entry.path(), &to);
-            } else {
-                fs::copy(entry.path(), to).unwrap();
-            }
-        }
-    }
-    let directory = tempfile::tempdir().unwrap();
-    copy(store, directory.path());
-    directory
-}
-
 #[test]
 fn a_replacement_outlives_a_crash_that_loses_writes_of_other_columns_made_before_it() {
     let directory = tempfile::tempdir().unwrap();
@@ -245,20 +301,14 @@ fn a_replacement_outlives_a_crash_that_loses_writes_of_other_columns_made_before
     put(&engine, "a");
     put(&engine, "b");
     engine.sync().unwrap();
-    let log = live_log(directory.path());
-    let synced = length(&log);
+
     let mut batch = Batch::new();
     batch.put(Column::Log, "lost", "entry");
     engine.write(batch).unwrap();
     let rows = [("b", "new")];
     conformance::stage(&engine, SetName(3), &[("b", "c")], &rows).unwrap();
     conformance::replace(&engine, SetName(3)).unwrap();
-    // A power loss: the log has what was synced, or what RocksDB made durable since.
-    let left = copied(directory.path());
-    let log = left.path().join("db").join(log.file_name().unwrap());
-    if log.exists() && live_log(left.path()) == log {
-        truncate(&log, synced);
-    }
+    let left = killed(&engine);
     let engine = open(left.path());
     let base = conformance::rows(&engine, Column::Base, Scan::all());
     assert_eq!(base, [("a".into(), "value".into()), ("b".into(), "new".into())]);

@@ -1,4 +1,4 @@
-//! Helpers to truncate the files of a store, as in a crash.
+//! Helpers to make the files that a crash leaves.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -11,26 +11,111 @@ use crate::{Options, RocksEngine};
 /// The id of stores made by tests.
 pub(super) const STORE: StoreId = StoreId([7; 16]);
 
-/// Opens a store with little memory, and creates it if necessary.
+pub(super) const SEGMENT_BYTES: u64 = 4096;
+pub(super) const SEGMENTS_MAX: u64 = 8;
+/// A disk writes so many bytes atomically.
+const SECTOR_LEN: usize = 512;
+
+/// Opens a store with little memory, and creates it if necessary. Its collector does not run.
 pub(super) fn open(path: &Path) -> RocksEngine {
     let options = Options {
         block_cache_bytes: 1 << 20,
         write_buffer_bytes: 1 << 20,
         staged_file_bytes: 256 << 10,
+        segment_bytes: SEGMENT_BYTES,
+        journal_bytes_max: SEGMENTS_MAX * SEGMENT_BYTES,
         ..Options::default()
     };
-    RocksEngine::open_or_create(path, STORE, &options).unwrap()
+    let mut engine = RocksEngine::open_or_create(path, STORE, &options).unwrap();
+    engine.collect_by_hand();
+    engine
 }
 
-/// The current log file.
+/// The files of the journal, in order.
+pub(super) fn segments(store: &Path) -> Vec<PathBuf> {
+    let mut files: Vec<_> =
+        fs::read_dir(store.join("journal")).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    files
+}
+
+/// The last file of the journal.
 pub(super) fn live_log(store: &Path) -> PathBuf {
-    let files = fs::read_dir(store.join("db")).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|e| e == "log")).max().unwrap()
+    segments(store).pop().unwrap()
 }
 
-/// A file's length, in bytes.
-pub(super) fn length(file: &Path) -> u64 {
-    fs::metadata(file).unwrap().len()
+/// Where the records end in that file.
+pub(super) fn end(engine: &RocksEngine) -> u64 {
+    engine.store.journal.end().place.offset
+}
+
+/// A copy of the current files of a store.
+pub(super) fn copied(store: &Path) -> tempfile::TempDir {
+    fn copy(from: &Path, to: &Path) {
+        for entry in fs::read_dir(from).unwrap() {
+            let entry = entry.unwrap();
+            let to = to.join(entry.file_name());
+            if entry.file_type().unwrap().is_dir() {
+                fs::create_dir(&to).unwrap();
+                copy(&entry.path(), &to);
+            } else {
+                fs::copy(entry.path(), to).unwrap();
+            }
+        }
+    }
+    let directory = tempfile::tempdir().unwrap();
+    copy(store, directory.path());
+    directory
+}
+
+/// What the store leaves if its process is killed now.
+pub(super) fn killed(engine: &RocksEngine) -> tempfile::TempDir {
+    engine.store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
+    copied(engine.store.directory.path())
+}
+
+/// The files of a store before and after a sync.
+pub(super) struct Sync {
+    before: tempfile::TempDir,
+    after: tempfile::TempDir,
+}
+
+impl Sync {
+    pub(super) fn of(engine: &RocksEngine) -> Self {
+        let before = killed(engine);
+        engine.sync().unwrap();
+        Self { before, after: killed(engine) }
+    }
+
+    /// What a power cut during the sync leaves. `arrives` decides for each changed sector whether the disk got it.
+    pub(super) fn cut(&self, mut arrives: impl FnMut() -> bool) -> tempfile::TempDir {
+        let left = copied(self.before.path());
+        let within = |store: &tempfile::TempDir, file: &Path| {
+            store.path().join("journal").join(file.file_name().unwrap())
+        };
+        let mut reused = segments(left.path());
+        reused.retain(|file| !within(&self.after, file).exists());
+        for file in segments(self.after.path()) {
+            let (new, path) = (fs::read(&file).unwrap(), within(&left, &file));
+            if let Some(spare) = reused.pop_if(|_| !path.exists()) {
+                fs::rename(spare, &path).unwrap();
+            }
+            let mut old = fs::read(&path).unwrap_or_default();
+            old.resize(new.len(), 0);
+            for (old, new) in old.chunks_mut(SECTOR_LEN).zip(new.chunks(SECTOR_LEN)) {
+                if old != new && arrives() {
+                    old.copy_from_slice(new);
+                }
+            }
+            fs::write(path, old).unwrap();
+        }
+        left
+    }
+}
+
+/// A value that stays in the journal.
+pub(super) fn entry(key: &str) -> String {
+    key.repeat(600 / key.len())
 }
 
 /// Truncates a file.
@@ -42,7 +127,7 @@ pub(super) fn truncate(file: &Path, length: u64) {
 pub(super) fn put(engine: &dyn Engine, key: &str) {
     let mut batch = Batch::new();
     batch.put(Column::Base, key.to_string(), "value");
-    batch.put(Column::Log, key.to_string(), "entry");
+    batch.put(Column::Log, key.to_string(), entry(key));
     engine.write(batch).unwrap();
 }
 
@@ -52,6 +137,9 @@ pub(super) fn keys(engine: &dyn Engine) -> Vec<String> {
         let rows = conformance::rows(engine, column, Scan::all());
         rows.into_iter().map(|(key, _)| key.escape_ascii().to_string()).collect()
     };
+    for (key, value) in conformance::rows(engine, Column::Log, Scan::all()) {
+        assert_eq!(value, entry(&key.escape_ascii().to_string()).as_bytes());
+    }
     assert_eq!(of(Column::Base), of(Column::Log), "a batch is atomic across columns");
     of(Column::Base)
 }

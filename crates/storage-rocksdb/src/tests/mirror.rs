@@ -2,7 +2,6 @@
 //! because the simulation relies on the latter.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use latitude_storage::key::Span;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
@@ -26,8 +25,13 @@ enum Op {
     Replace(Vec<u8>, Vec<u8>, Vec<Vec<u8>>),
     /// Closes and opens again.
     Reopen,
-    /// Truncates the log this far (of 256) between what is synced and what is written.
-    Crash(u8),
+    /// Cuts the power during a sync. The disk gets the sectors whose bits are set.
+    Crash(u64),
+    /// Kills the process.
+    Kill,
+    Flush,
+    /// Frees segments of the journal.
+    Collect,
 }
 
 /// A RocksDB engine and one in memory with the same writes.
@@ -36,17 +40,15 @@ struct Mirror {
     disk: MemoryDisk,
     /// `None` only while being reopened.
     engines: Option<(RocksEngine, MemoryEngine)>,
-    /// RocksDB's count of writes after each batch since the last sync, beginning with the count at the sync.
+    /// The count of writes after each batch since the last sync, beginning with the count at the sync.
     sequences: Vec<u64>,
-    /// The log as it was at the last sync.
-    synced: (PathBuf, u64),
 }
 
 impl Mirror {
     fn new() -> Self {
         let (directory, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::new());
-        let synced = (PathBuf::new(), 0);
-        let mut mirror = Self { directory, disk, engines: None, sequences: Vec::new(), synced };
+
+        let mut mirror = Self { directory, disk, engines: None, sequences: Vec::new() };
         mirror.open();
         mirror
     }
@@ -60,10 +62,7 @@ impl Mirror {
     }
 
     fn mark_synced(&mut self) {
-        let log = files::live_log(self.directory.path());
-        let length = files::length(&log);
         self.sequences = vec![self.engines().0.sequence()];
-        self.synced = (log, length);
     }
 
     fn engines(&self) -> (&RocksEngine, &MemoryEngine) {
@@ -82,11 +81,9 @@ impl Mirror {
         }
     }
 
-    fn crash(&mut self, part: u8) {
+    fn crash(&mut self, left: tempfile::TempDir) {
         self.engines = None;
-        let (log, synced) = &self.synced;
-        let written = files::length(log);
-        files::truncate(log, synced + (written - synced) * u64::from(part) / 255);
+        self.directory = left;
 
         // The disk in memory saves as many batches as RocksDB has saved.
         let sequence = files::open(self.directory.path()).sequence();
@@ -98,6 +95,7 @@ impl Mirror {
             kept
         });
         self.open();
+        self.assert_equal();
     }
 
     fn apply(&mut self, op: &Op) {
@@ -149,7 +147,13 @@ impl Mirror {
                 self.engines = None;
                 self.open();
             }
-            Op::Crash(part) => self.crash(*part),
+            Op::Crash(sectors) => {
+                let mut bits = (0..64).cycle().map(|at| sectors >> at & 1 == 1);
+                self.crash(files::Sync::of(self.engines().0).cut(|| bits.next().unwrap()));
+            }
+            Op::Kill => self.crash(files::killed(self.engines().0)),
+            Op::Flush => self.engines().0.flush(),
+            Op::Collect => self.engines.as_mut().unwrap().0.collect_by_hand().round().unwrap(),
         }
     }
 
@@ -180,8 +184,8 @@ fn assert_same(a: &dyn View, b: &dyn View, column: Column, scan: &Scan) {
 }
 
 fn column() -> impl Strategy<Value = Column> {
-    // Mostly the same column, so that operations affect each other.
-    prop_oneof![4 => Just(Column::Base), 1 => prop::sample::select(Column::ALL.to_vec())]
+    // Mostly the same columns, so that operations affect each other.
+    prop_oneof![3 => Just(Column::Base), 3 => Just(Column::Log), 1 => prop::sample::select(Column::ALL.to_vec())]
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
@@ -189,7 +193,8 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn write() -> impl Strategy<Value = Write> {
-    let value = prop::collection::vec(any::<u8>(), 0..40);
+    let value = (prop::collection::vec(any::<u8>(), 0..40), prop_oneof![Just(1), 1..100usize])
+        .prop_map(|(bytes, times)| bytes.repeat(times));
     prop_oneof![
         4 => (column(), key(), value).prop_map(|(column, key, value)| Write::Put {
             column,
@@ -220,7 +225,10 @@ fn op() -> impl Strategy<Value = Op> {
             |(start, end, keys)| (start < end).then_some(Op::Replace(start, end, keys)),
         ),
         1 => Just(Op::Reopen),
-        2 => any::<u8>().prop_map(Op::Crash),
+        2 => any::<(u64, u64)>().prop_map(|(a, b)| Op::Crash(a | b)),
+        1 => Just(Op::Kill),
+        1 => Just(Op::Flush),
+        4 => Just(Op::Collect),
     ]
 }
 

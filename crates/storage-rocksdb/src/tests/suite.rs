@@ -43,7 +43,7 @@ fn the_size_of_a_span_counts_what_is_on_the_disk() {
         batch.put(Column::Base, vec![b'm', key], value);
     }
     engine.write(batch).unwrap();
-    engine.begin_log_file(Column::Base);
+    engine.flush();
     let span = |start: u8| latitude_storage::key::Span { start: vec![start], end: vec![start + 1] };
     let size = engine.size_of(Column::Base, &span(b'm'));
     assert!((700_000..1_000_000).contains(&size), "{size}");
@@ -80,12 +80,12 @@ fn a_store_whose_tables_rot_is_corrupt() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
     files::put(&engine, "a");
-    engine.sync().unwrap();
+    engine.flush();
+    let tables = engine.store.db.live_files().unwrap();
     drop(engine);
-    drop(files::open(directory.path())); // Recovery writes the log's rows into tables.
 
-    let tables = fs::read_dir(directory.path().join("db")).unwrap().map(|e| e.unwrap().path());
-    for table in tables.filter(|path| path.extension().is_some_and(|e| e == "sst")) {
+    for table in tables.iter().filter(|table| table.column_family_name == Column::Base.name()) {
+        let table = directory.path().join(format!("db{}", table.name));
         let mut bytes = fs::read(&table).unwrap();
         bytes[3] ^= 1; // In the first block of rows.
         fs::write(&table, bytes).unwrap();

@@ -1,0 +1,144 @@
+//! Frees the segments of the journal, and bounds its size and the time of a replay.
+//!
+//! ```text
+//!   ├── too old ──┼────── kept while rows point to them ──────┼── needed for a replay ──┤ end
+//!   values move into RocksDB                              checkpoint
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_storage::{Column, Kind, Result, Scan};
+
+use crate::journal::{Pointer, Segment, Segments};
+use crate::store::{Pointed, Store};
+use crate::ticker::Ticker;
+use crate::{Options, checkpoint, database};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// RocksDB is flushed when a replay would read more segments.
+const REPLAYED_MAX: u64 = 6;
+/// The journal takes at most this part of the space that the rest of the disk's content leaves.
+const SPACE_DIVISOR: u64 = 8;
+/// After so many rounds without a new segment, only one file is kept for reuse.
+const CALM_ROUNDS: u32 = 80;
+/// Values move in batches of this size, during which writers wait; bytes.
+const MOVED_BYTES: usize = 128 << 10;
+
+pub(crate) struct Collector {
+    store: Arc<Store>,
+    options: Options,
+    /// Segments that readers may still hold.
+    retired: Vec<Arc<Segment>>,
+    /// Values have moved since the last flush: after a crash their rows would point into the journal again.
+    must_flush: bool,
+    /// The last segment, and for how many rounds it has been that.
+    calm: (u64, u32),
+}
+
+impl Collector {
+    pub(crate) fn new(store: Arc<Store>, options: Options) -> Self {
+        Self { store, options, retired: Vec::new(), must_flush: false, calm: (0, 0) }
+    }
+
+    /// Runs rounds on a thread.
+    pub(crate) fn start(mut self) -> Result<Ticker> {
+        Ticker::start("storage-collect", INTERVAL, move |ticks| {
+            for () in ticks {
+                // Damage stays, and would let the journal grow for ever. Other errors pass, or stop the next write.
+                if let Err(error) = self.round()
+                    && error.kind == Kind::Corrupt
+                {
+                    self.store.status.fail(error);
+                }
+            }
+        })
+    }
+
+    /// Does what is due.
+    pub(crate) fn round(&mut self) -> Result<()> {
+        self.store.status.check()?;
+        let last = self.store.journal.end().place.segment;
+        self.calm = (last, if last == self.calm.0 { self.calm.1.saturating_add(1) } else { 0 });
+        let most = self.segments_max()?;
+        // After a failure for lack of space the rest matters most.
+        let retired = self.retire(last, most);
+
+        let journal = &self.store.journal;
+        for segment in std::mem::take(&mut self.retired) {
+            match Arc::try_unwrap(segment) {
+                Ok(segment) => journal.reuse(segment),
+                Err(held) => self.retired.push(held),
+            }
+        }
+        let room = (most as usize).saturating_sub(journal.segments().len());
+        journal.keep_spares(if self.calm.1 < CALM_ROUNDS { room } else { room.min(1) });
+        retired
+    }
+
+    fn segments_max(&self) -> Result<u64> {
+        let Options { segment_bytes, journal_bytes_max, .. } = self.options;
+        let used = self.store.journal.segments().len() as u64 * segment_bytes;
+        let share = self.store.directory.free_space()?.saturating_add(used) / SPACE_DIVISOR;
+        Ok((share.min(journal_bytes_max) / segment_bytes).max(2))
+    }
+
+    /// Retires the segments that nothing needs, and those that are not among the newest `most`.
+    fn retire(&mut self, last: u64, most: u64) -> Result<()> {
+        let (store, segments) = (&*self.store, self.store.journal.segments());
+        let Some((oldest, _)) = segments.range(..last).next() else { return Ok(()) };
+        if last - oldest >= most {
+            self.must_flush = true;
+            // A quarter more, so that several segments share the flush.
+            for (number, segment) in segments.range(..=last - most + most / 4) {
+                segment.clear(|column, scan| {
+                    self.inline(&segments, *number, column, scan).map(|()| true)
+                })?;
+            }
+        }
+        let flushed =
+            || checkpoint::flushed(&store.db).map(|at| at.unwrap_or_default().place.segment);
+        if self.must_flush || flushed()? + REPLAYED_MAX <= last {
+            database::flush(&store.db)?;
+            self.must_flush = false;
+        }
+        for (number, segment) in segments.range(..flushed()?) {
+            let is_clear = |column, scan| {
+                Ok(self.pointers(*number, column, scan).next().transpose()?.is_none())
+            };
+            if segment.clear(is_clear)? {
+                // A crash must not bring back the deleted rows.
+                store.sync()?;
+                self.retired.extend(store.journal.retire(*number));
+            }
+        }
+        Ok(())
+    }
+
+    /// The rows of a span that point into a segment.
+    fn pointers(
+        &self,
+        segment: u64,
+        column: Column,
+        scan: Scan,
+    ) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
+        database::pointers(&self.store.db, column, scan)
+            .filter(move |row| !matches!(row, Ok((_, pointer)) if pointer.place.segment != segment))
+    }
+
+    /// Moves the values of these rows into RocksDB.
+    fn inline(&self, segments: &Segments, segment: u64, column: Column, scan: Scan) -> Result<()> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut pointers = self.pointers(segment, column, scan).peekable();
+        while let Some((key, pointer)) = pointers.next().transpose()? {
+            let value = self.store.journal.read(segments, &pointer)?;
+            bytes += value.len();
+            rows.push(Pointed { key, pointer, value });
+            if bytes >= MOVED_BYTES || pointers.peek().is_none() {
+                self.store.inline(column, &rows)?;
+                (rows, bytes) = (Vec::new(), 0);
+            }
+        }
+        Ok(())
+    }
+}

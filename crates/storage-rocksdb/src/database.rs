@@ -1,0 +1,173 @@
+//! Calls of RocksDB in the terms of the storage port.
+
+use latitude_storage::key::Span;
+use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
+use rocksdb::{
+    ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
+    ReadOptions, Snapshot, WriteBatch,
+};
+
+use crate::checkpoint;
+use crate::journal::{Pointer, Position, Stored};
+use crate::options::is_transient;
+
+/// The most that RocksDB adds to a batch for each write; bytes.
+const FRAMING_LEN: usize = 12;
+/// The most that a batch's header and checkpoint take; bytes.
+const FIXED_LEN: usize = 96;
+
+pub(crate) fn family(db: &DB, column: Column) -> &ColumnFamily {
+    db.cf_handle(column.name()).expect("every column was opened with the database")
+}
+
+/// RocksDB's form of the batch that ends at `end`. A write with a pointer stores that instead of its value.
+pub(crate) fn writes(
+    db: &DB,
+    batch: &Batch,
+    end: Position,
+    pointers: &[Option<Pointer>],
+) -> WriteBatch {
+    let mut writes =
+        WriteBatch::with_capacity_bytes(FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size());
+    let mut families = [None; Column::ALL.len()];
+    let mut of =
+        |column: &Column| *families[*column as usize].get_or_insert_with(|| family(db, *column));
+    for (at, write) in batch.iter().enumerate() {
+        match write {
+            Write::Put { column, key, value } => match pointers.get(at) {
+                Some(Some(pointer)) => writes.put_cf(of(column), key, pointer.encode()),
+                _ if is_transient(*column) => writes.put_cf(of(column), key, Stored::inline(value)),
+                _ => writes.put_cf(of(column), key, value),
+            },
+            Write::Delete { column, key } => writes.delete_cf(of(column), key),
+            Write::DeleteRange { column, start, end } => {
+                writes.delete_range_cf(of(column), start, end)
+            }
+        }
+    }
+    checkpoint::stage(end, &mut writes);
+    writes
+}
+
+/// Flushes every family. A flush of fewer would not be a prefix of the batches.
+pub(crate) fn flush(db: &DB) -> Result<()> {
+    let columns = Column::ALL.into_iter().map(|column| family(db, column));
+    let families: Vec<_> = columns.chain(db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME)).collect();
+    db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| convert(&error))
+}
+
+/// A scan of rows as RocksDB has them.
+pub(crate) struct Cursor<'a> {
+    /// `None`: the span is empty.
+    rows: Option<DBRawIterator<'a>>,
+    reverse: bool,
+}
+
+impl<'a> Cursor<'a> {
+    pub(crate) fn new(
+        db: &'a DB,
+        snapshot: Option<&'a Snapshot<'a>>,
+        column: Column,
+        scan: Scan,
+    ) -> Self {
+        let reverse = scan.reverse;
+        if scan.is_empty() {
+            return Self { rows: None, reverse };
+        }
+        let mut options = ReadOptions::default();
+        options.fill_cache(!is_transient(column));
+        // RocksDB gets the bounds so that it need not skip deleted rows beyond them.
+        if !scan.start.is_empty() {
+            options.set_iterate_lower_bound(scan.start);
+        }
+        if let Some(end) = scan.end {
+            options.set_iterate_upper_bound(end);
+        }
+        if let Some(snapshot) = snapshot {
+            options.set_snapshot(snapshot);
+        }
+        Self { rows: Some(db.raw_iterator_cf_opt(family(db, column), options)), reverse }
+    }
+
+    /// Converts each key and row. Ends after an error.
+    pub(crate) fn map<T>(
+        mut self,
+        mut read: impl FnMut(&[u8], &[u8]) -> Result<T> + 'a,
+    ) -> impl Iterator<Item = Result<T>> + 'a {
+        let mut is_first = true;
+        std::iter::from_fn(move || {
+            let rows = self.rows.as_mut()?;
+            match (std::mem::take(&mut is_first), self.reverse) {
+                (true, false) => rows.seek_to_first(),
+                (true, true) => rows.seek_to_last(),
+                (false, false) => rows.next(),
+                (false, true) => rows.prev(),
+            }
+            let next = match rows.item() {
+                Some((key, row)) => Some(read(key, row)),
+                None => rows.status().err().map(|error| Err(convert(&error))),
+            };
+            if !matches!(next, Some(Ok(_))) {
+                self.rows = None;
+            }
+            next
+        })
+    }
+}
+
+/// The keys in a span of `Log` or `Stream` whose values are in the journal.
+pub(crate) fn pointers(
+    db: &DB,
+    column: Column,
+    scan: Scan,
+) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
+    let rows = Cursor::new(db, None, column, scan).map(|key, row| match Stored::decode(row)? {
+        Stored::Pointer(pointer) => Ok(Some((key.to_vec(), pointer))),
+        Stored::Value(_) => Ok(None),
+    });
+    rows.filter_map(Result::transpose)
+}
+
+/// Removes files that contain only rows of the span.
+pub(crate) fn delete_files(db: &DB, column: Column, span: &Span) {
+    let Some(column) = db.cf_handle(column.name()) else { return };
+    // For RocksDB the upper bound is a key that is deleted as well.
+    let mut last = span.end.clone();
+    match last.pop() {
+        Some(0) | None => {}
+        Some(byte) => last.extend([byte - 1, 0xff, 0xff]),
+    }
+    if span.start < last {
+        // After a failure the rows are still deleted, but use space.
+        let _ = db.delete_file_in_range_cf(column, &span.start, &last);
+    }
+}
+
+pub(crate) fn convert(error: &rocksdb::Error) -> Error {
+    Error::new(kind_of(error.kind(), error.as_ref()), format!("RocksDB: {error}"))
+}
+
+fn kind_of(kind: ErrorKind, message: &str) -> Kind {
+    // RocksDB's C interface passes no subcode, only text: that of `Status::NoSpace`.
+    if message.contains("No space left on device") {
+        return Kind::Full;
+    }
+    match kind {
+        ErrorKind::Corruption => Kind::Corrupt,
+        _ => Kind::Io,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_told_from_a_broken_one() {
+        let full = "IO error: No space left on device: While appending to file: 000004.log";
+        assert_eq!(kind_of(ErrorKind::IOError, full), Kind::Full);
+        let broken = "IO error: While fdatasync: 000004.log: Input/output error";
+        assert_eq!(kind_of(ErrorKind::IOError, broken), Kind::Io);
+        assert_eq!(kind_of(ErrorKind::Corruption, "Corruption: block checksum"), Kind::Corrupt);
+    }
+}

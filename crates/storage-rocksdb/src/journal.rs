@@ -1,0 +1,253 @@
+//! The journal: every batch of the store in the order of writing, in a sequence of files.
+//!
+//! ```text
+//!   prepare ──▶ pending ──commit──▶ unwritten ──sync──▶ segment files
+//!                  └─abort          a value can be read by its pointer from `prepare` on
+//! ```
+//!
+//! A record is pending while RocksDB takes the batch: readers may already follow its pointers, and RocksDB may still
+//! refuse it. This module does not know RocksDB.
+
+mod pointer;
+mod record;
+mod replay;
+mod segment;
+mod writer;
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use latitude_storage::{Batch, Error, Kind, Result, Write};
+
+pub(crate) use self::pointer::{Pointer, Stored};
+pub(crate) use self::replay::replay;
+pub(crate) use self::segment::{Segment, Segments};
+use self::writer::Writer;
+use crate::directory::io_error;
+use crate::lock;
+use crate::options::is_transient;
+use crate::status::Status;
+
+/// A shorter value is as cheap in RocksDB as a pointer. Votes are shorter, so they keep no segment alive.
+const POINTED_LEN_MIN: usize = 256;
+/// So many bytes of written records stay in memory: a stream is sent right after its sync.
+const RECENT_BYTES: usize = 512 << 10;
+
+/// A byte of the journal.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct Place {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+}
+
+/// The end of a record.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Position {
+    pub(crate) place: Place,
+    /// The number of writes that the store has received up to here.
+    pub(crate) sequence: u64,
+    /// The record's checksum.
+    pub(crate) chain: u64,
+}
+
+#[derive(Clone)]
+struct Record {
+    place: Place,
+    end: Position,
+    bytes: Bytes,
+}
+
+/// The end of the journal, in memory.
+#[derive(Default)]
+struct Tail {
+    /// The end of the last committed record.
+    end: Position,
+    pending: Option<Record>,
+    unwritten: Vec<Record>,
+    /// Records with values that rows point to: all that are not written, and the last that are.
+    recent: VecDeque<Record>,
+    recent_bytes: usize,
+}
+
+pub(crate) struct Journal {
+    path: PathBuf,
+    segment_bytes: u64,
+    status: Arc<Status>,
+    tail: Mutex<Tail>,
+    segments: Mutex<Segments>,
+    /// One sync at a time: the kernel reports a failure only once, so another sync just afterwards would succeed.
+    writer: Mutex<Writer>,
+    /// The sequence number up to which the journal is synced.
+    durable: AtomicU64,
+}
+
+impl Journal {
+    /// A journal in the directory `path` that continues at `end`, which is the start of a new segment.
+    pub(crate) fn new(
+        path: PathBuf,
+        segments: Segments,
+        end: Position,
+        segment_bytes: u64,
+        status: Arc<Status>,
+    ) -> Result<Self> {
+        let directory = File::open(&path).map_err(|e| io_error(&path, "cannot be opened", &e))?;
+        Ok(Self {
+            path,
+            segment_bytes,
+            status,
+            tail: Mutex::new(Tail { end, ..Tail::default() }),
+            segments: Mutex::new(segments),
+            writer: Mutex::new(Writer::new(directory)),
+            durable: AtomicU64::new(end.sequence),
+        })
+    }
+
+    /// The end of the last committed record.
+    pub(crate) fn end(&self) -> Position {
+        lock(&self.tail).end
+    }
+
+    /// Makes the record of a batch pending. Returns its end, and for each write the pointer that replaces its value.
+    ///
+    /// The caller must commit or abort it before the next call.
+    pub(crate) fn prepare(&self, batch: &Batch) -> (Position, Vec<Option<Pointer>>) {
+        let before = self.end();
+        let place = match before.place.offset < self.segment_bytes {
+            true => before.place,
+            false => Place { segment: before.place.segment + 1, offset: 0 },
+        };
+        let at = |offset| Place { offset: place.offset + offset, ..place };
+        let segment = self.segment(place.segment);
+        let (bytes, chain) = record::encode(batch, before.chain);
+        let pointers = record::offsets(batch).map(|(write, offset)| match write {
+            Write::Put { column, key, value }
+                if is_transient(*column) && value.len() >= POINTED_LEN_MIN =>
+            {
+                segment.note(*column, key);
+                Some(Pointer::new(at(offset), value))
+            }
+            _ => None,
+        });
+        let pointers: Vec<_> = pointers.collect();
+        let sequence = before.sequence + batch.len() as u64;
+        let end = Position { place: at(bytes.len() as u64), sequence, chain };
+        let record = Record { place, end, bytes };
+        let mut tail = lock(&self.tail);
+        if pointers.iter().any(Option::is_some) {
+            tail.recent_bytes += record.bytes.len();
+            tail.recent.push_back(record.clone());
+        }
+        tail.pending = Some(record);
+        (end, pointers)
+    }
+
+    pub(crate) fn has_pending(&self) -> bool {
+        lock(&self.tail).pending.is_some()
+    }
+
+    /// Commits the record with this end, if it is still pending.
+    pub(crate) fn commit(&self, end: Position) {
+        let mut tail = lock(&self.tail);
+        if let Some(record) = tail.pending.take_if(|record| record.end == end) {
+            tail.end = record.end;
+            tail.unwritten.push(record);
+        }
+    }
+
+    /// Drops the pending record.
+    pub(crate) fn abort(&self) {
+        let mut tail = lock(&self.tail);
+        let Some(record) = tail.pending.take() else { return };
+        if tail.recent.pop_back_if(|last| last.place == record.place).is_some() {
+            tail.recent_bytes -= record.bytes.len();
+        }
+    }
+
+    /// Makes the committed records durable, at least up to `sequence`. A failure is final.
+    pub(crate) fn sync(&self, sequence: u64) -> Result<()> {
+        if sequence <= self.durable.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let mut writer = lock(&self.writer);
+        self.status.check()?;
+        let records = std::mem::take(&mut lock(&self.tail).unwritten);
+        for records in records.chunk_by(|a, b| a.place.segment == b.place.segment) {
+            let segment = self.segment(records[0].place.segment);
+            let failed = |e| self.status.fail(io_error(&segment.path, "cannot be written", &e));
+            writer.write(&segment, records).map_err(failed)?;
+        }
+        let Some(last) = records.last() else { return Ok(()) };
+        self.durable.store(last.end.sequence, Ordering::Release);
+        let mut tail = lock(&self.tail);
+        while tail.recent_bytes > RECENT_BYTES
+            && let Some(old) = tail.recent.pop_front_if(|old| old.place <= last.place)
+        {
+            tail.recent_bytes -= old.bytes.len();
+        }
+        Ok(())
+    }
+
+    /// The segments that rows may point to now.
+    pub(crate) fn segments(&self) -> Segments {
+        Arc::clone(&lock(&self.segments))
+    }
+
+    /// Takes a view of rows, together with the segments that they point to.
+    pub(crate) fn pinned<T>(&self, view: impl Fn() -> T) -> (T, Segments) {
+        loop {
+            let (segments, view) = (self.segments(), view());
+            if Arc::ptr_eq(&segments, &lock(&self.segments)) {
+                return (view, segments);
+            }
+        }
+    }
+
+    /// Reads the value behind a pointer of a [pinned](Self::pinned) view.
+    pub(crate) fn read(&self, segments: &Segments, pointer: &Pointer) -> Result<Bytes> {
+        let Place { segment, offset } = pointer.place;
+        let tail = lock(&self.tail);
+        let after = tail.recent.partition_point(|record| record.place <= pointer.place);
+        if let Some(record) = after.checked_sub(1).map(|at| &tail.recent[at]) {
+            let start = (offset - record.place.offset) as usize;
+            return Ok(record.bytes.slice(start..start + pointer.len as usize));
+        }
+        drop(tail);
+        let missing = || {
+            let path = Segment::new(&self.path, segment).path;
+            Error::new(Kind::Corrupt, format!("{} is missing", path.display()))
+        };
+        segments.get(&segment).ok_or_else(missing)?.read(pointer)
+    }
+
+    /// Hides a segment from new readers. No row may point to it, even after a crash.
+    pub(crate) fn retire(&self, number: u64) -> Option<Arc<Segment>> {
+        Arc::make_mut(&mut lock(&self.segments)).remove(&number)
+    }
+
+    /// Offers the file of a retired segment for reuse.
+    pub(crate) fn reuse(&self, segment: Segment) {
+        lock(&self.writer).spares.push(segment.path);
+    }
+
+    /// Deletes files that wait for reuse, except `count`.
+    pub(crate) fn keep_spares(&self, count: usize) {
+        let mut writer = lock(&self.writer);
+        let count = count.min(writer.spares.len());
+        let surplus = writer.spares.split_off(count);
+        drop(writer);
+        // The next opening finds a file that could not be deleted.
+        surplus.iter().for_each(|path| drop(fs::remove_file(path)));
+    }
+
+    fn segment(&self, number: u64) -> Arc<Segment> {
+        let mut segments = lock(&self.segments);
+        if !segments.contains_key(&number) {
+            Arc::make_mut(&mut segments).insert(number, Arc::new(Segment::new(&self.path, number)));
+        }
+        Arc::clone(&segments[&number])
+    }
+}

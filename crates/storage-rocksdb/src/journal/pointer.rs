@@ -1,0 +1,101 @@
+//! The rows of the columns `Log` and `Stream` in RocksDB: a value, or a pointer to one in the journal.
+//!
+//! ```text
+//!   MARK 1 [segment u64][offset u64][length u32][XXH3 u64]     a pointer
+//!   MARK 0 value                                               a value that begins with MARK
+//!   value                                                      any other, as in format 1
+//! ```
+
+use std::borrow::Cow;
+
+use bytes::{Buf, BufMut};
+use latitude_storage::{Error, Kind, Result};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Place;
+
+const MARK: &[u8] = b"\xffjournal";
+const ESCAPED: u8 = 0;
+const POINTER: u8 = 1;
+const FIELDS_LEN: usize = 8 + 8 + 4 + 8;
+
+/// Where a value is in the journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Pointer {
+    pub(crate) place: Place,
+    pub(crate) len: u32,
+    checksum: u64,
+}
+
+impl Pointer {
+    pub(super) fn new(place: Place, value: &[u8]) -> Self {
+        Self { place, len: value.len() as u32, checksum: xxh3_64(value) }
+    }
+
+    pub(super) fn matches(&self, value: &[u8]) -> bool {
+        xxh3_64(value) == self.checksum
+    }
+
+    pub(crate) fn encode(&self) -> [u8; MARK.len() + 1 + FIELDS_LEN] {
+        let mut row = [0; _];
+        let mut rest = &mut row[..];
+        rest.put_slice(MARK);
+        rest.put_u8(POINTER);
+        rest.put_u64(self.place.segment);
+        rest.put_u64(self.place.offset);
+        rest.put_u32(self.len);
+        rest.put_u64(self.checksum);
+        row
+    }
+}
+
+/// What a row holds.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Stored<'a> {
+    Value(&'a [u8]),
+    Pointer(Pointer),
+}
+
+impl<'a> Stored<'a> {
+    /// The row that holds a value itself.
+    pub(crate) fn inline(value: &[u8]) -> Cow<'_, [u8]> {
+        match value.starts_with(MARK) {
+            true => [MARK, &[ESCAPED], value].concat().into(),
+            false => value.into(),
+        }
+    }
+
+    pub(crate) fn decode(row: &'a [u8]) -> Result<Self> {
+        let Some(marked) = row.strip_prefix(MARK) else { return Ok(Self::Value(row)) };
+        match marked.split_first() {
+            Some((&ESCAPED, value)) => Ok(Self::Value(value)),
+            Some((&POINTER, mut fields)) if fields.len() == FIELDS_LEN => {
+                Ok(Self::Pointer(Pointer {
+                    place: Place { segment: fields.get_u64(), offset: fields.get_u64() },
+                    len: fields.get_u32(),
+                    checksum: fields.get_u64(),
+                }))
+            }
+            _ => Err(Error::new(Kind::Corrupt, "a pointer into the journal is damaged")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_that_looks_like_a_pointer_stays_a_value() {
+        let pointer = Pointer::new(Place { segment: 1, offset: 2 }, b"abc");
+        let row = pointer.encode();
+        assert_eq!(Stored::decode(&row), Ok(Stored::Pointer(pointer)));
+        assert!(Stored::decode(&row[..row.len() - 1]).is_err());
+        for len in 0..=row.len() {
+            assert_eq!(
+                Stored::decode(&Stored::inline(&row[..len])),
+                Ok(Stored::Value(&row[..len]))
+            );
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Reads the journal after a crash.
+
+use std::fs;
+
+use bytes::{Buf, Bytes};
+use latitude_storage::{Batch, Result};
+
+use super::{Place, Position, Segments, record};
+use crate::directory::io_error;
+
+/// Calls `apply` with each batch after `at` and the position after it, until the chain of checksums ends.
+pub(crate) fn replay(
+    segments: &Segments,
+    mut at: Position,
+    mut apply: impl FnMut(&Batch, Position) -> Result<()>,
+) -> Result<Position> {
+    let mut next = at.place;
+    // The successor of a record follows it, or begins the next segment.
+    while next.segment <= at.place.segment + 1 {
+        if let Some(segment) = segments.get(&next.segment) {
+            let cannot = |error| io_error(&segment.path, "cannot be read", &error);
+            let mut rest = Bytes::from(fs::read(&segment.path).map_err(cannot)?);
+            rest.advance(rest.len().min(next.offset as usize));
+            while let Some((batch, chain, len)) = record::decode(&rest, at.chain) {
+                rest.advance(len);
+                next.offset += len as u64;
+                at = Position { place: next, sequence: at.sequence + batch.len() as u64, chain };
+                apply(&batch, at)?;
+            }
+        }
+        next = Place { segment: next.segment + 1, offset: 0 };
+    }
+    Ok(at)
+}

@@ -1,0 +1,108 @@
+//! Opens a store: migrates format 1, replays the journal, and begins a new chain of records.
+//!
+//! A store of format 1 has RocksDB's own write-ahead log and no pointers. RocksDB replays that log when it opens. The
+//! rows are then those of a store of format 2 with an empty journal, so the migration rewrites none.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use latitude_storage::{Batch, Column, Damage, Result, Scan};
+use rocksdb::{DB, ErrorKind};
+
+use crate::Options;
+use crate::checkpoint::{self, Gate};
+use crate::database::{self, convert};
+use crate::directory::{Directory, io_error};
+use crate::journal::{Journal, Place, Position, Segment, Segments, replay};
+use crate::marker::Marker;
+use crate::options::is_transient;
+use crate::store::Store;
+
+/// Returns the store, with everything in it durable, and the files that were found missing.
+pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Option<Damage>)> {
+    let gate = Gate::default();
+    let (db, incomplete) = open_database(&directory, options, &gate)?;
+    // Blocks of files that were compacted away leave the cache, which would else fill up even with little data. The
+    // crate has no setter for this option. After a failure, on a full disk say, the store only uses more of its cache.
+    let _ = db
+        .set_options_cf(database::family(&db, Column::Base), &[("uncache_aggressiveness", "300")]);
+    directory.upgrade()?;
+
+    // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
+    let apply = |batch: &Batch, end| {
+        db.write_without_wal(database::writes(&db, batch, end, &[])).map_err(|e| convert(&e))
+    };
+    let segments = Segment::list(&directory.journal())?;
+    let end = match checkpoint::flushed(&db)? {
+        Some(checkpoint) => replay(&segments, checkpoint, apply)?,
+        // Other nodes remember RocksDB's count of a store of format 1, so the journal continues it.
+        None => Position { sequence: db.latest_sequence_number(), ..Position::default() },
+    };
+    let last = segments.keys().copied().fold(end.place.segment, u64::max);
+    let start = Position {
+        place: Place { segment: last + 1, offset: 0 },
+        sequence: end.sequence,
+        chain: RandomState::new().hash_one(last),
+    };
+    apply(&Batch::new(), start)?;
+    database::flush(&db)?;
+    let missing = note_pointers(&db, &segments)?;
+
+    let status = Arc::default();
+    let journal = Journal::new(
+        directory.journal(),
+        segments,
+        start,
+        options.segment_bytes,
+        Arc::clone(&status),
+    )?;
+    let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
+    Ok((Store::new(db, journal, status, directory), incomplete.or(missing)))
+}
+
+/// Tells each segment which rows point into it. Returns the damage if one is missing or too short.
+fn note_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
+    let mut needed = BTreeMap::<u64, u64>::new();
+    for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
+        for row in database::pointers(db, column, Scan::all()) {
+            let (key, pointer) = row?;
+            let len = needed.entry(pointer.place.segment).or_default();
+            *len = (pointer.place.offset + u64::from(pointer.len)).max(*len);
+            if let Some(segment) = segments.get(&pointer.place.segment) {
+                segment.note(column, &key);
+            }
+        }
+    }
+    let len = |number| Some(segments.get(&number)?.path.metadata().ok()?.len());
+    let short = needed.into_iter().find(|(number, needed)| len(*number) < Some(*needed));
+    Ok(short.map(|(number, _)| Damage::LogIncomplete(format!("segment {number} of the journal"))))
+}
+
+/// Opens the database; if a part of the log of format 1 is missing, without that part.
+fn open_database(
+    directory: &Directory,
+    options: &Options,
+    gate: &Gate,
+) -> Result<(DB, Option<Damage>)> {
+    let path = directory.database();
+    let families =
+        || options.columns().into_iter().chain([checkpoint::family(options, Arc::clone(gate))]);
+    let mut database = options.database();
+    let error = match DB::open_cf_descriptors(&database, &path, families()) {
+        Ok(db) => return Ok((db, None)),
+        Err(error) => error,
+    };
+    // RocksDB's C interface passes no subcode, only text: that of `WalSet::CheckWals`.
+    if error.kind() != ErrorKind::Corruption || !error.as_ref().contains("WAL") {
+        return Err(convert(&error));
+    }
+    // The next opening has nothing to compare the log with, so the marker must tell it.
+    Marker::spoil(directory.path()).map_err(|error| {
+        io_error(directory.path(), "does not let its marker be written", &error)
+    })?;
+    database.set_track_and_verify_wals_in_manifest(false);
+    let db = DB::open_cf_descriptors(&database, &path, families());
+    let incomplete = Damage::LogIncomplete(error.to_string());
+    Ok((db.map_err(|error| convert(&error))?, Some(incomplete)))
+}

@@ -1,0 +1,97 @@
+//! Whether the store has failed and how far it is synced, and the thread that notes that in the marker.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use latitude_storage::{Error, Kind, Result};
+
+use crate::marker::Marker;
+use crate::ticker::Ticker;
+
+/// The longest time until a sync is noted in the marker.
+const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of the store since it was opened; shared with the noting thread.
+#[derive(Default)]
+pub(crate) struct Status {
+    /// Everything up to here is durable; 0 before the first sync.
+    pub(crate) synced: AtomicU64,
+    /// The failure after which no more writes or syncs are allowed.
+    failure: OnceLock<Error>,
+}
+
+impl Status {
+    pub(crate) fn check(&self) -> Result<()> {
+        match self.failure.get() {
+            None => Ok(()),
+            Some(first) => {
+                let message = format!("the store has failed and must be opened again ({first})");
+                Err(Error::new(Kind::Fatal, message))
+            }
+        }
+    }
+
+    /// Stops the store because of `error`. Returns the first failure, which later ones follow from.
+    pub(crate) fn fail(&self, error: Error) -> Error {
+        self.failure.get_or_init(|| error).clone()
+    }
+}
+
+/// Starts a thread that notes in the marker, once a second, how far the store is synced. This includes the last sync
+/// before an idle time, which no later sync would note.
+pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
+    // One more tick at the end.
+    Ticker::start("storage-marker", NOTE_INTERVAL, move |ticks| {
+        note_at(ticks.chain([()]), &status, marker)
+    })
+}
+
+/// Notes at each tick what has been synced since the previous one.
+fn note_at(ticks: impl Iterator<Item = ()>, status: &Status, mut marker: Marker) {
+    let mut noted = 0;
+    for () in ticks {
+        let synced = status.synced.load(Ordering::Acquire);
+        if synced <= noted || status.check().is_err() {
+            continue;
+        }
+        noted = synced;
+        if let Err(error) = marker.note(synced) {
+            status.fail(Error::new(Kind::Io, format!("the marker cannot be written: {error}")));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tick_notes_what_was_synced_before_it() {
+        let directory = tempfile::tempdir().unwrap();
+        Marker::create(directory.path()).unwrap();
+        let noted = || Marker::open(directory.path()).unwrap().1;
+        let status = Status::default();
+        let mut tick = 0;
+        let ticks = std::iter::from_fn(|| {
+            assert_eq!(noted(), Some([0, 0, 5, 5][tick]));
+            status.synced.store([0, 5, 5, 9][tick], Ordering::Release);
+            tick += 1;
+            (tick <= 3).then_some(())
+        });
+        note_at(ticks, &status, Marker::open(directory.path()).unwrap().0);
+        assert_eq!(noted(), Some(5), "synced after the last tick");
+    }
+
+    #[test]
+    fn a_marker_that_cannot_be_written_stops_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/full", directory.path().join(Marker::NAME)).unwrap();
+        let (marker, synced) = Marker::open(directory.path()).unwrap();
+        assert_eq!(synced, None);
+        let status = Status::default();
+        status.synced.store(5, Ordering::Release);
+        note_at([()].into_iter(), &status, marker);
+        assert_eq!(status.check().unwrap_err().kind, Kind::Fatal);
+    }
+}
