@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_probe::Mark;
-use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Staged};
+use latitude_range::{Applied, Audit, Entry as RangeEntry, Range, Recent, Staged};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{CommitTimestamp, RangeId, ReplicaId, Timestamp};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
@@ -69,6 +69,7 @@ pub(crate) struct StateMachine {
     place: Place,
     log: RangeLog,
     range: Range,
+    recent: Recent,
     id: RangeId,
     replica: ReplicaId,
     applied: Option<LogId>,
@@ -123,6 +124,7 @@ impl StateMachine {
         };
         let machine = Self {
             engine,
+            recent: Recent::new(&place.snapshots.recent),
             place,
             log,
             range,
@@ -184,7 +186,7 @@ impl StateMachine {
 
     /// Applies entries as one batch and answers their proposers. An audit or a split is the last of its batch.
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let mut staged = Staged::new(&*self.engine);
+        let mut staged = Staged::new(&*self.engine).with(&self.recent);
         let (mut audit, mut child) = (None, None);
         let mut answers = Vec::with_capacity(entries.len());
         let answers_many = entries.len() > 1;
@@ -379,6 +381,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let set = set.take().filter(|_| meta.last_log_id == Some(header.last));
         let set = set.ok_or_else(|| io::Error::other("this is another snapshot's data"))?;
         self.published.withdraw();
+        self.recent = Recent::new(&self.place.snapshots.recent);
         install::install(&self.place, &header, set).await?;
         self.log.note_purged(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;

@@ -143,6 +143,8 @@ pub struct Snapshots {
     pub(crate) outgoing: Arc<Semaphore>,
     pub(crate) pace: Arc<Pace>,
     bases: Bases,
+    /// A replica takes a new part of it with each snapshot.
+    pub(crate) recent: Arc<latitude_range::RecentTable>,
     pub(crate) recipients: recipients::Recipients,
     /// Numbers sets and transfers.
     next: Arc<AtomicU64>,
@@ -177,6 +179,7 @@ impl Snapshots {
             recipients: Default::default(),
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
+            recent: Arc::default(),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })

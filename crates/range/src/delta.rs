@@ -103,13 +103,12 @@ impl Delta {
 
     /// The approximate memory that it takes in an overlay, in bytes.
     pub fn size(&self) -> usize {
-        let past = self.past.log.len() * 24 + self.past.seen.by_node.len() * 16;
         size_of::<Self>()
             + IN_OVERLAY
             + self.key.as_bytes().len()
             + op_size(&self.op)
             + self.named.len() * size_of::<OperationId>()
-            + past
+            + self.past.size()
     }
 }
 

@@ -104,13 +104,19 @@ impl Place {
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
-        let found = match self.overwrites(write) {
+        let recent = staged
+            .recent
+            .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
+        let beaten = recent
+            .and_then(|recent| recent.take(&row_key))
+            .filter(|(version, _)| *version < write.time());
+        let found = match self.overwrites(write) || beaten.is_some() {
             true => None,
             false => staged.get(&row_key)?.map(|row| ValueRow::decode(&row)).transpose()?,
         };
         // Moved, not cloned: a set may be large.
         let (mut state, found) = match found {
-            None => (State::default(), None),
+            None => (State::default(), beaten.map(|(_, past)| past)),
             Some(ValueRow { version, content, past, .. }) => {
                 (State { version: Some(version), content }, Some(past))
             }
@@ -154,7 +160,12 @@ impl Place {
         };
         match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
             true => staged.delete(row_key),
-            false => staged.put(row_key, row.encode()),
+            false => {
+                staged.put(row_key.clone(), row.encode());
+                if let Some(recent) = recent {
+                    recent.insert(&row_key, row.version, &row.past);
+                }
+            }
         }
         Ok(Merged::Into(row))
     }

@@ -7,17 +7,25 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
 
+use crate::recent::Recent;
+
 /// The base as it will be after the writes collected here. Several entries can be applied on top of each
 /// other and written as one batch.
 pub struct Staged<'a> {
     view: &'a dyn View,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    pub(crate) recent: Option<&'a Recent>,
 }
 
 impl<'a> Staged<'a> {
     /// Starts without writes on top of `view`.
     pub fn new(view: &'a dyn View) -> Self {
-        Self { view, writes: BTreeMap::new() }
+        Self { view, writes: BTreeMap::new(), recent: None }
+    }
+
+    /// Lets folds use and update what the replica knows of its registers.
+    pub fn with(self, recent: &'a Recent) -> Self {
+        Self { recent: Some(recent), ..self }
     }
 
     /// The row, including the writes so far.
@@ -61,12 +69,19 @@ impl<'a> Staged<'a> {
 
     /// Sets a row.
     pub fn put(&mut self, key: Vec<u8>, row: impl Into<Bytes>) {
-        self.writes.insert(key, Some(row.into()));
+        self.write(key, Some(row.into()));
     }
 
     /// Removes a row.
     pub fn delete(&mut self, key: Vec<u8>) {
-        self.writes.insert(key, None);
+        self.write(key, None);
+    }
+
+    fn write(&mut self, key: Vec<u8>, row: Option<Bytes>) {
+        if let Some(recent) = self.recent {
+            recent.take(&key);
+        }
+        self.writes.insert(key, row);
     }
 
     /// The writes, as one batch.

@@ -87,6 +87,11 @@ pub struct Dependencies {
 }
 
 impl Dependencies {
+    /// The approximate memory of its lists, in bytes.
+    pub fn size(&self) -> usize {
+        self.log.len() * 24 + self.seen.by_node.len() * 16
+    }
+
     /// Adds an entry of a range's log. The commit timestamp must be that of an entry that was seen: any other may block
     /// readers forever.
     pub fn add_log(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
