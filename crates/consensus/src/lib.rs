@@ -46,6 +46,7 @@ mod log;
 mod machine;
 mod members;
 mod network;
+mod notices;
 mod quiet;
 mod read_index;
 mod registry;

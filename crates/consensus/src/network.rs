@@ -22,9 +22,11 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use tokio::time::{Instant, sleep_until};
 
 use crate::acks::Acks;
 use crate::known_logs::KnownLogs;
+use crate::notices::Notices;
 use crate::settings::Settings;
 use crate::snapshot::install::Place;
 use crate::snapshot::{SnapshotData, send};
@@ -211,7 +213,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let pipeline = Pipeline { peer: self, input, in_flight: VecDeque::new(), ended: false };
+        let pipeline = Pipeline {
+            peer: self,
+            input,
+            in_flight: VecDeque::new(),
+            notices: Notices::new(),
+            ended: false,
+        };
         let answers = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let answer = pipeline.next_answer().await?;
@@ -299,6 +307,7 @@ struct Pipeline<'s, S> {
     peer: &'s mut Peer,
     input: S,
     in_flight: VecDeque<BoxFuture<'static, Answer>>,
+    notices: Notices<AppendEntriesRequest<TypeConfig>>,
     ended: bool,
 }
 
@@ -311,18 +320,35 @@ where
     async fn next_answer(&mut self) -> Option<Answer> {
         loop {
             let takes_more = !self.ended && self.in_flight.len() < PIPELINE_MAX;
+            let due = self.notices.due();
             tokio::select! {
                 biased;
                 request = self.input.next(), if takes_more => match request {
-                    Some(request) => self.send(request),
+                    Some(request) => self.offer(request),
                     None => self.ended = true,
                 },
                 Some(answer) = oldest(&mut self.in_flight), if !self.in_flight.is_empty() => {
                     self.in_flight.pop_front();
                     return Some(answer);
                 }
+                () = async { sleep_until(due.unwrap_or_else(Instant::now)).await }, if due.is_some() => {
+                    if let Some(notice) = self.notices.release() {
+                        self.send(notice);
+                    }
+                }
                 else => return None,
             }
+        }
+    }
+
+    /// Sends a request, unless it is a commit notice that may wait. openraft matches answers by log id, so it does not
+    /// miss the answer to a dropped notice.
+    fn offer(&mut self, request: AppendEntriesRequest<TypeConfig>) {
+        if !request.entries.is_empty() {
+            self.notices.entries(Instant::now());
+            self.send(request);
+        } else if let Some(notice) = self.notices.notice(request, Instant::now()) {
+            self.send(notice);
         }
     }
 
@@ -454,6 +480,53 @@ mod tests {
         assert!(with_terms(1, 1, 1) && with_terms(1, 2, 2) && with_terms(1, 2, 3));
         assert!(!with_terms(2, 3, 2), "written by the leader after the sender");
         assert!(!with_terms(2, 1, 2), "behind an entry that is gone");
+    }
+
+    /// Accepts every append, and notes its commit index.
+    #[derive(Default)]
+    struct Commits(Mutex<Vec<u64>>);
+
+    impl Transport for Commits {
+        fn call(
+            &self,
+            _: ReplicaId,
+            _: RangeId,
+            _: Class,
+            body: Bytes,
+        ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+            if let Ok(Request::Append { leader_commit: Some(commit), .. }) = wire::decode(&body) {
+                self.0.lock().unwrap().push(LogId::from(commit).index);
+            }
+            async { Ok(wire::encode(&Response::Append(AppendAnswer::Success)).into()) }.boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_commit_notices_that_an_entry_follows_at_once_are_dropped() {
+        let commits = Arc::new(Commits::default());
+        let mut peer = peer(commits.clone());
+        let (requests, input) = futures::channel::mpsc::unbounded();
+        let mut answers =
+            peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
+        let mut write = async |indexes: std::ops::RangeInclusive<u64>| {
+            for index in indexes {
+                let next = request(index + 1);
+                requests.unbounded_send(request(index)).unwrap();
+                requests
+                    .unbounded_send(AppendEntriesRequest {
+                        entries: vec![],
+                        leader_commit: next.prev_log_id,
+                        ..next
+                    })
+                    .unwrap();
+            }
+            while tokio::time::timeout(Duration::from_millis(3), answers.next()).await.is_ok() {}
+            std::mem::take(&mut *commits.0.lock().unwrap())
+        };
+        assert_eq!(write(1..=100).await, [1, 2, 3, 4, 5, 6, 7, 8, 100]);
+        for first in (101..130).step_by(2) {
+            assert_eq!(write(first..=first + 1).await, [first, first + 1]);
+        }
     }
 
     #[tokio::test]
