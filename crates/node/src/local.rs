@@ -162,6 +162,8 @@ struct State {
     own_bytes: usize,
     /// The last local write, here or from elsewhere.
     active: Option<Instant>,
+    /// When a request last waited for this node's stream.
+    awaited: Option<Instant>,
 }
 
 impl Local {
@@ -225,6 +227,7 @@ impl Local {
             last_write,
             own_bytes,
             active: None,
+            awaited: None,
         };
         state.count_gaps();
         let (needs, folder) = mpsc::unbounded_channel();

@@ -19,7 +19,7 @@ use latitude_probe::InjectedBug;
 use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Local, State};
 use crate::awake::Visits;
@@ -35,6 +35,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const PROMPT_MAX: usize = 32;
 /// Pause after a proposal that failed: a node that cannot propose learns so at once.
 const PAUSE: Duration = Duration::from_millis(50);
+/// After a fold of at least so many deltas the next ones gather for so long, unless a request waits for them. Most of
+/// the cost of a fold is that of its entry.
+const BUSY: (usize, Duration) = (4, Duration::from_millis(20));
 /// Deltas of one proposal, about.
 const BYTES_MAX: usize = 256 << 10;
 /// Proposals of one range under way at once.
@@ -59,10 +62,14 @@ struct Folds {
     changing: bool,
     /// The last proposal was large, so more deltas may wait.
     is_behind: bool,
+    /// The range is busy: its deltas gather until then.
+    gathers_until: Option<Instant>,
     needs: Vec<Need>,
 }
 
 enum Settled {
+    /// The deltas of a busy range have gathered long enough.
+    Gathered,
     Fold(RangeId, Result<(), Error>),
     Origins(RangeId, Result<(), Error>),
 }
@@ -138,6 +145,7 @@ impl Folder {
 
 fn settle(ranges: &mut BTreeMap<RangeId, Folds>, settled: Settled) {
     match settled {
+        Settled::Gathered => {}
         Settled::Fold(range, result) => {
             let folds = ranges.entry(range).or_default();
             folds.under_way = folds.under_way.saturating_sub(1);
@@ -212,11 +220,18 @@ impl Folds {
         }
         self.needs.retain(|need| !need.queued.is_closed());
         self.needs.iter().for_each(|wanted| need.join(&wanted.positions));
-        if may_propose && self.under_way < UNDER_WAY {
+        self.gathers_until.take_if(|until| *until <= Instant::now());
+        let is_due = self.gathers_until.is_none() || self.is_urgent();
+        if may_propose && is_due && self.under_way < UNDER_WAY {
             let local = shared.local();
             let segments =
                 local.next_segments(&mut self.cursor, handle, &origins, &need, BYTES_MAX);
-            self.is_behind = segments.iter().map(Segment::size).sum::<usize>() > BYTES_MAX / 2;
+            self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
+            if segments.iter().map(|segment| segment.deltas.len()).sum::<usize>() >= BUSY.0 {
+                let until = Instant::now() + BUSY.1;
+                self.gathers_until = Some(until);
+                settling.push(sleep_until(until).map(|()| Settled::Gathered).boxed());
+            }
             if !segments.is_empty() {
                 self.under_way += 1;
                 let folded = handle.proposer.fold(segments);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use latitude_gossip::{Spans, Told};
@@ -28,6 +28,10 @@ use crate::shared::NO_PANIC;
 /// How long a sender waits for something to send before it says how far the stream is: while there are local
 /// writes, and while there are none. A subscriber in need nudges.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
+/// After a stretch of at least so many deltas the next one gathers for so long: each costs a message and a sync.
+const BUSY: (usize, Duration) = (4, Duration::from_millis(10));
+/// That does not hold for so long after a request has waited for the stream.
+const AWAITED_FOR: Duration = Duration::from_secs(5);
 /// A stretch is closed at this size; one delta is always in it.
 const STRETCH_BYTES_MAX: usize = 512 << 10;
 
@@ -41,6 +45,8 @@ pub(super) struct Subscriber {
     sent: Mutex<Timestamp>,
     /// [`State::own_changes`] when all that it wants of this node's own stream was last found kept; 0: never.
     checked: AtomicU64,
+    /// The last stretch had many deltas.
+    is_busy: AtomicBool,
 }
 
 /// A range as its subscriber knows it. This node may have its keys in several ranges, or in a larger one.
@@ -81,6 +87,9 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
     let mut sent = subscriber.sent.lock().await;
     let gather = Duration::from_millis(pull.gather_ms.into());
     let stretch = if origin == own {
+        let is_awaited = local.state().awaited.is_some_and(|at| at.elapsed() < AWAITED_FOR);
+        let may_wait = subscriber.is_busy.load(Ordering::Relaxed) && !is_awaited;
+        let gather = if may_wait { gather.max(BUSY.1) } else { gather };
         let (to, nudge) = local.something_after(from, *sent, gather).await;
         local.stretch(own, &subscriber, *sent, to).map(|stretch| {
             let is_whole = stretch.to >= to.0 && stretch.refused.is_empty();
@@ -106,6 +115,12 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
             if stretch.refused.is_empty() {
                 *sent = Timestamp(stretch.to);
             }
+            // A stretch that was cut off has a backlog behind it.
+            let bytes: usize = stretch.deltas.iter().map(|delta| delta.len()).sum();
+            subscriber.is_busy.store(
+                stretch.deltas.len() >= BUSY.0 && bytes < STRETCH_BYTES_MAX,
+                Ordering::Relaxed,
+            );
             let stable = local.stable(origin).0;
             pb::Stretch { stable, stopped: local.said_by(origin), ..stretch }
         }
@@ -150,6 +165,7 @@ impl Local {
             wanted,
             by_key: Arc::new(by_key),
             checked: AtomicU64::new(0),
+            is_busy: AtomicBool::new(false),
         });
         subscribers.insert((from, origin), Arc::clone(&new));
         Some(new)
@@ -300,8 +316,14 @@ impl Local {
         Ok(stretch)
     }
 
+    /// A request waits until this node's stream has reached other nodes.
+    pub(crate) fn note_awaited(&self) {
+        self.state().awaited = Some(Instant::now());
+    }
+
     /// Another node waits for what this one has not said yet.
     pub(crate) fn nudged(&self, from: NodeId, number: u64) {
+        self.note_awaited();
         let mut nudged = self.inner.nudged.lock().expect(NO_PANIC);
         let nudges = nudged.entry(from).or_default();
         *nudges = Nudges { last: number.max(nudges.last), waits: true };
@@ -367,5 +389,41 @@ impl State {
     /// How far this node's own local writes are durable; not above the last of them.
     pub(super) fn frontier_of_writes(&self) -> Timestamp {
         self.last_write.min(self.frontier.durable())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_storage::Engine;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+
+    use super::super::testing::{HERE, local, origins, row};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_stream_gathers_longer_unless_requests_wait_for_it() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
+        let (local, range, from) = (local(&engine), RangeId(3), NodeId(2));
+        local.open_range(range, &origins(range, &[(HERE, 0)]), true);
+        let ranges = vec![pb::SubscribedRange { range_id: range.0, ..Default::default() }];
+        let pull = pb::Pull { subscription: 1, ranges, gather_ms: 2, ..Default::default() };
+        let gathered_ms = async |deltas| {
+            for _ in 0..deltas {
+                let mut state = local.state();
+                let position = state.frontier.durable().next();
+                engine.write(row(HERE, range, position.0)).unwrap();
+                state.last_write = state.frontier.lift(position);
+            }
+            let began = Instant::now();
+            assert_eq!(serve(&local, from, pull.clone()).await.deltas.len(), deltas);
+            began.elapsed().as_millis()
+        };
+        for (deltas, ms) in [(1, 2), (9, 2), (9, 10), (1, 10), (9, 2)] {
+            assert_eq!(gathered_ms(deltas).await, ms);
+        }
+        local.nudged(from, 1);
+        assert_eq!([gathered_ms(9).await, gathered_ms(9).await], [2, 2]);
+        sleep(AWAITED_FOR).await;
+        assert_eq!(gathered_ms(9).await, 10);
     }
 }

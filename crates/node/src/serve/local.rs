@@ -108,6 +108,9 @@ impl Serving<'_> {
         if id.expires_at() < shared.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
         }
+        if request.ack_replicas > 1 {
+            shared.local().note_awaited();
+        }
         let taken = match in_base {
             // Folded already: every node with the base has it.
             true => None,
