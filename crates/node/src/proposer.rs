@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::clock_keeper::Clock;
 use crate::metrics::Metrics;
+use crate::peers::Peers;
 
 /// One entry carries at most this many operations ...
 const OPERATIONS_MAX: usize = 1024;
@@ -37,6 +38,8 @@ const OPERATIONS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1 << 20;
 /// Entries under way at once where a commit takes less than [`FAST_COMMIT`], and where it takes more.
 const IN_FLIGHT: (usize, usize) = (2, 16);
+/// Nodes with a shorter round trip are in one place.
+const NEAR: Duration = Duration::from_millis(2);
 /// How long a new leader waits for its first quorum.
 const FIRST_ROUND: Duration = Duration::from_secs(5);
 const FAST_COMMIT: Duration = Duration::from_millis(5);
@@ -116,13 +119,14 @@ impl Proposer {
         keyspace: KeyspaceId,
         clock: Clock,
         node: NodeId,
+        peers: Peers,
         metrics: Arc<Metrics>,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, waiting) = mpsc::unbounded_channel();
         let (sections, asking) = mpsc::unbounded_channel();
         let (settle, settled) = watch::channel(Settled::default());
         let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, given: 0 };
-        let run = run(stamper, metrics, waiting, asking, settle);
+        let run = run(stamper, peers, metrics, waiting, asking, settle);
         (Self { queue, sections, settled }, run)
     }
 
@@ -234,6 +238,7 @@ struct Stamper {
 
 async fn run(
     mut stamper: Stamper,
+    peers: Peers,
     metrics: Arc<Metrics>,
     mut waiting: mpsc::UnboundedReceiver<Proposal>,
     mut asking: mpsc::UnboundedReceiver<Asking>,
@@ -250,7 +255,7 @@ async fn run(
     // When one ended last, or was looked at for that.
     let mut moved = Instant::now();
     loop {
-        let limit = if commit_takes < FAST_COMMIT { IN_FLIGHT.0 } else { IN_FLIGHT.1 };
+        let limit = in_flight_max(commit_takes, peers.round_trip_max());
         let is_full = under_way.len() >= limit;
         let first = tokio::select! {
             biased;
@@ -324,6 +329,12 @@ async fn run(
             Err(error) => answers.fail(&error),
         }
     }
+}
+
+/// How many entries may be under way. Between near nodes a slow commit means load, which more and smaller entries would
+/// only raise.
+fn in_flight_max(commit_takes: Duration, round_trip: Duration) -> usize {
+    if commit_takes < FAST_COMMIT || round_trip < NEAR { IN_FLIGHT.0 } else { IN_FLIGHT.1 }
 }
 
 /// What one entry does, and who waits for it.
@@ -565,6 +576,14 @@ mod tests {
     /// Entries 0 and 1 were stamped before it, under the leadership of term 3.
     fn section() -> Section {
         Section { time: Timestamp::from_ms(9), given: 2, token: leadership(3) }
+    }
+
+    #[test]
+    fn only_distance_lets_many_entries_under_way() {
+        let limit = |commit, trip| {
+            in_flight_max(Duration::from_millis(commit), Duration::from_millis(trip))
+        };
+        assert_eq!([limit(1, 0), limit(90, 0), limit(1, 80), limit(90, 80)], [2, 2, 2, 16]);
     }
 
     #[tokio::test]

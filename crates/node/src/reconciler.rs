@@ -265,6 +265,7 @@ async fn open(
         keyspace,
         shared.clock.clone(),
         replica.node,
+        shared.peers().clone(),
         Arc::clone(&shared.metrics),
     );
     let (reads, read) = {
