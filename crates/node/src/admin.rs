@@ -323,14 +323,14 @@ async fn probe(
     deadline: Instant,
 ) -> Result<(), Error> {
     loop {
-        let command = v1::Command {
+        let mut command = v1::Command {
             keyspace: keyspace.clone(),
             level: Level::Strict.to_wire(),
             timeout_ms: 2_000,
             operation: Some(v1::command::Operation::Get(v1::Get { key: key.clone() })),
             ..v1::Command::default()
         };
-        let error = match router::execute(shared, &Asker::node(), command).await.result {
+        let error = match router::execute(shared, &Asker::node(), &mut command).await.result {
             Some(v1::reply::Result::Error(error)) => Error::from_wire(error)?,
             _ => return Ok(()),
         };

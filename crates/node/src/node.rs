@@ -310,6 +310,8 @@ fn serve(shared: &Arc<Shared>, incoming: Incoming) -> Result<JoinHandle<()>, Sta
     let server = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(1024)
+        // A log entry arrives in one frame, and so leaves with one system call.
+        .max_frame_size(256 << 10)
         .initial_stream_window_size(16 << 20)
         .initial_connection_window_size(32 << 20)
         .http2_max_pending_accept_reset_streams(Some(64))

@@ -44,14 +44,16 @@ const ELECTED_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) const DEFAULT: &str = "default";
 
 /// Does what a client's command says; every error becomes part of the reply.
+///
+/// The command and the request are passed down by reference: each level would hold two copies in its future.
 pub(crate) async fn execute(
     shared: &Arc<Shared>,
     asker: &Asker,
-    command: v1::Command,
+    command: &mut v1::Command,
 ) -> v1::Reply {
     let started = Instant::now();
     let tag = command.tag;
-    let mut asked = Asked::of(&command);
+    let mut asked = Asked::of(command);
     let result = metered(shared, asker, command, started, &mut asked).await;
     let mut reply =
         match result.inspect_err(|error| access_log::call(shared, asker, "command", Some(error))) {
@@ -75,7 +77,7 @@ pub(crate) async fn execute(
 async fn metered(
     shared: &Arc<Shared>,
     asker: &Asker,
-    command: v1::Command,
+    command: &mut v1::Command,
     started: Instant,
     asked: &mut Asked,
 ) -> Result<v1::Reply, Error> {
@@ -95,7 +97,7 @@ async fn metered(
 async fn admitted(
     shared: &Arc<Shared>,
     asker: &Asker,
-    command: v1::Command,
+    command: &mut v1::Command,
     started: Instant,
     asked: &mut Asked,
 ) -> Result<v1::Reply, Error> {
@@ -119,7 +121,7 @@ async fn admitted(
     let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
     let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
     let keyspace = find_keyspace(shared, name, known).await?;
-    let request = parse(shared, command.clone(), &keyspace, started)?;
+    let mut request = parse(shared, command.clone(), &keyspace, started)?;
     asked.at(request.level_asked);
     let allowed = access::check_command(asker, &request, &keyspace.name, &shared.catalog.current());
     access_log::command(asker, &request, &keyspace.name, &allowed);
@@ -132,7 +134,7 @@ async fn admitted(
     }
     let span =
         tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
-    let result = at_an_accepted_level(shared, command, request, &keyspace, started)
+    let result = at_an_accepted_level(shared, command, &mut request, &keyspace, started)
         .instrument(span.clone())
         .await;
     if let Err(error) = &result {
@@ -184,8 +186,8 @@ async fn check_nodes(shared: &Shared, session: &Token) -> Result<(), Error> {
 /// Serves a request at its level or, if that cannot be had and its client said so, at a weaker one.
 async fn at_an_accepted_level(
     shared: &Arc<Shared>,
-    mut command: v1::Command,
-    mut request: Request,
+    command: &mut v1::Command,
+    request: &mut Request,
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
@@ -195,7 +197,7 @@ async fn at_an_accepted_level(
             // What is left must be enough for the weaker level.
             request.deadline -= deadline.saturating_duration_since(Instant::now()) / 4;
         }
-        let result = route(shared, command.clone(), request.clone(), keyspace, started).await;
+        let result = route(shared, command, request, keyspace, started).await;
         let error = match result {
             Ok(mut reply) => {
                 if let (Some(why), Some(receipt)) = (request.fallback, &mut reply.receipt) {
@@ -212,7 +214,7 @@ async fn at_an_accepted_level(
         if elsewhere || error.may_have_applied() {
             return Err(error);
         }
-        request = request.fall_back(error.reason).ok_or(error)?;
+        *request = request.clone().fall_back(error.reason).ok_or(error)?;
         request.deadline = deadline;
         // The node that it is passed on to begins where it stands.
         command.level = request.plan.level.to_wire();
@@ -250,40 +252,62 @@ pub(crate) async fn find_keyspace(
 }
 
 /// Serves a request here or, for a client that does not route by itself, wherever it can be served.
-///
+async fn route(
+    shared: &Arc<Shared>,
+    command: &v1::Command,
+    request: &Request,
+    keyspace: &KeyspaceRecord,
+    started: Instant,
+) -> Result<v1::Reply, Error> {
+    let with_session = session_of_own_writes(shared, keyspace, request).map(|session| {
+        let mut request = Box::new(request.clone());
+        (request.session, request.session_is_ours) = (Some(session), true);
+        request
+    });
+    let request = with_session.as_deref().unwrap_or(request);
+    if !request.no_forward {
+        // Boxed, or every command of the SDK would carry the room for it.
+        return Box::pin(route_anywhere(
+            shared,
+            command.clone(),
+            request.clone(),
+            keyspace,
+            started,
+        ))
+        .await;
+    }
+    let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())?;
+    here::check_route(&record, request)?;
+    let here = here::replica(shared, &record, request).ok_or_else(|| elsewhere(&record))?;
+    let served = serve(shared, &here, request, started).await;
+    let served = match served {
+        Err(error) if error.reason == Reason::NoLeader => {
+            // An election is under way. Its end is known here before the client would ask again.
+            match next_leader(&here, request.deadline).await {
+                Some(leader) if leader == here.group.replica() => {
+                    serve(shared, &here, request, started).await
+                }
+                Some(leader) => Err(not_leader(record.id, Some(leader))),
+                None => Err(error),
+            }
+        }
+        served => served,
+    };
+    served.map(Answer::into_reply)
+}
+
 /// A write has one id at every node, so it happens once however often it is tried. An attempt of which it is not known
 /// whether it took effect is settled by a later one that succeeds, and by nothing else.
-async fn route(
+async fn route_anywhere(
     shared: &Arc<Shared>,
     mut command: v1::Command,
     mut request: Request,
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
-    if let Some(session) = session_of_own_writes(shared, keyspace, &request) {
+    if let Some(session) = request.session.as_ref().filter(|_| request.session_is_ours) {
         // Also for a node that it is passed on to.
         command.token = session.encode().into();
-        (request.session, request.session_is_ours) = (Some(session), true);
-    }
-    if request.no_forward {
-        let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())?;
-        here::check_route(&record, &request)?;
-        let here = here::replica(shared, &record, &request).ok_or_else(|| elsewhere(&record))?;
-        let served = serve(shared, &here, &request, started).await;
-        let served = match served {
-            Err(error) if error.reason == Reason::NoLeader => {
-                // An election is under way. Its end is known here before the client would ask again.
-                match next_leader(&here, request.deadline).await {
-                    Some(leader) if leader == here.group.replica() => {
-                        serve(shared, &here, &request, started).await
-                    }
-                    Some(leader) => Err(not_leader(record.id, Some(leader))),
-                    None => Err(error),
-                }
-            }
-            served => served,
-        };
-        return served.map(Answer::into_reply);
     }
     // Kept until no attempt can be under way.
     let own_id = match request.operation.is_write() && request.id.is_none() {
@@ -500,7 +524,7 @@ pub(crate) async fn execute_on_meta(
     let request = parse(shared, command.clone(), &keyspace, started)?;
     let mut unknown = false;
     loop {
-        let result = route(shared, command.clone(), request.clone(), &keyspace, started).await;
+        let result = route(shared, &command, &request, &keyspace, started).await;
         let error = match result {
             Ok(v1::Reply { result: Some(v1::reply::Result::Error(wire)), .. }) => {
                 Error::from_wire(wire)?

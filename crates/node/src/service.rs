@@ -380,11 +380,11 @@ type Answered = (v1::Reply, Held);
 async fn execute(
     shared: &Arc<Shared>,
     asker: &Asker,
-    command: v1::Command,
+    mut command: v1::Command,
     held: Held,
 ) -> Answered {
     shared.begun().await;
-    let reply = fitting(router::execute(shared, asker, command).await);
+    let reply = fitting(router::execute(shared, asker, &mut command).await);
     match held.settled(&reply) {
         Ok(held) => (reply, held),
         Err(held) => (refused(&reply, &no_room()), held),
@@ -402,6 +402,15 @@ fn too_many_commands(of: &str) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A node allocates and copies this for each command.
+    #[test]
+    fn the_future_of_a_command_stays_small() {
+        fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(size(execute) <= 6 << 10, "{}", size(execute));
+    }
 
     #[test]
     fn a_deadline_of_more_digits_than_grpc_allows_is_no_deadline() {

@@ -27,8 +27,11 @@ pub(crate) fn writes(
     end: Position,
     pointers: &[Option<Pointer>],
 ) -> WriteBatch {
-    let mut writes =
-        WriteBatch::with_capacity_bytes(FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size());
+    let saved: usize =
+        pointers.iter().flatten().map(|pointer| pointer.len as usize - Pointer::LEN).sum();
+    let mut writes = WriteBatch::with_capacity_bytes(
+        FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size() - saved,
+    );
     let mut families = [None; Column::ALL.len()];
     let mut of =
         |column: &Column| *families[*column as usize].get_or_insert_with(|| family(db, *column));

@@ -28,6 +28,8 @@ pub(crate) struct Pointer {
 }
 
 impl Pointer {
+    pub(crate) const LEN: usize = MARK.len() + 1 + FIELDS_LEN;
+
     pub(super) fn new(place: Place, value: &[u8]) -> Self {
         Self { place, len: value.len() as u32, checksum: xxh3_64(value) }
     }
@@ -36,7 +38,7 @@ impl Pointer {
         xxh3_64(value) == self.checksum
     }
 
-    pub(crate) fn encode(&self) -> [u8; MARK.len() + 1 + FIELDS_LEN] {
+    pub(crate) fn encode(&self) -> [u8; Self::LEN] {
         let mut row = [0; _];
         let mut rest = &mut row[..];
         rest.put_slice(MARK);
