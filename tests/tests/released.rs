@@ -36,13 +36,19 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Starts a node on a copy of a released store.
+async fn start(dir: &Kept, name: &str) -> Result<Single> {
+    let store = dir.path().join("store");
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name), &store)?;
+    let node = Single::start(&store, Single::free_address()?, &[])?;
+    node.serves().await?;
+    Ok(node)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_format_1_opens_and_holds_what_it_held() -> Result<()> {
     let dir = Kept::new("released-store")?;
-    let store = dir.path().join("store");
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/store-1"), &store)?;
-    let node = Single::start(&store, Single::free_address()?, &[])?;
-    node.serves().await?;
+    let node = start(&dir, "store-1").await?;
 
     let mut wrong = Vec::new();
     for level in ["strict", "causal"] {
@@ -86,10 +92,7 @@ async fn the_store_of_format_1_opens_and_holds_what_it_held() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
     let dir = Kept::new("released-splits")?;
-    let store = dir.path().join("store");
-    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/store-splits"), &store)?;
-    let node = Single::start(&store, Single::free_address()?, &[])?;
-    node.serves().await?;
+    let node = start(&dir, "store-splits").await?;
     for (line, expected) in [
         ("scan --level strict", "a\t1\nh\t1\nx\t2\n"),
         ("scan --level causal --keyspace likes", "a\t2\nh\t2\nx\t5\n"),
@@ -98,6 +101,24 @@ async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
         ("admin range split t", "r4 of default is split: r7 begins at \"t\".\n"),
         ("scan --level strict --reverse", "x\t2\nh\t1\na\t1\n"),
     ] {
+        let found = latitude(dir.path(), &node, line)?;
+        ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");
+    }
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}
+
+/// Rows point into the first segment of its journal. The second one must be replayed: the node was killed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_of_format_2_opens_and_holds_what_it_held() -> Result<()> {
+    let dir = Kept::new("released-journal")?;
+    let node = start(&dir, "store-2").await?;
+    let expected = ["a", "b", "c", "d"].map(|key| format!("{key}\t{}\n", key.repeat(400))).concat();
+    // The strict read waits until the log is applied. `d` is a causal write that may not be folded yet.
+    for (line, expected) in
+        [("get c --level strict", "c".repeat(400) + "\n"), ("scan --level eventual", expected)]
+    {
         let found = latitude(dir.path(), &node, line)?;
         ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");
     }
