@@ -22,6 +22,11 @@ const REPLAYED_MAX: u64 = 6;
 const SPACE_DIVISOR: u64 = 8;
 /// After so many rounds without a new segment, only one file is kept for reuse.
 const CALM_ROUNDS: u32 = 80;
+/// The most segments whose values move before one flush.
+const MOVED_MAX: u64 = 8;
+/// A failed flush is repeated after so many rounds, and only once a write has succeeded. RocksDB takes a second to refuse
+/// one, and does not recover from a full disk while one is queued.
+const PAUSED_ROUNDS: u32 = 40;
 /// Values move in batches of this size, during which writers wait; bytes.
 const MOVED_BYTES: usize = 128 << 10;
 
@@ -32,20 +37,22 @@ pub(crate) struct Collector {
     retired: Vec<Arc<Segment>>,
     /// Values have moved since the last flush: after a crash their rows would point into the journal again.
     must_flush: bool,
+    /// After a failed flush: the rounds left to wait, and the sequence number at that time.
+    paused: Option<(u32, u64)>,
     /// The last segment, and for how many rounds it has been that.
     calm: (u64, u32),
 }
 
 impl Collector {
     pub(crate) fn new(store: Arc<Store>, options: Options) -> Self {
-        Self { store, options, retired: Vec::new(), must_flush: false, calm: (0, 0) }
+        Self { store, options, retired: Vec::new(), must_flush: false, paused: None, calm: (0, 0) }
     }
 
     /// Runs rounds on a thread.
     pub(crate) fn start(mut self) -> Result<Ticker> {
         Ticker::start("storage-collect", INTERVAL, move |ticks| {
             for () in ticks {
-                // Damage stays, and would let the journal grow for ever. Other errors pass, or stop the next write.
+                // A damaged table would let the journal grow for ever. Other errors pass, or stop the next write.
                 if let Err(error) = self.round()
                     && error.kind == Kind::Corrupt
                 {
@@ -57,12 +64,23 @@ impl Collector {
 
     /// Does what is due.
     pub(crate) fn round(&mut self) -> Result<()> {
+        self.round_with(self.store.directory.free_space()?)
+    }
+
+    /// The same on a disk with so many free bytes.
+    pub(crate) fn round_with(&mut self, free: u64) -> Result<()> {
         self.store.status.check()?;
         let last = self.store.journal.end().place.segment;
         self.calm = (last, if last == self.calm.0 { self.calm.1.saturating_add(1) } else { 0 });
-        let most = self.segments_max()?;
+        let free = free / self.options.segment_bytes;
+        let used = self.store.journal.segments().len() as u64;
+        let most = ((free + used) / SPACE_DIVISOR)
+            .min(self.options.journal_bytes_max / self.options.segment_bytes)
+            .max(2);
+        // Values take room twice until their segment is deleted, and RocksDB needs more to compact them.
+        let movable = MOVED_MAX.min(free / 4) as usize;
         // After a failure for lack of space the rest matters most.
-        let retired = self.retire(last, most);
+        let retired = if self.is_paused() { Ok(()) } else { self.retire(last, most, movable) };
 
         let journal = &self.store.journal;
         for segment in std::mem::take(&mut self.retired) {
@@ -76,21 +94,20 @@ impl Collector {
         retired
     }
 
-    fn segments_max(&self) -> Result<u64> {
-        let Options { segment_bytes, journal_bytes_max, .. } = self.options;
-        let used = self.store.journal.segments().len() as u64 * segment_bytes;
-        let share = self.store.directory.free_space()?.saturating_add(used) / SPACE_DIVISOR;
-        Ok((share.min(journal_bytes_max) / segment_bytes).max(2))
+    fn is_paused(&mut self) -> bool {
+        let Some((rounds, sequence)) = &mut self.paused else { return false };
+        *rounds = rounds.saturating_sub(1);
+        *rounds > 0 || *sequence == self.store.journal.end().sequence
     }
 
-    /// Retires the segments that nothing needs, and those that are not among the newest `most`.
-    fn retire(&mut self, last: u64, most: u64) -> Result<()> {
+    /// Retires the segments that nothing needs, and up to `movable` that are not among the newest `most`.
+    fn retire(&mut self, last: u64, most: u64, movable: usize) -> Result<()> {
         let (store, segments) = (&*self.store, self.store.journal.segments());
         let Some((oldest, _)) = segments.range(..last).next() else { return Ok(()) };
         if last - oldest >= most {
-            self.must_flush = true;
             // A quarter more, so that several segments share the flush.
-            for (number, segment) in segments.range(..=last - most + most / 4) {
+            for (number, segment) in segments.range(..=last - most + most / 4).take(movable) {
+                self.must_flush = true;
                 segment.clear(|column, scan| {
                     self.inline(&segments, *number, column, scan).map(|()| true)
                 })?;
@@ -99,7 +116,9 @@ impl Collector {
         let flushed =
             || checkpoint::flushed(&store.db).map(|at| at.unwrap_or_default().place.segment);
         if self.must_flush || flushed()? + REPLAYED_MAX <= last {
-            database::flush(&store.db)?;
+            database::flush(&store.db).inspect_err(|_| {
+                self.paused = Some((PAUSED_ROUNDS, store.journal.end().sequence))
+            })?;
             self.must_flush = false;
         }
         for (number, segment) in segments.range(..flushed()?) {
@@ -131,8 +150,12 @@ impl Collector {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let mut pointers = self.pointers(segment, column, scan).peekable();
         while let Some((key, pointer)) = pointers.next().transpose()? {
-            let value = self.store.journal.read(segments, &pointer)?;
-            bytes += value.len();
+            let value = match self.store.journal.read(segments, &pointer) {
+                // Only the replica that reads this row has to stop.
+                Err(error) if error.kind == Kind::Corrupt => None,
+                read => Some(read?),
+            };
+            bytes += pointer.len as usize;
             rows.push(Pointed { key, pointer, value });
             if bytes >= MOVED_BYTES || pointers.peek().is_none() {
                 self.store.inline(column, &rows)?;

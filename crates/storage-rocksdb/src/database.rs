@@ -126,7 +126,7 @@ pub(crate) fn pointers(
 ) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
     let rows = Cursor::new(db, None, column, scan).map(|key, row| match Stored::decode(row)? {
         Stored::Pointer(pointer) => Ok(Some((key.to_vec(), pointer))),
-        Stored::Value(_) => Ok(None),
+        Stored::Value(_) | Stored::Lost => Ok(None),
     });
     rows.filter_map(Result::transpose)
 }

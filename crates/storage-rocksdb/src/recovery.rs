@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use latitude_storage::{Batch, Column, Damage, Result, Scan};
+use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan};
 use rocksdb::{DB, ErrorKind};
 
 use crate::Options;
@@ -27,6 +27,13 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Op
     // crate has no setter for this option. After a failure, on a full disk say, the store only uses more of its cache.
     let _ = db
         .set_options_cf(database::family(&db, Column::Base), &[("uncache_aggressiveness", "300")]);
+    let checkpoint = checkpoint::flushed(&db)?;
+    // Before anything changes: the directory may only have been moved, or not be mounted.
+    if checkpoint.is_some() && !directory.journal().exists() {
+        let message =
+            format!("{} is missing: put it back if it was moved", directory.journal().display());
+        return Err(Error::new(Kind::Corrupt, message));
+    }
     directory.upgrade()?;
 
     // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
@@ -34,7 +41,7 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Op
         db.write_without_wal(database::writes(&db, batch, end, &[])).map_err(|e| convert(&e))
     };
     let segments = Segment::list(&directory.journal())?;
-    let end = match checkpoint::flushed(&db)? {
+    let end = match checkpoint {
         Some(checkpoint) => replay(&segments, checkpoint, apply)?,
         // Other nodes remember RocksDB's count of a store of format 1, so the journal continues it.
         None => Position { sequence: db.latest_sequence_number(), ..Position::default() },

@@ -1,6 +1,7 @@
 //! RocksDB and the journal together: both get the same batches in the same order.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_storage::{Batch, Column, Error, Kind, Result};
@@ -12,11 +13,15 @@ use crate::journal::{Journal, Pointer, Stored};
 use crate::status::Status;
 use crate::{Wait, checkpoint, lock};
 
+/// The pause between attempts at a stalled write doubles from the first to the second.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(128));
+
 /// A row whose value is in the journal.
 pub(crate) struct Pointed {
     pub(crate) key: Vec<u8>,
     pub(crate) pointer: Pointer,
-    pub(crate) value: Bytes,
+    /// `None`: it is damaged.
+    pub(crate) value: Option<Bytes>,
 }
 
 pub(crate) struct Store {
@@ -72,7 +77,11 @@ impl Store {
                 let mut writes = WriteBatch::default();
                 for Pointed { key, pointer, value } in rows {
                     if self.db.get_pinned_cf(family, key)?.as_deref() == Some(&pointer.encode()) {
-                        writes.put_cf(family, key, Stored::inline(value));
+                        writes.put_cf(
+                            family,
+                            key,
+                            value.as_deref().map_or_else(|| Stored::lost().into(), Stored::inline),
+                        );
                     }
                 }
                 self.db.write_opt(writes, options)
@@ -92,7 +101,10 @@ impl Store {
         self.journal.sync(sequence).map(|()| sequence)
     }
 
-    /// Runs `write` while no other write runs. If RocksDB is stalled, runs it again through `wait`.
+    /// Runs `write` while no other write runs. If RocksDB is stalled, repeats it through `wait`.
+    ///
+    /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write, for ever.
+    #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     fn in_turn(
         &self,
         wait: Wait,
@@ -101,28 +113,33 @@ impl Store {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         options.set_no_slowdown(true);
-        let mut stalled = lock(&self.stalled);
-        if *stalled == 0 {
+        let attempt = || {
             self.status.check()?;
             match write(&options) {
-                // Nothing was written: the store is stalled until it has flushed its memory.
-                Err(error) if error.kind() == ErrorKind::Incomplete => {}
-                written => return written.map_err(|error| self.refused(&error)),
+                Ok(()) => Ok(true),
+                // Nothing was written: the store is stalled until it has flushed or compacted.
+                Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
+                Err(error) => Err(self.refused(&error)),
             }
+        };
+        let mut stalled = lock(&self.stalled);
+        if *stalled == 0 && attempt()? {
+            return Ok(());
         }
         *stalled += 1;
         drop(stalled);
-        options.set_no_slowdown(false);
-        let mut written = Ok(());
+        let mut is_written = Ok(false);
         wait(&mut || {
-            let _turn = lock(&self.stalled_turn);
-            written = self
-                .status
-                .check()
-                .and_then(|()| write(&options).map_err(|error| self.refused(&error)));
+            let (_turn, mut pause) = (lock(&self.stalled_turn), PAUSE.0);
+            is_written = attempt();
+            while is_written == Ok(false) {
+                std::thread::sleep(pause);
+                pause = PAUSE.1.min(pause * 2);
+                is_written = attempt();
+            }
         });
         *lock(&self.stalled) -= 1;
-        written
+        is_written.map(drop)
     }
 
     fn refused(&self, error: &rocksdb::Error) -> Error {

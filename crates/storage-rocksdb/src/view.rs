@@ -1,7 +1,7 @@
 //! Reads: rows come from RocksDB, and the values that they point to from the journal.
 
 use bytes::Bytes;
-use latitude_storage::{Column, Result, Rows, Scan, View};
+use latitude_storage::{Column, Error, Kind, Result, Rows, Scan, View};
 use rocksdb::Snapshot;
 
 use crate::database::{Cursor, convert, family};
@@ -25,6 +25,7 @@ impl Store {
     fn value(&self, column: Column, row: &[u8], segments: &Segments) -> Result<Bytes> {
         match if is_transient(column) { Stored::decode(row)? } else { Stored::Value(row) } {
             Stored::Value(value) => Ok(Bytes::copy_from_slice(value)),
+            Stored::Lost => Err(Error::new(Kind::Corrupt, "a value was damaged in the journal")),
             Stored::Pointer(pointer) => self.journal.read(segments, &pointer),
         }
     }

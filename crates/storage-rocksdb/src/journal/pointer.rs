@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   MARK 1 [segment u64][offset u64][length u32][XXH3 u64]     a pointer
+//!   MARK 2                                                     a value that was found damaged
 //!   MARK 0 value                                               a value that begins with MARK
 //!   value                                                      any other, as in format 1
 //! ```
@@ -17,6 +18,7 @@ use super::Place;
 const MARK: &[u8] = b"\xffjournal";
 const ESCAPED: u8 = 0;
 const POINTER: u8 = 1;
+const LOST: u8 = 2;
 const FIELDS_LEN: usize = 8 + 8 + 4 + 8;
 
 /// Where a value is in the journal.
@@ -56,6 +58,7 @@ impl Pointer {
 pub(crate) enum Stored<'a> {
     Value(&'a [u8]),
     Pointer(Pointer),
+    Lost,
 }
 
 impl<'a> Stored<'a> {
@@ -67,10 +70,16 @@ impl<'a> Stored<'a> {
         }
     }
 
+    /// The row of a value that was found damaged.
+    pub(crate) fn lost() -> Vec<u8> {
+        [MARK, &[LOST]].concat()
+    }
+
     pub(crate) fn decode(row: &'a [u8]) -> Result<Self> {
         let Some(marked) = row.strip_prefix(MARK) else { return Ok(Self::Value(row)) };
         match marked.split_first() {
             Some((&ESCAPED, value)) => Ok(Self::Value(value)),
+            Some((&LOST, [])) => Ok(Self::Lost),
             Some((&POINTER, mut fields)) if fields.len() == FIELDS_LEN => {
                 Ok(Self::Pointer(Pointer {
                     place: Place { segment: fields.get_u64(), offset: fields.get_u64() },

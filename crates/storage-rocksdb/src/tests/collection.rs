@@ -2,9 +2,11 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use latitude_storage::{Batch, Column, Engine, Scan, View};
+use latitude_storage::{Batch, Column, Engine, Kind, Scan, View};
 
-use super::files::{SEGMENTS_MAX, entry, keys, killed, live_log, open, put, segments};
+use super::files::{
+    SEGMENT_BYTES, SEGMENTS_MAX, entry, keys, killed, live_log, open, put, segments,
+};
 use crate::database;
 use crate::store::Pointed;
 
@@ -40,7 +42,7 @@ fn a_row_that_changes_while_its_value_moves_keeps_the_change() {
     fill(&engine, 0..2);
     let rows = database::pointers(&engine.store.db, Column::Log, Scan::all()).map(Result::unwrap);
     let rows: Vec<_> =
-        rows.map(|(key, pointer)| Pointed { key, pointer, value: "old".into() }).collect();
+        rows.map(|(key, pointer)| Pointed { key, pointer, value: Some("old".into()) }).collect();
     assert_eq!(rows.len(), 2);
     delete_all(&engine);
     fill(&engine, 0..1);
@@ -105,4 +107,35 @@ fn writers_readers_and_the_collector_run_side_by_side() {
         }
     });
     assert_eq!(keys(&open(killed(engine).path())).len(), 1800);
+}
+
+#[test]
+fn values_move_only_as_far_as_the_disk_has_room() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut engine = open(directory.path());
+    let mut collector = engine.collect_by_hand();
+    fill(&engine, 0..70);
+    for (free, left) in [(3, 10), (4, 9), (8, 7)] {
+        collector.round_with(free * SEGMENT_BYTES).unwrap();
+        assert_eq!(segments(directory.path()).len(), left);
+    }
+}
+
+#[test]
+fn a_damaged_value_that_moves_spoils_only_its_row() {
+    let directory = tempfile::tempdir().unwrap();
+    fill(&open(directory.path()), 0..2);
+    let first = live_log(directory.path());
+    let mut bytes = std::fs::read(&first).unwrap();
+    bytes[300] ^= 1;
+    std::fs::write(&first, bytes).unwrap();
+    let mut engine = open(directory.path());
+    fill(&engine, 2..70);
+    engine.collect_by_hand().round().unwrap();
+    assert!(!engine.store.journal.segments().contains_key(&1));
+    let left = killed(&engine);
+    let found = open(left.path());
+    assert_eq!(found.damage(), None);
+    assert_eq!(found.get(Column::Log, b"0000").unwrap_err().kind, Kind::Corrupt);
+    assert_eq!(found.get(Column::Log, b"0001").unwrap().unwrap(), entry("0001"));
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use latitude_storage::{Batch, Column, Damage, Engine, Kind, Scan, SetName, View, conformance};
 
 use super::files::{Sync, copied, end, keys, killed, live_log, open, put, segments, truncate};
-use crate::database;
+use crate::{Options, RocksEngine, database};
 
 const KEYS: [&str; 16] =
     ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"];
@@ -316,4 +316,21 @@ fn a_replacement_outlives_a_crash_that_loses_writes_of_other_columns_made_before
     assert_eq!(engine.staged(), Ok(vec![SetName(3)]));
     conformance::replace(&engine, SetName(3)).expect("it can be repeated");
     assert_eq!(conformance::rows(&engine, Column::Base, Scan::all()), base);
+}
+
+#[test]
+fn a_journal_that_was_moved_away_can_be_put_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    put(&engine, "a");
+    engine.sync().unwrap();
+    let left = killed(&engine);
+    let (here, away) = (left.path().join("journal"), left.path().join("away"));
+    fs::rename(&here, &away).unwrap();
+    assert_eq!(
+        RocksEngine::open(left.path(), &Options::default()).err().unwrap().kind,
+        Kind::Corrupt
+    );
+    fs::rename(away, here).unwrap();
+    assert_eq!(keys(&open(left.path())), ["a"]);
 }
