@@ -130,9 +130,12 @@ impl From<ReadMode> for latitude_node::ReadMode {
 pub fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.log_format, &options.log_level)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let result = runtime.block_on(serve(options));
+    let mut engine = None;
+    let result = runtime.block_on(serve(options, &mut engine));
     // What still runs hears nothing of the outside any more; waiting for it would only be late.
     runtime.shutdown_timeout(Duration::from_millis(200));
+    // On this thread: closing the store flushes it, and RocksDB aborts if the process ends during that.
+    drop(engine);
     result
 }
 
@@ -162,9 +165,11 @@ pub fn hint(error: &anyhow::Error) -> Option<&'static str> {
     }
 }
 
-async fn serve(options: StartOptions) -> anyhow::Result<()> {
+/// Leaves the store in `engine`, for the caller to close.
+async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
     let (config, ports) = open(&options)?;
+    *engine = Some(Arc::clone(&ports.engine));
     let alone = config.join.is_empty();
     let node = Node::start(config, ports).await?;
     tracing::info!(
@@ -225,6 +230,9 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
     };
     let new_store = StoreId(rand::make_rng::<StdRng>().random());
     let engine = RocksEngine::open_or_create(&options.store, new_store, &store_options)?;
+    if engine.was_migrated() {
+        tracing::info!("the store is migrated to a new format: older versions cannot open it");
+    }
     let store = engine.store_id();
     let engine: Arc<dyn Engine> = Arc::new(engine.wait_by(aside));
     let clock = SkewedClock::new(SystemClock::new());

@@ -83,17 +83,19 @@ impl Directory {
         self.path.join(JOURNAL)
     }
 
-    /// Prepares the store for the journal, durably. Versions without one refuse it afterwards.
-    pub(crate) fn upgrade(&self) -> Result<()> {
+    /// Prepares the store for the journal, durably. Versions without one refuse it afterwards. Returns whether it had an
+    /// older format.
+    pub(crate) fn upgrade(&self) -> Result<bool> {
         let upgrade = || {
             DirBuilder::new().recursive(true).mode(0o700).create(self.journal())?;
             // In place, because a new file would make the store look like a copy. The text lies in one sector.
             let (path, text) = (self.path.join(IDENTITY), identity(FORMAT, self.store));
-            if fs::read(&path)? != text.as_bytes() {
+            let is_old = fs::read(&path)? != text.as_bytes();
+            if is_old {
                 File::options().write(true).open(&path)?.write_all(text.as_bytes())?;
             }
             File::open(path)?.sync_data()?;
-            self.handle.sync_all()
+            self.handle.sync_all().map(|()| is_old)
         };
         upgrade().map_err(|error| io_error(&self.path, "cannot be given a journal", &error))
     }

@@ -40,6 +40,7 @@ pub struct RocksEngine {
     /// The last write that was found when it was opened.
     recovered: u64,
     damage: Option<Damage>,
+    was_migrated: bool,
     wait: Wait,
     /// The last field, so that the threads end before the directory is unlocked.
     pub(crate) store: Arc<Store>,
@@ -62,6 +63,11 @@ impl RocksEngine {
         self.store.directory.store()
     }
 
+    /// Whether this opening has changed the store's format.
+    pub fn was_migrated(&self) -> bool {
+        self.was_migrated
+    }
+
     /// The number of writes that the store ever received: each write of a batch counts.
     pub fn sequence(&self) -> u64 {
         self.store.journal.end().sequence
@@ -69,8 +75,9 @@ impl RocksEngine {
 
     /// Uses `wait` to run writes that wait for a stalled store, which may take as long as the disk is full.
     /// By default they run on the calling thread.
-    pub fn wait_by(self, wait: Wait) -> Self {
-        Self { wait, ..self }
+    pub fn wait_by(mut self, wait: Wait) -> Self {
+        self.wait = wait;
+        self
     }
 
     #[cfg(test)]
@@ -86,7 +93,8 @@ impl RocksEngine {
     }
 
     fn open_in(directory: Directory, options: &Options) -> Result<Self> {
-        let (store, incomplete) = recovery::open(directory, options)?;
+        let recovery::Opened { store, incomplete, was_migrated } =
+            recovery::open(directory, options)?;
         let store = Arc::new(store);
         let directory = &store.directory;
         let (marker, synced) = Marker::open(directory.path()).map_err(|error| {
@@ -108,6 +116,7 @@ impl RocksEngine {
             _collector: Some(Collector::new(Arc::clone(&store), options.clone()).start()?),
             recovered,
             damage,
+            was_migrated,
             wait: |write| write(),
             store,
         })
@@ -115,6 +124,12 @@ impl RocksEngine {
 
     fn column(&self, column: Column) -> &ColumnFamily {
         database::family(&self.store.db, column)
+    }
+}
+
+impl Drop for RocksEngine {
+    fn drop(&mut self) {
+        self.store.is_closing.store(true, Ordering::Relaxed);
     }
 }
 

@@ -19,8 +19,15 @@ use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::store::Store;
 
-/// Returns the store, with everything in it durable, and the files that were found missing.
-pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Option<Damage>)> {
+/// A store in which everything is durable.
+pub(crate) struct Opened {
+    pub(crate) store: Store,
+    /// Files that were found missing or too short.
+    pub(crate) incomplete: Option<Damage>,
+    pub(crate) was_migrated: bool,
+}
+
+pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
     // Blocks of files that were compacted away leave the cache, which would else fill up even with little data. The
@@ -34,7 +41,7 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Op
             format!("{} is missing: put it back if it was moved", directory.journal().display());
         return Err(Error::new(Kind::Corrupt, message));
     }
-    directory.upgrade()?;
+    let was_migrated = directory.upgrade()?;
 
     // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
     let apply = |batch: &Batch, end| {
@@ -65,7 +72,8 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<(Store, Op
         Arc::clone(&status),
     )?;
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
-    Ok((Store::new(db, journal, status, directory), incomplete.or(missing)))
+    let store = Store::new(db, journal, status, directory);
+    Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
 }
 
 /// Tells each segment which rows point into it. Returns the damage if one is missing or too short.

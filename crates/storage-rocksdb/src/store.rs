@@ -1,5 +1,6 @@
 //! RocksDB and the journal together: both get the same batches in the same order.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub(crate) struct Store {
     stalled: Mutex<usize>,
     /// Otherwise the holder of this one does.
     stalled_turn: Mutex<()>,
+    /// The collector must not wait for a stalled store any longer.
+    pub(crate) is_closing: AtomicBool,
 
     /// The last field, so that the lock is released after RocksDB is closed.
     pub(crate) directory: Directory,
@@ -50,6 +53,7 @@ impl Store {
             status,
             stalled: Mutex::new(0),
             stalled_turn: Mutex::new(()),
+            is_closing: AtomicBool::new(false),
             directory,
         }
     }
@@ -115,6 +119,9 @@ impl Store {
         options.set_no_slowdown(true);
         let attempt = || {
             self.status.check()?;
+            if self.is_closing.load(Ordering::Relaxed) {
+                return Err(Error::new(Kind::Fatal, "the store is being closed"));
+            }
             match write(&options) {
                 Ok(()) => Ok(true),
                 // Nothing was written: the store is stalled until it has flushed or compacted.
