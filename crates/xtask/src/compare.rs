@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::cargo::{output, root};
-use crate::run::build;
+use crate::run::build_with;
 
 const FLOORS: &str = "benches/floors.toml";
 
@@ -27,13 +27,15 @@ struct Contest {
     peer: &'static str,
     workload: &'static str,
     level: &'static str,
+    clients: &'static str,
 }
 
-const CONTESTS: [Contest; 4] = [
-    Contest { name: "strict-put", peer: "etcd", workload: "put", level: "strict" },
-    Contest { name: "causal-put", peer: "etcd", workload: "put", level: "causal" },
-    Contest { name: "strict-get", peer: "etcd", workload: "get", level: "strict" },
-    Contest { name: "local-get", peer: "redis", workload: "get", level: "causal" },
+const CONTESTS: [Contest; 5] = [
+    Contest { name: "strict-put", peer: "etcd", workload: "put", level: "strict", clients: "64" },
+    Contest { name: "causal-put", peer: "etcd", workload: "put", level: "causal", clients: "64" },
+    Contest { name: "single-put", peer: "etcd", workload: "put", level: "strict", clients: "1" },
+    Contest { name: "strict-get", peer: "etcd", workload: "get", level: "strict", clients: "64" },
+    Contest { name: "local-get", peer: "redis", workload: "get", level: "causal", clients: "64" },
 ];
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -215,7 +217,8 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     );
     let latitude = match &args.latitude {
         Some(latitude) => latitude.clone(),
-        None => build(&["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"),
+        None => build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?
+            .join("latitude"),
     };
     let (mut table, mut low) = (vec![header()], Vec::new());
     for contest in &CONTESTS {
@@ -244,7 +247,14 @@ fn run(contest: &Contest, latitude: &Path, peer: &Path, args: &Arguments) -> Res
     let number = |number: Option<u32>, default: u32| number.unwrap_or(default).to_string();
     let mut bench = Command::new(latitude);
     bench.arg("bench").arg("--binary").arg(format!("{},{}", latitude.display(), peer.display()));
-    bench.args(["--workload", contest.workload, "--level", contest.level, "--clients", "64"]);
+    bench.args([
+        "--workload",
+        contest.workload,
+        "--level",
+        contest.level,
+        "--clients",
+        contest.clients,
+    ]);
     bench.args(["--value-size", "1000", "--warm-up", "1s", "--output", "json"]);
     bench.args(["--connections", &number(args.connections, 4)]);
     bench.args(["--rounds", &number(args.rounds, 5), "--seconds", &number(args.seconds, 4)]);

@@ -55,9 +55,14 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
 
 /// Builds in release mode. Returns the directory of the programs.
 pub(crate) fn build(packages: &[&str]) -> Result<PathBuf> {
+    build_with("release", packages)
+}
+
+/// The same with any profile.
+pub(crate) fn build_with(profile: &str, packages: &[&str]) -> Result<PathBuf> {
     setup()?;
-    run(cargo(&["build", "--release"]).args(packages))?;
-    Ok(Metadata::load()?.target_dir()?.join("release"))
+    run(cargo(&["build", "--profile", profile]).args(packages))?;
+    Ok(Metadata::load()?.target_dir()?.join(profile))
 }
 
 /// Replaces this process by the program, which then gets the signals and sets the exit code.
