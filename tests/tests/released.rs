@@ -109,15 +109,25 @@ async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
     Ok(())
 }
 
-/// Rows point into the first segment of its journal. The second one must be replayed: the node was killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_of_format_2_opens_and_holds_what_it_held() -> Result<()> {
-    let dir = Kept::new("released-journal")?;
-    let node = start(&dir, "store-2").await?;
-    let expected = ["a", "b", "c", "d"].map(|key| format!("{key}\t{}\n", key.repeat(400))).concat();
+    check_journal("store-2", |key| key.repeat(400)).await
+}
+
+/// Both of its segments have packed values.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_store_of_format_3_opens_and_holds_what_it_held() -> Result<()> {
+    check_journal("store-3", |key| (0..300).map(|at| format!("{key}{}", at * at)).collect()).await
+}
+
+/// Rows point into the first segment of the store's journal. The second one must be replayed: the node was killed.
+async fn check_journal(store: &str, value: fn(&str) -> String) -> Result<()> {
+    let dir = Kept::new(&format!("released-{store}"))?;
+    let node = start(&dir, store).await?;
+    let expected = ["a", "b", "c", "d"].map(|key| format!("{key}\t{}\n", value(key))).concat();
     // The strict read waits until the log is applied. `d` is a causal write that may not be folded yet.
     for (line, expected) in
-        [("get c --level strict", "c".repeat(400) + "\n"), ("scan --level eventual", expected)]
+        [("get c --level strict", value("c") + "\n"), ("scan --level eventual", expected)]
     {
         let found = latitude(dir.path(), &node, line)?;
         ensure!(found.stdout == expected.as_bytes(), "{line}: {found:?}");

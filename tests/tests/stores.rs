@@ -30,10 +30,10 @@ async fn a_store_of_a_newer_format_is_refused_and_the_reason_is_told() -> Result
 
     let identity = store.join("LATITUDE");
     let text = fs::read_to_string(&identity)?;
-    ensure!(text.contains("format 2\n"), "{text}");
-    fs::write(&identity, text.replace("format 2\n", "format 3\n"))?;
+    ensure!(text.contains("format 3\n"), "{text}");
+    fs::write(&identity, text.replace("format 3\n", "format 4\n"))?;
     let said = Single::start(&store, address, &[])?.refused().await?;
-    ensure!(said.contains("newer Latitude") && said.contains("format 3"), "{said}");
+    ensure!(said.contains("newer Latitude") && said.contains("format 4"), "{said}");
 
     fs::write(&identity, text)?;
     let node = Single::start(&store, address, &[])?;

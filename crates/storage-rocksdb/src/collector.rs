@@ -155,7 +155,7 @@ impl Collector {
                 Err(error) if error.kind == Kind::Corrupt => None,
                 read => Some(read?),
             };
-            bytes += pointer.len as usize;
+            bytes += value.as_ref().map_or(0, |value| value.len());
             rows.push(Pointed { key, pointer, value });
             if bytes >= MOVED_BYTES || pointers.peek().is_none() {
                 self.store.inline(column, &rows)?;

@@ -4,7 +4,7 @@ use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
 use rocksdb::{
     ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
-    ReadOptions, Snapshot, WriteBatch,
+    ReadOptions, Snapshot, WriteBatch, WriteOptions,
 };
 
 use crate::checkpoint;
@@ -27,8 +27,11 @@ pub(crate) fn writes(
     end: Position,
     pointers: &[Option<Pointer>],
 ) -> WriteBatch {
-    let saved: usize =
-        pointers.iter().flatten().map(|pointer| pointer.len as usize - Pointer::LEN).sum();
+    let saved = batch.iter().zip(pointers).map(|pointed| match pointed {
+        (Write::Put { value, .. }, Some(_)) => value.len() - Pointer::LEN,
+        _ => 0,
+    });
+    let saved: usize = saved.sum();
     let mut writes = WriteBatch::with_capacity_bytes(
         FIXED_LEN + batch.len() * FRAMING_LEN + batch.byte_size() - saved,
     );
@@ -50,6 +53,14 @@ pub(crate) fn writes(
     }
     checkpoint::stage(end, &mut writes);
     writes
+}
+
+/// The options of a write that skips RocksDB's log, and is `Incomplete` instead of waiting for a stalled store.
+pub(crate) fn without_waiting() -> WriteOptions {
+    let mut options = WriteOptions::default();
+    options.disable_wal(true);
+    options.set_no_slowdown(true);
+    options
 }
 
 /// Flushes every family. A flush of fewer would not be a prefix of the batches.

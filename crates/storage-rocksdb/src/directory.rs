@@ -12,8 +12,8 @@ use crate::marker::Marker;
 
 /// The format this version writes. Raised when an older version could not read the store.
 ///
-/// 1: RocksDB with its write-ahead log. 2: RocksDB and the journal.
-const FORMAT: u32 = 2;
+/// 1: RocksDB with its write-ahead log. 2: RocksDB and the journal. 3: the journal may have packed values.
+const FORMAT: u32 = 3;
 
 const IDENTITY: &str = "LATITUDE";
 /// The identity while it is being written. A crash may leave it behind.
@@ -300,8 +300,8 @@ mod tests {
     fn a_newer_format_is_named_and_a_damaged_file_is_not_guessed_at() {
         let text = identity(1, ID);
         assert_eq!(parse_identity(&text), Ok(ID));
-        let newer = "Latitude store\nformat 3\nanything";
-        let why = "written by a newer Latitude (format 3; this one knows 2)".to_string();
+        let newer = "Latitude store\nformat 4\nanything";
+        let why = "written by a newer Latitude (format 4; this one knows 3)".to_string();
         assert_eq!(parse_identity(newer), Err((Kind::Format, why)));
         let kind = |text: &str| parse_identity(text).map_err(|(kind, _)| kind);
         assert_eq!(kind("something else\n"), Err(Kind::Format));

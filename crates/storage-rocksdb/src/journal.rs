@@ -8,10 +8,12 @@
 //! A record is pending while RocksDB takes the batch: readers may already follow its pointers, and RocksDB may still
 //! refuse it. This module does not know RocksDB.
 
+mod packed;
 mod pointer;
 mod record;
 mod replay;
 mod segment;
+mod window;
 mod writer;
 
 use std::collections::VecDeque;
@@ -21,11 +23,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use latitude_storage::{Batch, Error, Kind, Result, Write};
+use latitude_storage::{Batch, Column, Error, Kind, Result, Write};
 
 pub(crate) use self::pointer::{Pointer, Stored};
 pub(crate) use self::replay::replay;
 pub(crate) use self::segment::{Segment, Segments};
+use self::window::Window;
 use self::writer::Writer;
 use crate::directory::io_error;
 use crate::lock;
@@ -34,14 +37,23 @@ use crate::status::Status;
 
 /// A shorter value is as cheap in RocksDB as a pointer. Votes are shorter, so they keep no segment alive.
 const POINTED_LEN_MIN: usize = 256;
-/// So many bytes of written records stay in memory: a stream is sent right after its sync.
+/// So many bytes of written records stay in memory: a relay sends a stream right after its sync.
 const RECENT_BYTES: usize = 512 << 10;
+
+/// A segment stands for so many further copies of its bytes at most: a delta is repeated by the log and by the base.
+const COPIES_MAX: u64 = 2;
 
 /// A byte of the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Place {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
+}
+
+impl Place {
+    fn plus(self, len: u64) -> Self {
+        Self { offset: self.offset + len, ..self }
+    }
 }
 
 /// The end of a record.
@@ -78,6 +90,7 @@ pub(crate) struct Journal {
     segment_bytes: u64,
     status: Arc<Status>,
     tail: Mutex<Tail>,
+    window: Mutex<Window>,
     segments: Mutex<Segments>,
     /// One sync at a time: the kernel reports a failure only once, so another sync just afterwards would succeed.
     writer: Mutex<Writer>,
@@ -100,6 +113,7 @@ impl Journal {
             segment_bytes,
             status,
             tail: Mutex::new(Tail { end, ..Tail::default() }),
+            window: Mutex::new(Window::new(COPIES_MAX * segment_bytes)),
             segments: Mutex::new(segments),
             writer: Mutex::new(Writer::new(directory)),
             durable: AtomicU64::new(end.sequence),
@@ -120,21 +134,9 @@ impl Journal {
             true => before.place,
             false => Place { segment: before.place.segment + 1, offset: 0 },
         };
-        let at = |offset| Place { offset: place.offset + offset, ..place };
-        let segment = self.segment(place.segment);
-        let (bytes, chain) = record::encode(batch, before.chain);
-        let pointers = record::offsets(batch).map(|(write, offset)| match write {
-            Write::Put { column, key, value }
-                if is_transient(*column) && value.len() >= POINTED_LEN_MIN =>
-            {
-                segment.note(*column, key);
-                Some(Pointer::new(at(offset), value))
-            }
-            _ => None,
-        });
-        let pointers: Vec<_> = pointers.collect();
+        let (bytes, chain, pointers) = self.encode(batch, place, before.chain);
         let sequence = before.sequence + batch.len() as u64;
-        let end = Position { place: at(bytes.len() as u64), sequence, chain };
+        let end = Position { place: place.plus(bytes.len() as u64), sequence, chain };
         let record = Record { place, end, bytes };
         let mut tail = lock(&self.tail);
         if pointers.iter().any(Option::is_some) {
@@ -143,6 +145,41 @@ impl Journal {
         }
         tail.pending = Some(record);
         (end, pointers)
+    }
+
+    /// The record of a batch, its checksum, and the pointers to its values.
+    fn encode(
+        &self,
+        batch: &Batch,
+        place: Place,
+        chain: u64,
+    ) -> (Bytes, u64, Vec<Option<Pointer>>) {
+        let (segment, mut window) = (self.segment(place.segment), lock(&self.window));
+        window.continue_at(place);
+        let repeats = batch.iter().map(|write| match write {
+            Write::Put { column: Column::Log | Column::Base, value, .. } => window.repeats(value),
+            _ => Vec::new(),
+        });
+        let repeats: Vec<_> = repeats.collect();
+        let mut record = record::Builder::new(batch, &repeats);
+        let pointers = batch.iter().zip(&repeats).map(|(write, repeats)| {
+            let (offset, stored) = record.push(write, repeats);
+            let Write::Put { column, key, value } = write else { return None };
+            (is_transient(*column) && value.len() >= POINTED_LEN_MIN).then(|| {
+                segment.note(*column, key);
+                Pointer::new(place.plus(offset), stored, !repeats.is_empty())
+            })
+        });
+        let pointers: Vec<_> = pointers.collect();
+        let (bytes, chain) = record.finish(chain);
+        // Only these records can be read before they are written.
+        if pointers.iter().any(Option::is_some) {
+            let has_deltas = batch
+                .iter()
+                .any(|write| matches!(write, Write::Put { column: Column::Stream, .. }));
+            window.push(place.offset, bytes.clone(), has_deltas);
+        }
+        (bytes, chain, pointers)
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -208,19 +245,29 @@ impl Journal {
 
     /// Reads the value behind a pointer of a [pinned](Self::pinned) view.
     pub(crate) fn read(&self, segments: &Segments, pointer: &Pointer) -> Result<Bytes> {
-        let Place { segment, offset } = pointer.place;
-        let tail = lock(&self.tail);
-        let after = tail.recent.partition_point(|record| record.place <= pointer.place);
-        if let Some(record) = after.checked_sub(1).map(|at| &tail.recent[at]) {
-            let start = (offset - record.place.offset) as usize;
-            return Ok(record.bytes.slice(start..start + pointer.len as usize));
-        }
-        drop(tail);
         let missing = || {
-            let path = Segment::new(&self.path, segment).path;
+            let path = Segment::new(&self.path, pointer.place.segment).path;
             Error::new(Kind::Corrupt, format!("{} is missing", path.display()))
         };
-        segments.get(&segment).ok_or_else(missing)?.read(pointer)
+        let segment = segments.get(&pointer.place.segment).ok_or_else(missing)?;
+        let read = |offset, len| {
+            let recent = self.recent(Place { offset, ..pointer.place }, len);
+            recent.map_or_else(|| segment.read(offset, len), Ok)
+        };
+        match read(pointer.place.offset, pointer.len)? {
+            stored if !pointer.matches(&stored) => Err(segment.damaged(pointer.place.offset)),
+            stored if pointer.is_packed => packed::unpack(&stored, read),
+            stored => Ok(stored),
+        }
+    }
+
+    /// Bytes of a record that rows point to, if it is still in memory.
+    fn recent(&self, place: Place, len: u32) -> Option<Bytes> {
+        let tail = lock(&self.tail);
+        let record = &tail.recent
+            [tail.recent.partition_point(|record| record.place <= place).checked_sub(1)?];
+        let start = (place.offset - record.place.offset) as usize;
+        Some(record.bytes.slice(start..start + len as usize))
     }
 
     /// Hides a segment from new readers. No row may point to it, even after a crash.

@@ -1,14 +1,18 @@
 //! Opens a store: migrates format 1, replays the journal, and begins a new chain of records.
 //!
 //! A store of format 1 has RocksDB's own write-ahead log and no pointers. RocksDB replays that log when it opens. The
-//! rows are then those of a store of format 2 with an empty journal, so the migration rewrites none.
+//! rows are then those of a store with an empty journal, so the migration rewrites none. Format 3 reads the
+//! journal of format 2 as it is.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan};
-use rocksdb::{DB, ErrorKind};
+use rocksdb::{DB, ErrorKind, properties};
 
 use crate::Options;
 use crate::checkpoint::{self, Gate};
@@ -18,6 +22,9 @@ use crate::journal::{Journal, Place, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::store::Store;
+
+/// The pause between attempts at a stalled write.
+const STALLED_PAUSE: Duration = Duration::from_millis(5);
 
 /// A store in which everything is durable.
 pub(crate) struct Opened {
@@ -35,18 +42,14 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let _ = db
         .set_options_cf(database::family(&db, Column::Base), &[("uncache_aggressiveness", "300")]);
     let checkpoint = checkpoint::flushed(&db)?;
-    // Before anything changes: the directory may only have been moved, or not be mounted.
-    if checkpoint.is_some() && !directory.journal().exists() {
-        let message =
-            format!("{} is missing: put it back if it was moved", directory.journal().display());
-        return Err(Error::new(Kind::Corrupt, message));
+    // Before any row changes: the directory may only have been moved, or not be mounted.
+    if let Some(checkpoint) = checkpoint {
+        check_journal(&directory, &db, checkpoint)?;
     }
     let was_migrated = directory.upgrade()?;
 
     // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
-    let apply = |batch: &Batch, end| {
-        db.write_without_wal(database::writes(&db, batch, end, &[])).map_err(|e| convert(&e))
-    };
+    let apply = |batch: &Batch, end| write(&db, batch, end);
     let segments = Segment::list(&directory.journal())?;
     let end = match checkpoint {
         Some(checkpoint) => replay(&segments, checkpoint, apply)?,
@@ -59,6 +62,12 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         sequence: end.sequence,
         chain: RandomState::new().hash_one(last),
     };
+    if checkpoint.is_none() {
+        // Or the next opening would blame an empty journal for writes that were lost before there was one.
+        let first = Segment::new(&directory.journal(), start.place.segment).path;
+        let created = File::options().append(true).create(true).mode(0o600).open(&first);
+        created.map_err(|error| io_error(&first, "cannot be created", &error))?;
+    }
     apply(&Batch::new(), start)?;
     database::flush(&db)?;
     let missing = note_pointers(&db, &segments)?;
@@ -74,6 +83,49 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
     let store = Store::new(db, journal, status, directory);
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
+}
+
+/// Refuses a journal that is missing, or has no segment although the store needs one.
+fn check_journal(directory: &Directory, db: &DB, checkpoint: Position) -> Result<()> {
+    let path = directory.journal();
+    let state = if !path.exists() {
+        "missing"
+    } else if Segment::list(&path)?.is_empty() && needs_segments(directory, db, checkpoint)? {
+        "empty"
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} is {state}: mount it, or put it back. If it is lost, replace the store as after a lost disk",
+        path.display()
+    );
+    Err(Error::new(Kind::Io, message))
+}
+
+/// Whether a write after the checkpoint was synced, or a row points into the journal.
+fn needs_segments(directory: &Directory, db: &DB, checkpoint: Position) -> Result<bool> {
+    let (_, synced) = Marker::open(directory.path())
+        .map_err(|error| io_error(directory.path(), "does not let its marker be read", &error))?;
+    Ok(synced > Some(checkpoint.sequence) || note_pointers(db, &Segments::default())?.is_some())
+}
+
+/// Writes a replayed batch. It waits outside RocksDB (see [`Store`]), and fails once a flush or a compaction has.
+#[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+fn write(db: &DB, batch: &Batch, end: Position) -> Result<()> {
+    let options = database::without_waiting();
+    loop {
+        match db.write_opt(database::writes(db, batch, end, &[]), &options) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => {}
+            written => return written.map_err(|error| convert(&error)),
+        }
+        if db.property_int_value(properties::BACKGROUND_ERRORS).map_err(|error| convert(&error))?
+            > Some(0)
+        {
+            let message = "the journal cannot be replayed, because RocksDB cannot write its files: is the disk full?";
+            return Err(Error::new(Kind::Io, message));
+        }
+        std::thread::sleep(STALLED_PAUSE);
+    }
 }
 
 /// Tells each segment which rows point into it. Returns the damage if one is missing or too short.

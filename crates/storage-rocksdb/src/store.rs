@@ -114,9 +114,7 @@ impl Store {
         wait: Wait,
         write: impl Fn(&WriteOptions) -> Result<(), rocksdb::Error>,
     ) -> Result<()> {
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        options.set_no_slowdown(true);
+        let options = database::without_waiting();
         let attempt = || {
             self.status.check()?;
             if self.is_closing.load(Ordering::Relaxed) {

@@ -5,4 +5,5 @@ mod crash;
 mod files;
 mod migration;
 mod mirror;
+mod packing;
 mod suite;

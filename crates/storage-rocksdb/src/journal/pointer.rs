@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   MARK 1 [segment u64][offset u64][length u32][XXH3 u64]     a pointer
+//!   MARK 3 [segment u64][offset u64][length u32][XXH3 u64]     a pointer to a packed value
 //!   MARK 2                                                     a value that was found damaged
 //!   MARK 0 value                                               a value that begins with MARK
 //!   value                                                      any other, as in format 1
@@ -19,6 +20,7 @@ const MARK: &[u8] = b"\xffjournal";
 const ESCAPED: u8 = 0;
 const POINTER: u8 = 1;
 const LOST: u8 = 2;
+const PACKED: u8 = 3;
 const FIELDS_LEN: usize = 8 + 8 + 4 + 8;
 
 /// Where a value is in the journal.
@@ -27,13 +29,14 @@ pub(crate) struct Pointer {
     pub(crate) place: Place,
     pub(crate) len: u32,
     checksum: u64,
+    pub(super) is_packed: bool,
 }
 
 impl Pointer {
     pub(crate) const LEN: usize = MARK.len() + 1 + FIELDS_LEN;
 
-    pub(super) fn new(place: Place, value: &[u8]) -> Self {
-        Self { place, len: value.len() as u32, checksum: xxh3_64(value) }
+    pub(super) fn new(place: Place, value: &[u8], is_packed: bool) -> Self {
+        Self { place, len: value.len() as u32, checksum: xxh3_64(value), is_packed }
     }
 
     pub(super) fn matches(&self, value: &[u8]) -> bool {
@@ -44,7 +47,7 @@ impl Pointer {
         let mut row = [0; _];
         let mut rest = &mut row[..];
         rest.put_slice(MARK);
-        rest.put_u8(POINTER);
+        rest.put_u8(if self.is_packed { PACKED } else { POINTER });
         rest.put_u64(self.place.segment);
         rest.put_u64(self.place.offset);
         rest.put_u32(self.len);
@@ -80,11 +83,12 @@ impl<'a> Stored<'a> {
         match marked.split_first() {
             Some((&ESCAPED, value)) => Ok(Self::Value(value)),
             Some((&LOST, [])) => Ok(Self::Lost),
-            Some((&POINTER, mut fields)) if fields.len() == FIELDS_LEN => {
+            Some((kind @ (&POINTER | &PACKED), mut fields)) if fields.len() == FIELDS_LEN => {
                 Ok(Self::Pointer(Pointer {
                     place: Place { segment: fields.get_u64(), offset: fields.get_u64() },
                     len: fields.get_u32(),
                     checksum: fields.get_u64(),
+                    is_packed: *kind == PACKED,
                 }))
             }
             _ => Err(Error::new(Kind::Corrupt, "a pointer into the journal is damaged")),
@@ -98,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_value_that_looks_like_a_pointer_stays_a_value() {
-        let pointer = Pointer::new(Place { segment: 1, offset: 2 }, b"abc");
+        let pointer = Pointer::new(Place { segment: 1, offset: 2 }, b"abc", true);
         let row = pointer.encode();
         assert_eq!(Stored::decode(&row), Ok(Stored::Pointer(pointer)));
         assert!(Stored::decode(&row[..row.len() - 1]).is_err());

@@ -14,6 +14,8 @@ use bytes::{Buf, BufMut, Bytes};
 use latitude_storage::{Batch, Column, Write};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::packed::{self, Repeat};
+
 const CHECKSUM_LEN: usize = 8;
 const HEADER_LEN: usize = CHECKSUM_LEN + 8;
 const WRITE_HEADER_LEN: usize = 1 + 1 + 4 + 4;
@@ -21,39 +23,53 @@ const WRITE_HEADER_LEN: usize = 1 + 1 + 4 + 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
+const PUT_PACKED: u8 = 4;
 
-/// Encodes the record that follows the one with the checksum `chain`. Also returns its checksum.
-pub(super) fn encode(batch: &Batch, chain: u64) -> (Bytes, u64) {
-    let len = batch.len() * WRITE_HEADER_LEN + batch.byte_size();
-    let mut record = Vec::with_capacity(HEADER_LEN + len);
-    record.put_u64(0);
-    record.put_u64(len as u64);
-    for write in batch {
-        let (kind, column, first, second) = parts(write);
-        record.put_slice(&[kind, column as u8]);
-        for part in [first, second] {
-            record.put_u32(part.len().try_into().expect("no message carries a row of 4 GiB"));
+/// A record that is being encoded.
+pub(super) struct Builder(Vec<u8>);
+
+impl Builder {
+    /// Has room for a batch whose values have these repeats.
+    pub(super) fn new(batch: &Batch, repeats: &[Vec<Repeat>]) -> Self {
+        let saved: usize = repeats.iter().map(|repeats| packed::saved(repeats)).sum();
+        let mut record = Vec::with_capacity(
+            HEADER_LEN + batch.len() * WRITE_HEADER_LEN + batch.byte_size() - saved,
+        );
+        record.put_bytes(0, HEADER_LEN);
+        Self(record)
+    }
+
+    /// Adds a write, whose value is packed if it has repeats. Returns the offset of the value, and its form.
+    pub(super) fn push(&mut self, write: &Write, repeats: &[Repeat]) -> (u64, &[u8]) {
+        let (Self(record), (kind, column, first, second)) = (self, parts(write));
+        record.put_slice(&[if repeats.is_empty() { kind } else { PUT_PACKED }, column as u8]);
+        for len in [first.len(), second.len() - packed::saved(repeats)] {
+            record.put_u32(len.try_into().expect("no message carries a row of 4 GiB"));
         }
         record.put_slice(first);
-        record.put_slice(second);
+        let offset = record.len();
+        match repeats {
+            [] => record.put_slice(second),
+            _ => packed::pack(second, repeats, record),
+        }
+        (offset as u64, &record[offset..])
     }
-    let checksum = xxh3_64_with_seed(&record[CHECKSUM_LEN..], chain);
-    record[..CHECKSUM_LEN].copy_from_slice(&checksum.to_be_bytes());
-    (record.into(), checksum)
+
+    /// The record that follows the one with the checksum `chain`, and its checksum.
+    pub(super) fn finish(self, chain: u64) -> (Bytes, u64) {
+        let Self(mut record) = self;
+        let len = (record.len() - HEADER_LEN) as u64;
+        record[CHECKSUM_LEN..HEADER_LEN].copy_from_slice(&len.to_be_bytes());
+        let checksum = xxh3_64_with_seed(&record[CHECKSUM_LEN..], chain);
+        record[..CHECKSUM_LEN].copy_from_slice(&checksum.to_be_bytes());
+        (record.into(), checksum)
+    }
 }
 
-/// Each write of a batch, with the offset of its value in the record.
-pub(super) fn offsets(batch: &Batch) -> impl Iterator<Item = (&Write, u64)> {
-    let mut end = HEADER_LEN;
-    batch.iter().map(move |write| {
-        let (_, _, key, value) = parts(write);
-        end += WRITE_HEADER_LEN + key.len() + value.len();
-        (write, (end - value.len()) as u64)
-    })
-}
-
-/// Decodes the record at the start of `bytes`: its batch, checksum and length. `None`: no record follows `chain` there.
-pub(super) fn decode(bytes: &Bytes, chain: u64) -> Option<(Batch, u64, usize)> {
+/// Decodes the record at an offset: its batch, checksum and length. `None`: no intact record follows `chain` there.
+pub(super) fn decode(segment: &Bytes, offset: usize, chain: u64) -> Option<(Batch, u64, usize)> {
+    let mut bytes = segment.clone();
+    let before = take(&mut bytes, offset as u64)?;
     let mut rest = bytes.clone();
     let checksum = rest.try_get_u64().ok()?;
     let len = rest.try_get_u64().ok()?;
@@ -62,10 +78,14 @@ pub(super) fn decode(bytes: &Bytes, chain: u64) -> Option<(Batch, u64, usize)> {
     if xxh3_64_with_seed(&bytes[CHECKSUM_LEN..len], chain) != checksum {
         return None;
     }
-    Some((decode_writes(writes)?, checksum, len))
+    Some((decode_writes(writes, &before)?, checksum, len))
 }
 
-fn decode_writes(mut writes: Bytes) -> Option<Batch> {
+fn decode_writes(mut writes: Bytes, before: &Bytes) -> Option<Batch> {
+    let read = |offset: u64, len: u32| {
+        let part = before.get(offset as usize..).and_then(|rest| rest.get(..len as usize));
+        part.map(|part| before.slice_ref(part)).ok_or_else(packed::damaged)
+    };
     let mut batch = Batch::new();
     while let Ok(kind) = writes.try_get_u8() {
         let column = *Column::ALL.get(usize::from(writes.try_get_u8().ok()?))?;
@@ -74,6 +94,7 @@ fn decode_writes(mut writes: Bytes) -> Option<Batch> {
             (take(&mut writes, lens.0.into())?, take(&mut writes, lens.1.into())?);
         match kind {
             PUT => batch.put(column, first, second),
+            PUT_PACKED => batch.put(column, first, packed::unpack(&second, read).ok()?),
             DELETE => batch.delete(column, first),
             DELETE_RANGE => batch.delete_range(column, first, second),
             _ => return None,
@@ -97,6 +118,14 @@ fn parts(write: &Write) -> (u8, Column, &[u8], &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn encode(batch: &Batch, chain: u64) -> (Bytes, u64) {
+        let mut record = Builder::new(batch, &[]);
+        for write in batch {
+            record.push(write, &[]);
+        }
+        record.finish(chain)
+    }
 
     fn batch() -> Batch {
         let mut batch = Batch::new();
@@ -122,16 +151,19 @@ mod tests {
     #[test]
     fn a_record_is_valid_only_whole_and_after_its_predecessor() {
         let (record, checksum) = encode(&batch(), 7);
-        assert_eq!(decode(&record, 7), Some((batch(), checksum, record.len())));
-        assert_eq!(decode(&record, 8), None);
+        assert_eq!(decode(&record, 0, 7), Some((batch(), checksum, record.len())));
+        assert_eq!(decode(&record, 0, 8), None);
         for bit in 0..record.len() * 8 {
-            assert_eq!(decode(&record.slice(..bit / 8), 7), None);
+            assert_eq!(decode(&record.slice(..bit / 8), 0, 7), None);
             let mut damaged = record.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
             let damaged = Bytes::from(damaged);
-            assert_eq!(decode(&damaged, 7), None);
+            assert_eq!(decode(&damaged, 0, 7), None);
             if bit / 8 >= HEADER_LEN {
-                assert_ne!(decode_writes(damaged.slice(HEADER_LEN..)), Some(batch()));
+                assert_ne!(
+                    decode_writes(damaged.slice(HEADER_LEN..), &Bytes::new()),
+                    Some(batch())
+                );
             }
         }
     }

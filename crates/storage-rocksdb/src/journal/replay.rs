@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use latitude_storage::{Batch, Result};
 
 use super::{Place, Position, Segments, record};
@@ -19,10 +19,11 @@ pub(crate) fn replay(
     while next.segment <= at.place.segment + 1 {
         if let Some(segment) = segments.get(&next.segment) {
             let cannot = |error| io_error(&segment.path, "cannot be read", &error);
-            let mut rest = Bytes::from(fs::read(&segment.path).map_err(cannot)?);
-            rest.advance(rest.len().min(next.offset as usize));
-            while let Some((batch, chain, len)) = record::decode(&rest, at.chain) {
-                rest.advance(len);
+            let bytes = Bytes::from(fs::read(&segment.path).map_err(cannot)?);
+
+            while let Some((batch, chain, len)) =
+                record::decode(&bytes, next.offset as usize, at.chain)
+            {
                 next.offset += len as u64;
                 at = Position { place: next, sequence: at.sequence + batch.len() as u64, chain };
                 apply(&batch, at)?;

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::Bytes;
 use latitude_storage::{Column, Error, Kind, Result, Scan};
 
-use super::Pointer;
 use crate::directory::io_error;
 use crate::lock;
 
@@ -31,7 +30,7 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(super) fn new(directory: &Path, number: u64) -> Self {
+    pub(crate) fn new(directory: &Path, number: u64) -> Self {
         let path = directory.join(format!("{number:012}.{EXTENSION}"));
         Self { path, file: OnceLock::new(), keys: Mutex::default() }
     }
@@ -83,18 +82,19 @@ impl Segment {
         Ok(true)
     }
 
-    /// Reads a value that a sync has written.
-    pub(super) fn read(&self, pointer: &Pointer) -> Result<Bytes> {
-        let (mut value, offset) = (vec![0; pointer.len as usize], pointer.place.offset);
-        match self.file.get().map(|file| file.read_exact_at(&mut value, offset)) {
-            Some(Ok(())) if pointer.matches(&value) => Ok(value.into()),
+    /// Reads bytes that a sync has written.
+    pub(super) fn read(&self, offset: u64, len: u32) -> Result<Bytes> {
+        let mut bytes = vec![0; len as usize];
+        match self.file.get().map(|file| file.read_exact_at(&mut bytes, offset)) {
+            Some(Ok(())) => Ok(bytes.into()),
             Some(Err(error)) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
                 Err(io_error(&self.path, "cannot be read", &error))
             }
-            _ => Err(Error::new(
-                Kind::Corrupt,
-                format!("{} is damaged at byte {offset}", self.path.display()),
-            )),
+            _ => Err(self.damaged(offset)),
         }
+    }
+
+    pub(super) fn damaged(&self, offset: u64) -> Error {
+        Error::new(Kind::Corrupt, format!("{} is damaged at byte {offset}", self.path.display()))
     }
 }

@@ -97,7 +97,7 @@ fn writers_readers_and_the_collector_run_side_by_side() {
                 for from in (from..from + 600).step_by(20) {
                     fill(engine, from..from + 20);
                     for (key, value) in engine.scan(Column::Log, Scan::all()).map(Result::unwrap) {
-                        assert_eq!(value, key.repeat(150));
+                        assert_eq!(value, entry(str::from_utf8(&key).unwrap()));
                     }
                 }
             })

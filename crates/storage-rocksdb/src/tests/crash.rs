@@ -129,6 +129,8 @@ fn damage_before_the_checkpoint_is_noticed() {
     truncate(&log, 300);
     assert!(matches!(found(), Some(Damage::LogIncomplete(_))));
     fs::remove_file(&log).unwrap();
+    assert!(refusal(directory.path()).contains("journal is empty"));
+    fs::write(log.with_file_name("000000000099.seg"), "").unwrap();
     assert!(matches!(found(), Some(Damage::LogIncomplete(_))));
 }
 
@@ -196,13 +198,13 @@ fn a_bit_flipped_in_the_synced_log_is_noticed() {
 }
 
 #[test]
-fn a_log_that_is_gone_is_noticed() {
+fn a_log_that_was_emptied_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     put(&engine, "a");
     engine.sync().unwrap();
     let directory = killed(&engine);
-    fs::remove_file(live_log(directory.path())).unwrap();
+    truncate(&live_log(directory.path()), 0);
     let engine = open(directory.path());
     assert_eq!(engine.damage(), Some(&Damage::WritesMissing { recovered: 0, synced: 2 }));
 }
@@ -327,10 +329,34 @@ fn a_journal_that_was_moved_away_can_be_put_back() {
     let left = killed(&engine);
     let (here, away) = (left.path().join("journal"), left.path().join("away"));
     fs::rename(&here, &away).unwrap();
-    assert_eq!(
-        RocksEngine::open(left.path(), &Options::default()).err().unwrap().kind,
-        Kind::Corrupt
-    );
+    assert!(refusal(left.path()).contains("journal is missing"));
+    // A mount point that is not mounted.
+    fs::create_dir(&here).unwrap();
+    assert!(refusal(left.path()).contains("journal is empty"));
     fs::rename(away, here).unwrap();
     assert_eq!(keys(&open(left.path())), ["a"]);
+}
+
+/// Why a store does not open.
+fn refusal(path: &Path) -> String {
+    let error = RocksEngine::open(path, &Options::default()).err().unwrap();
+    assert_eq!(error.kind, Kind::Io);
+    error.to_string()
+}
+
+#[test]
+fn a_replay_that_stalls_rocksdb_is_complete() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    for key in 0..40 {
+        let mut batch = Batch::new();
+        batch.put(Column::Base, vec![key], vec![key; 100 << 10]);
+        engine.write(batch).unwrap();
+    }
+    engine.sync().unwrap();
+    let left = killed(&engine);
+    // Each batch fills a buffer.
+    let options = Options { write_buffer_bytes: 64 << 10, ..Options::default() };
+    let found = RocksEngine::open(left.path(), &options).unwrap();
+    assert_eq!((found.scan(Column::Base, Scan::all()).count(), found.damage()), (40, None));
 }

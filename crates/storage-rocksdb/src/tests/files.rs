@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use latitude_storage::{Batch, Column, Engine, Scan, conformance};
 use latitude_types::StoreId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{Options, RocksEngine};
 
@@ -113,9 +114,16 @@ impl Sync {
     }
 }
 
-/// A value that stays in the journal.
+/// A value that stays in the journal, and has nothing in common with that of another key.
 pub(super) fn entry(key: &str) -> String {
-    key.repeat(600 / key.len())
+    noise(key, 600)
+}
+
+/// Text without repeats.
+pub(super) fn noise(seed: &str, len: usize) -> String {
+    (0..len as u64)
+        .map(|at| char::from(b'0' + xxh3_64_with_seed(seed.as_bytes(), at) as u8 % 64))
+        .collect()
 }
 
 /// Truncates a file.

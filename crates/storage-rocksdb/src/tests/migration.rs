@@ -39,7 +39,7 @@ fn a_store_keeps_its_rows_its_count_and_its_identity() {
         let engine = open(path.path());
         assert_eq!((engine.damage(), engine.durable(), engine.made_at()), (None, 2, made_at));
         assert_eq!(engine.was_migrated(), !was_interrupted);
-        assert_eq!(fs::read_to_string(path.path().join("LATITUDE")).unwrap(), identity(2, STORE));
+        assert_eq!(fs::read_to_string(path.path().join("LATITUDE")).unwrap(), identity(3, STORE));
         put(&engine, "b");
         engine.sync().unwrap();
         assert_eq!(keys(&open(killed(&engine).path())), ["a", "b"]);

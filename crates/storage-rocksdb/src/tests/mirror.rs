@@ -195,6 +195,12 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 fn write() -> impl Strategy<Value = Write> {
     let value = (prop::collection::vec(any::<u8>(), 0..40), prop_oneof![Just(1), 1..100usize])
         .prop_map(|(bytes, times)| bytes.repeat(times));
+    // Parts of one text, so that the journal packs them.
+    let text = files::noise("", 1400);
+    let part =
+        (0..700usize, 0..700usize).prop_map(move |(at, len)| text.as_bytes()[at..][..len].to_vec());
+    let value =
+        prop_oneof![value, prop::collection::vec(part, 1..3).prop_map(|parts| parts.concat())];
     prop_oneof![
         4 => (column(), key(), value).prop_map(|(column, key, value)| Write::Put {
             column,
