@@ -10,6 +10,7 @@
 //! would count as acknowledged even if it is lost. So everything here that depends on who leads uses the answers as the
 //! network delivers them, each with the time and the place of its own request.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -114,6 +115,25 @@ impl Acks {
         let latest = self.lock();
         let of_this = latest.sent.iter().filter(|_| latest.leadership == Some(leadership));
         of_this.filter(|(_, sent)| sent.ticket > ticket).map(|(replica, _)| *replica).collect()
+    }
+
+    /// The fewest other voters that make a quorum with the leader, of those that have acknowledged a message sent less
+    /// than `age_max` ago. `None`: there are too few, or the voters are changing.
+    pub(crate) fn prompt_quorum(
+        &self,
+        leadership: LeaderToken,
+        configs: &[BTreeSet<ReplicaId>],
+        age_max: Duration,
+    ) -> Option<BTreeSet<ReplicaId>> {
+        let [voters] = configs else { return None };
+        let needed = voters.len() / 2 + 1 - usize::from(voters.contains(&leadership.replica));
+        let (now, latest) = (Instant::now(), self.lock());
+        let of_this = latest.sent.iter().filter(|_| latest.leadership == Some(leadership));
+        let mut prompt: Vec<_> = of_this
+            .filter(|(voter, sent)| voters.contains(voter) && now < sent.at + age_max)
+            .collect();
+        prompt.sort_by_key(|(_, sent)| Reverse(sent.ticket));
+        Some(prompt.get(..needed)?.iter().map(|(voter, _)| **voter).collect())
     }
 
     fn has_quorum(

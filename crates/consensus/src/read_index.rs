@@ -1,7 +1,7 @@
 //! Read index: the entry that must be applied for a linearizable read, once a quorum has confirmed the leader.
 //!
 //! ```text
-//!   read ─▶ ticket ─▶ core: leads? effective voters, commit index ─▶ an empty append to each voter
+//!   read ─▶ ticket ─▶ core: leads? effective voters, commit index ─▶ empty appends to voters
 //!                                                                       │
 //!        index ◀── still the same leadership ◀── a quorum acknowledged a message sent after the ticket
 //! ```
@@ -37,6 +37,9 @@ use crate::network::Class;
 use crate::types::LeaderToken;
 use crate::wire::Request;
 
+/// While a quorum answers within this time, only that quorum is asked. The other voters are asked once it takes longer.
+const PROMPT: Duration = Duration::from_millis(2);
+
 /// What a leader knows of its group at one moment.
 pub(crate) struct Standing {
     pub(crate) leadership: LeaderToken,
@@ -62,9 +65,13 @@ impl Group {
         }
         let others: BTreeSet<_> =
             configs.iter().flatten().copied().filter(|voter| *voter != self.replica()).collect();
+        let first = self.network.acks.prompt_quorum(leadership, &configs, PROMPT);
+        let is_first = |voter: &ReplicaId| first.as_ref().is_none_or(|first| first.contains(voter));
+        let (first, mut spare): (Vec<_>, Vec<_>) = others.into_iter().partition(is_first);
         // The empty appends are sent now. Only the note of their answers matters.
-        let mut asked: FuturesUnordered<_> =
-            others.iter().map(|voter| self.ask(*voter, leadership, wait)).collect();
+        let ask = |voter| self.ask(voter, leadership, wait);
+        let mut asked: FuturesUnordered<_> = first.into_iter().map(ask).collect();
+        let overdue = Instant::now() + PROMPT;
         let confirmed = self.network.acks.confirmed(leadership, &configs, ticket);
         tokio::pin!(confirmed);
         let outvoted = self.outvoted(leadership);
@@ -77,6 +84,7 @@ impl Group {
                 outvoted = &mut outvoted => {
                     return Err(ReadError::NotLeader(outvoted?.leader));
                 }
+                () = sleep_until(overdue), if !spare.is_empty() => asked.extend(spare.drain(..).map(ask)),
                 () = sleep_until(deadline) => {
                     Mark::RoundWithoutQuorum.hit();
                     let heard = self.network.acks.heard(leadership, ticket);

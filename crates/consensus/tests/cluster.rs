@@ -321,3 +321,22 @@ async fn a_replica_that_missed_more_than_a_request_carries_catches_up() {
         assert_eq!(cluster.value(3, &format!("k{i}")).as_ref(), Some(&large), "k{i}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn reads_ask_only_a_prompt_quorum_and_the_others_when_it_fails() {
+    let (cluster, _) = Cluster::led().await;
+    cluster.net.set_delay(Duration::ZERO);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let read = async || {
+        cluster.group(1).read_index(Duration::from_millis(5)).await.expect("a quorum answers")
+    };
+    let calls = || [2, 3].map(|node| cluster.net.calls(1, node));
+    let before = calls();
+    for _ in 0..100 {
+        read().await;
+    }
+    let asked = [0, 1].map(|at| calls()[at] - before[at]);
+    assert!((100..110).contains(&(asked[0] + asked[1])), "{asked:?}");
+    cluster.net.cut(1, if asked[0] > asked[1] { 2 } else { 3 });
+    read().await;
+}
