@@ -71,7 +71,8 @@ fn messages_of_replicas() {
         assert_eq!(wire::decode::<Request>(&wire::encode(&request)).unwrap(), request);
         match request {
             Request::Append { vote, prev, entries, leader_commit } => {
-                let _ = wire::append_request(vote, prev, entries, leader_commit).to_string();
+                let _ = wire::append_request(vote, prev, entries, leader_commit)
+                    .map(|append| append.to_string());
             }
             Request::TransferLeader { from, to, last } => {
                 let _ = wire::transfer_request(from, to, last);

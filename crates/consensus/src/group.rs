@@ -30,6 +30,7 @@ use crate::known_logs::KnownLogs;
 use crate::log::RangeLog;
 use crate::machine::{self, ClosedUsed, Progress, StateMachine, Watched};
 use crate::members::{Configuration, Made, Origins};
+use crate::naming;
 use crate::network::{Network, Transport};
 use crate::quiet::Activity;
 use crate::settings::Settings;
@@ -727,7 +728,8 @@ impl Group {
         self: &Arc<Self>,
         body: &[u8],
     ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
-        let request = wire::decode::<Request>(body)?;
+        let mut request = wire::decode::<Request>(body)?;
+        naming::restore(self.network.transport.streams(), self.range(), &mut request);
         let mut agreed = true;
         match &request {
             Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),
@@ -755,8 +757,12 @@ impl Group {
                     return Err(io::Error::other("the node has just started and keeps silent"));
                 }
                 Request::Append { vote, prev, entries, leader_commit } => {
-                    let request = wire::append_request(vote, prev, entries, leader_commit);
-                    raft.append_entries(request).await.map_err(stopped)?.into()
+                    match wire::append_request(vote, prev, entries, leader_commit) {
+                        Some(request) => {
+                            raft.append_entries(request).await.map_err(stopped)?.into()
+                        }
+                        None => Response::LacksDeltas,
+                    }
                 }
                 Request::Vote(body) => {
                     Response::from(&raft.vote(body.into()).await.map_err(stopped)?)

@@ -45,6 +45,7 @@ mod known_logs;
 mod log;
 mod machine;
 mod members;
+mod naming;
 mod network;
 mod notices;
 mod quiet;
@@ -69,6 +70,7 @@ pub use group::{
     ProposeError, ReadError, Role, TransferError,
 };
 pub use members::{Configuration, MembersError, Origins};
+pub use naming::Streams;
 pub use network::{Class, Transport, TransportError, carry_time};
 pub use quiet::LiveNodes;
 pub use registry::{DispatchError, Registry};

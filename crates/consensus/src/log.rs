@@ -31,7 +31,7 @@ use crate::wire;
 /// just appended.
 const CACHE_BYTES_MAX: usize = 1 << 20;
 /// The largest size of a replication request, unless a single entry is larger.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// How often the size of the log is remembered in a log that is just too large.
 const MARKS_PER_LIMIT: u64 = 64;

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::acks::Acks;
 use crate::known_logs::KnownLogs;
+use crate::naming::{Naming, Streams};
 use crate::notices::Notices;
 use crate::settings::Settings;
 use crate::snapshot::install::Place;
@@ -68,6 +69,11 @@ pub trait Transport: Send + Sync + 'static {
         class: Class,
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
+
+    /// The streams of local writes between the same nodes. Without them all entries are sent whole.
+    fn streams(&self) -> Option<&dyn Streams> {
+        None
+    }
 }
 
 /// Makes the connections of one replica.
@@ -88,7 +94,7 @@ pub(crate) struct Network {
 impl Network {
     /// Another replica, reached by one class of connection.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
-        Peer { network: self.clone(), target, class }
+        Peer { network: self.clone(), target, class, naming: Naming::default() }
     }
 }
 
@@ -113,6 +119,7 @@ pub(crate) struct Peer {
     pub(crate) network: Network,
     pub(crate) target: ReplicaId,
     class: Class,
+    naming: Naming,
 }
 
 /// The least throughput of a connection that is allowed for, in bytes a second: 8 Mbit/s.
@@ -302,11 +309,19 @@ enum Completeness {
 
 type Answer = Result<(StreamAppendResult<TypeConfig>, Completeness), RPCError<TypeConfig>>;
 
+/// A request that waits for its answer.
+struct InFlight {
+    request: AppendEntriesRequest<TypeConfig>,
+    sent: Instant,
+    /// `None`: the follower lacks deltas that the request named.
+    answer: BoxFuture<'static, Option<Answer>>,
+}
+
 /// A replication stream: requests in flight, oldest first.
 struct Pipeline<'s, S> {
     peer: &'s mut Peer,
     input: S,
-    in_flight: VecDeque<BoxFuture<'static, Answer>>,
+    in_flight: VecDeque<InFlight>,
     notices: Notices<AppendEntriesRequest<TypeConfig>>,
     ended: bool,
 }
@@ -327,9 +342,12 @@ where
                     Some(request) => self.offer(request),
                     None => self.ended = true,
                 },
-                Some(answer) = oldest(&mut self.in_flight), if !self.in_flight.is_empty() => {
-                    self.in_flight.pop_front();
-                    return Some(answer);
+                answer = async { (&mut self.in_flight[0].answer).await }, if !self.in_flight.is_empty() => {
+                    if answer.is_some() {
+                        self.in_flight.pop_front();
+                        return answer;
+                    }
+                    self.send_again_whole();
                 }
                 () = async { sleep_until(due.unwrap_or_else(Instant::now)).await }, if due.is_some() => {
                     if let Some(notice) = self.notices.release() {
@@ -352,34 +370,52 @@ where
         }
     }
 
+    /// The follower has refused the oldest request, so the later ones did not follow its log.
+    fn send_again_whole(&mut self) {
+        self.peer.naming.refused(self.in_flight[0].sent);
+        for InFlight { request, .. } in std::mem::take(&mut self.in_flight) {
+            self.send(request);
+        }
+    }
+
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        if !is_of_one_leadership(&request) {
+        let answer = self.call(&request);
+        self.in_flight.push_back(InFlight { request, sent: Instant::now(), answer });
+    }
+
+    fn call(
+        &mut self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> BoxFuture<'static, Option<Answer>> {
+        if !is_of_one_leadership(request) {
             let error =
                 TransportError("the log changed under the stream: it is another leader's".into());
-            self.in_flight.push_back(async move { Err(unreachable(&error)) }.boxed());
-            return;
+            return async move { Some(Err(unreachable(&error))) }.boxed();
         }
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let (target, known_logs) = (self.peer.target, self.peer.network.known_logs.clone());
-        if known_logs.hold(target, &request) {
-            self.in_flight.push_back(async move { Ok((Ok(last), Completeness::Whole)) }.boxed());
-            return;
+        if known_logs.hold(target, request) {
+            return async move { Some(Ok((Ok(last), Completeness::Whole))) }.boxed();
         }
         let timeout = self.peer.network.settings.append_timeout();
-        let wire = Request::from(&request);
+        let mut wire = Request::from(request);
+        self.peer.naming.name(self.peer.network.transport.streams(), target.node, &mut wire);
         let response = self.peer.call(RPCTypes::AppendEntries, self.peer.class, &wire, timeout);
-        self.in_flight.push_back(
-            async move {
-                let response = into_append(response.await?)?;
-                if matches!(response, AppendEntriesResponse::Conflict) {
-                    known_logs.forget(target);
-                }
-                let completeness = completeness(&response, last.as_ref());
-                Ok((response.into_stream_result(prev, last), completeness))
+        let answer = move |response: AppendEntriesResponse<TypeConfig>| {
+            if matches!(response, AppendEntriesResponse::Conflict) {
+                known_logs.forget(target);
             }
-            .boxed(),
-        );
+            let completeness = completeness(&response, last.as_ref());
+            (response.into_stream_result(prev, last), completeness)
+        };
+        async move {
+            match response.await {
+                Ok(Response::LacksDeltas) => None,
+                response => Some(response.and_then(into_append).map(answer)),
+            }
+        }
+        .boxed()
     }
 }
 
@@ -393,13 +429,6 @@ fn is_of_one_leadership(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let vote = std::iter::once(request.vote.leader_id);
     let prev = request.prev_log_id.iter().map(|id| id.leader_id);
     prev.chain(leaders).chain(vote).is_sorted()
-}
-
-async fn oldest(in_flight: &mut VecDeque<BoxFuture<'static, Answer>>) -> Option<Answer> {
-    match in_flight.front_mut() {
-        Some(answer) => Some(answer.await),
-        None => None,
-    }
 }
 
 fn completeness(
@@ -452,7 +481,7 @@ mod tests {
         let (range, from) = (RangeId(7), replica(1));
         let (acks, known_logs) = (Acks::default(), KnownLogs::default());
         let network = Network { transport, range, from, settings, place, acks, known_logs };
-        Peer { network, target: replica(2), class: Class::Raft }
+        network.peer(replica(2), Class::Raft)
     }
 
     fn request(index: u64) -> AppendEntriesRequest<TypeConfig> {
@@ -591,6 +620,30 @@ mod tests {
             self.0.lock().expect("no panic holds it").push(sender);
             async move { receiver.await.map_err(|_| TransportError("dropped".into())) }.boxed()
         }
+    }
+
+    #[tokio::test]
+    async fn after_a_refusal_all_requests_are_sent_again_and_raft_sees_only_the_new_answers() {
+        let transport = Arc::new(Manual::default());
+        let mut peer = peer(transport.clone());
+        let input = futures::stream::iter((1..=2).map(request));
+        let mut answers =
+            peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
+        let success = Response::Append(AppendAnswer::Success);
+        for responses in [
+            [Response::LacksDeltas, Response::Append(AppendAnswer::Conflict)],
+            [success.clone(), success],
+        ] {
+            assert!(futures::poll!(answers.next()).is_pending());
+            let waiting = std::mem::take(&mut *transport.0.lock().unwrap());
+            assert_eq!(waiting.len(), 2);
+            for (sender, response) in waiting.into_iter().zip(responses) {
+                sender.send(wire::encode(&response).into()).unwrap();
+            }
+        }
+        let matched: Vec<_> =
+            answers.map(|answer| answer.unwrap().unwrap().unwrap().index).collect().await;
+        assert_eq!(matched, [1, 2]);
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use std::io;
 
 use bytes::Bytes;
 use latitude_probe::InjectedBug;
-use latitude_range::encode_between;
+use latitude_range::{NamedEntry, encode_between};
 use latitude_types::ReplicaId;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
@@ -44,10 +44,12 @@ pub(crate) struct Entry {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Payload {
+pub(crate) enum Payload {
     Blank,
     Normal(Bytes),
     Membership(Membership),
+    /// Only in messages, and only to nodes whose greeting allows it.
+    Named(NamedEntry),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -125,6 +127,15 @@ impl From<types::LeaderToken> for Vote {
 }
 
 impl Request {
+    /// The payloads of its entries.
+    pub(crate) fn payloads(&mut self) -> impl Iterator<Item = &mut Payload> {
+        let entries = match self {
+            Self::Append { entries, .. } => &mut entries[..],
+            _ => &mut [],
+        };
+        entries.iter_mut().map(|entry| &mut entry.payload)
+    }
+
     /// The leadership under which it was sent, if it is a message of a leader to its followers.
     pub(crate) fn leadership(&self) -> Option<types::LeaderToken> {
         match self {
@@ -148,6 +159,8 @@ pub(crate) enum Response {
     TransferLeader(Result<(), TransferRefused>),
     Snapshot(SnapshotAnswer),
     Agreed(bool),
+    // A named entry could not be restored, so Raft has not seen the append.
+    LacksDeltas,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -222,7 +235,7 @@ pub(crate) fn decode_entry(row: &[u8]) -> io::Result<types::Entry> {
     if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
         return Err(corrupt("its checksum is wrong"));
     }
-    Ok(decode::<Entry>(body)?.into())
+    decode::<Entry>(body)?.whole().ok_or_else(|| corrupt("it lacks its deltas"))
 }
 
 fn corrupt(message: &str) -> io::Error {
@@ -305,14 +318,16 @@ impl From<&types::Entry> for Entry {
     }
 }
 
-impl From<Entry> for types::Entry {
-    fn from(entry: Entry) -> Self {
-        let payload = match entry.payload {
+impl Entry {
+    /// openraft's form of the entry, unless it is named.
+    fn whole(self) -> Option<types::Entry> {
+        let payload = match self.payload {
+            Payload::Named(_) => return None,
             Payload::Blank => EntryPayload::Blank,
             Payload::Normal(bytes) => EntryPayload::Normal(Proposal(bytes)),
             Payload::Membership(membership) => EntryPayload::Membership(membership.into()),
         };
-        RaftEntry::new(entry.id.into(), payload)
+        Some(RaftEntry::new(self.id.into(), payload))
     }
 }
 
@@ -416,19 +431,19 @@ impl From<TransferRefused> for TransferLeaderError<TypeConfig> {
     }
 }
 
-/// An append in openraft's form.
+/// An append in openraft's form, unless an entry is named.
 pub(crate) fn append_request(
     vote: Vote,
     prev: Option<LogId>,
     entries: Vec<Entry>,
     leader_commit: Option<LogId>,
-) -> AppendEntriesRequest<TypeConfig> {
-    AppendEntriesRequest {
+) -> Option<AppendEntriesRequest<TypeConfig>> {
+    Some(AppendEntriesRequest {
         vote: vote.into(),
         prev_log_id: into_log_id(prev),
-        entries: entries.into_iter().map(types::Entry::from).collect(),
+        entries: entries.into_iter().map(Entry::whole).collect::<Option<_>>()?,
         leader_commit: into_log_id(leader_commit),
-    }
+    })
 }
 
 /// A leader transfer in openraft's form.

@@ -27,13 +27,16 @@ mod keeper;
 mod keys;
 mod logs;
 mod marks;
+mod naming;
 mod report;
+mod runs;
 mod seal;
 mod sending;
 mod sequencer;
 mod standing;
 mod streams;
 mod sweeper;
+mod tail;
 #[cfg(test)]
 mod testing;
 
@@ -66,6 +69,7 @@ pub(crate) use causes::{
 pub(crate) use folder::Folder;
 pub(crate) use keeper::keep as keep_little;
 pub use marks::LocalMarks;
+pub(crate) use naming::WithStreams;
 pub(crate) use report::{Unfolded, unfolded as report_unfolded, unfolded_in_all};
 pub(crate) use seal::keep as keep_sealed;
 pub(crate) use sending::serve as serve_pull;
@@ -107,6 +111,9 @@ struct Inner {
     told: watch::Sender<()>,
     /// This node is to stop taking local writes in some range.
     sealing: Notify,
+    /// Held while rows of another origin are noted and written, and while runs are taken and deleted: the deletion of a
+    /// span must not take along a row that arrives in between.
+    storing: tokio::sync::Mutex<()>,
     /// To the folder.
     needs: mpsc::UnboundedSender<folder::Need>,
     /// By subscriber and origin.
@@ -156,6 +163,7 @@ struct State {
     unclaimed: Unclaimed,
     /// Where the rows of streams begin in the store.
     kept: keeper::Kept,
+    tail: tail::Tail,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
     /// What the store has of this node's own stream takes about this much there.
@@ -179,7 +187,7 @@ impl Local {
         limits: &Limits,
         folded_after: Histogram,
     ) -> Result<(Self, Folder), String> {
-        let mut unclaimed = Unclaimed::default();
+        let (mut unclaimed, mut kept) = (Unclaimed::default(), keeper::Kept::default());
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
 
         let everything = key::stream::everything();
@@ -190,6 +198,7 @@ impl Local {
                 last_write = last_write.max(delta.position);
                 own_bytes += row.len();
             }
+            kept.runs(delta.origin).note(delta.position, None, row.len());
             unclaimed.insert(Arc::new(delta));
         }
         let mut owners = Spans::default();
@@ -223,7 +232,8 @@ impl Local {
             own_changes: 1,
             refused_below: BTreeMap::new(),
             unclaimed,
-            kept: keeper::Kept::default(),
+            kept,
+            tail: tail::Tail::default(),
             last_write,
             own_bytes,
             active: None,
@@ -246,6 +256,7 @@ impl Local {
             nudged: Mutex::default(),
             told: watch::Sender::new(()),
             sealing: Notify::new(),
+            storing: tokio::sync::Mutex::default(),
             needs,
             subscribers: Mutex::default(),
         };
@@ -601,11 +612,14 @@ impl Local {
         self.inner.state.lock().expect(NO_PANIC)
     }
 
-    /// Writes rows and makes them durable.
-    async fn store(&self, batch: Batch) -> Result<(), Error> {
+    /// Writes rows before it returns, and resolves once they are durable.
+    fn store(&self, batch: Batch) -> impl Future<Output = Result<(), Error>> {
         let failed = |message: String| Error::unknown(Reason::Internal, message);
-        self.inner.engine.write(batch).map_err(|error| failed(error.to_string()))?;
-        self.inner.committer.durable().await.map_err(|error| failed(error.to_string()))
+        let written = self.inner.engine.write(batch);
+        async move {
+            written.map_err(|error| failed(error.to_string()))?;
+            self.inner.committer.durable().await.map_err(|error| failed(error.to_string()))
+        }
     }
 }
 

@@ -109,6 +109,8 @@ pub(crate) struct Metrics {
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     passed_on: Counter,
+    named_fold_bytes: Counter,
+    named_folds_refused: Counter,
     elections: Counter,
     requests: Family<RequestLabels, Counter>,
     request_seconds: Family<KindLabels, Histogram>,
@@ -132,6 +134,8 @@ impl Metrics {
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             passed_on: Counter::default(),
+            named_fold_bytes: Counter::default(),
+            named_folds_refused: Counter::default(),
             elections: Counter::default(),
             requests: Family::default(),
             request_seconds: Family::new_with_constructor(latencies),
@@ -159,6 +163,16 @@ impl Metrics {
             "passed_on",
             "Operations that another node served for this one: both count them",
             metrics.passed_on.clone(),
+        );
+        registry.register(
+            "named_fold_bytes",
+            "Bytes of log entries that leaders did not send, because this node had the deltas",
+            metrics.named_fold_bytes.clone(),
+        );
+        registry.register(
+            "named_folds_refused",
+            "Appends that leaders had to send again, because this node lacked a delta",
+            metrics.named_folds_refused.clone(),
         );
         registry.register(
             "elections",
@@ -213,6 +227,14 @@ impl Metrics {
 
     pub(crate) fn observe_audit(&self, verdict: &'static str) {
         self.audits.get_or_create(&AuditLabels { verdict }).inc();
+    }
+
+    pub(crate) fn observe_fold_restored(&self, saved: usize) {
+        self.named_fold_bytes.inc_by(saved as u64);
+    }
+
+    pub(crate) fn observe_fold_refused(&self) {
+        self.named_folds_refused.inc();
     }
 
     pub(crate) fn observe_passed_on(&self) {

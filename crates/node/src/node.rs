@@ -361,6 +361,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         node: membership.node.0,
         store_id: Bytes::copy_from_slice(&shared.config.store.0),
         feature_level: LEVEL,
+        restores_folds: true,
         address: shared.address.default.clone(),
         region_addresses: region_addresses(&shared.address),
         store_starts: shared.identity.lock().expect(NO_PANIC).starts,

@@ -64,6 +64,8 @@ pub(crate) struct PeerState {
     pub(crate) round_trip: Option<Duration>,
     /// The feature level it has named; 0: none yet.
     pub(crate) level: u32,
+    /// It accepts appends that name deltas.
+    pub(crate) restores_folds: bool,
     /// How often its store has started, by its greetings; 0: there was none yet.
     pub(crate) starts: u32,
     /// When it last sent something of its own.
@@ -615,6 +617,7 @@ impl Peers {
     pub(crate) fn met(&self, node: NodeId, greeting: &Greeting) {
         self.note(node, |state| {
             state.level = greeting.feature_level;
+            state.restores_folds = greeting.restores_folds;
             state.starts = state.starts.max(greeting.store_starts);
         });
         if greeting.address.is_empty() {

@@ -27,7 +27,7 @@ use crate::leases::Leases;
 use crate::limiter::Limiter;
 use crate::lives::Incarnations;
 use crate::loads::Meters;
-use crate::local::Local;
+use crate::local::{Local, WithStreams};
 use crate::login::Logins;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -315,7 +315,7 @@ impl Shared {
         GroupContext {
             engine: Arc::clone(&self.engine),
             committer: self.committer.clone(),
-            transport: Arc::new(self.peers().clone()),
+            transport: Arc::new(WithStreams::new(self)),
             settings: self.config.settings,
             snapshots: self.snapshots.clone(),
             silent_until: self.leases.silent_until(),

@@ -130,6 +130,12 @@ marks! {
     StreamRelayed = "stream-relayed",
     /// Local writes arrive that the base has already, and are stored to be relayed.
     StreamBehindLog = "stream-behind-log",
+    /// A follower restores an entry that names deltas.
+    FoldRestored = "fold-restored",
+    /// A follower lacks a delta that an entry names.
+    FoldRefused = "fold-refused",
+    /// A node drops a run of deltas without reading them.
+    RunDropped = "run-dropped",
     /// A stream resumes after a gap that its sender has dropped and the base includes.
     StreamGoesOnFurther = "stream-goes-on-further",
     /// Local writes have arrived, and stay invisible until their dependencies arrive.

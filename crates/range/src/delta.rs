@@ -101,6 +101,13 @@ impl Delta {
         }
     }
 
+    /// The origin timestamp of an encoded delta, whose checksum is not verified.
+    pub(crate) fn position_of(bytes: &[u8]) -> Option<Timestamp> {
+        let (_, position): (NodeId, _) =
+            postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        Some(position)
+    }
+
     /// The approximate memory that it takes in an overlay, in bytes.
     pub fn size(&self) -> usize {
         size_of::<Self>()

@@ -116,12 +116,12 @@ pub struct Segment {
     pub deltas: Vec<Carried>,
 }
 
-/// A delta in a segment: complete, or only its hash if the receiver is known to hold it.
+/// A delta in a segment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Carried {
     /// The bytes of a [`Delta`](crate::Delta).
     Whole(Bytes),
-    /// Its origin timestamp and the hash of its bytes.
+    /// Its origin timestamp and the hash of its bytes. Reserved: no version writes or applies this.
     Stripped(Timestamp, u64),
 }
 
@@ -300,6 +300,12 @@ impl Entry {
             }
             _ => self,
         }
+    }
+
+    /// The encoded [`Write`] of an encoded entry, if it is of that kind.
+    pub(crate) fn body_of_write(bytes: &[u8]) -> Option<&[u8]> {
+        let rest = bytes.strip_prefix(&[VERSION, EntryKind::Write as u8])?;
+        Some(postcard::take_from_bytes::<Header>(rest).ok()?.1)
     }
 
     /// Whether an encoded entry is a split.

@@ -60,7 +60,7 @@ fn ops() -> Vec<Op> {
     ]
 }
 
-fn operation(sequence: u64, op: Op) -> Operation {
+pub(crate) fn operation(sequence: u64, op: Op) -> Operation {
     Operation {
         id: id(sequence, OperationKind::Log),
         answered_below: sequence - 1,
@@ -74,7 +74,7 @@ fn operation(sequence: u64, op: Op) -> Operation {
     }
 }
 
-fn delta(sequence: u64, op: Op) -> Delta {
+pub(crate) fn delta(sequence: u64, op: Op) -> Delta {
     Delta {
         origin: ORIGIN,
         position: Timestamp::from_ms(20 + sequence),
@@ -91,7 +91,7 @@ fn delta(sequence: u64, op: Op) -> Delta {
     }
 }
 
-fn entry(ms: u64, body: Body) -> Entry {
+pub(crate) fn entry(ms: u64, body: Body) -> Entry {
     Entry { stamp: stamp(ms), range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body }
 }
 

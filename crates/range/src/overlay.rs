@@ -11,6 +11,7 @@
 //! once, because a reader leaves out what its snapshot has folded.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -78,10 +79,8 @@ impl Overlay {
     /// Adds a delta. Returns `false` if it is there already.
     pub fn insert(&mut self, delta: Arc<Delta>) -> bool {
         let of_origin = self.by_origin.entry(delta.origin).or_default();
-        if of_origin.contains_key(&delta.position) {
-            return false;
-        }
-        of_origin.insert(delta.position, Arc::clone(&delta));
+        let Entry::Vacant(place) = of_origin.entry(delta.position) else { return false };
+        place.insert(Arc::clone(&delta));
         self.bytes += delta.size();
         self.by_id.entry(delta.id).or_insert_with(|| Arc::clone(&delta));
         let of_key = self.by_key.entry(delta.key.clone()).or_default();
@@ -124,13 +123,15 @@ impl Overlay {
         let rest = held.split_off(&up_to.next());
         for delta in std::mem::replace(held, rest).into_values() {
             self.bytes -= delta.size();
-            if self.by_id.get(&delta.id).is_some_and(|first| Arc::ptr_eq(first, &delta)) {
-                self.by_id.remove(&delta.id);
+            if let Entry::Occupied(first) = self.by_id.entry(delta.id)
+                && Arc::ptr_eq(first.get(), &delta)
+            {
+                first.remove();
             }
-            if let Some(of_key) = self.by_key.get_mut(&delta.key) {
-                of_key.remove(&(delta.origin, delta.position));
-                if of_key.is_empty() {
-                    self.by_key.remove(&delta.key);
+            if let Entry::Occupied(mut of_key) = self.by_key.entry(delta.key.clone()) {
+                of_key.get_mut().remove(&(delta.origin, delta.position));
+                if of_key.get().is_empty() {
+                    of_key.remove();
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! The versions of registers that were folded lately, so that the next fold of one need not read its row.
 //!
 //! A fold that wins replaces the value, and needs only the old version and dependencies. This is a cache: apply writes
-//! the same rows with it and without it (INV-9). All replicas of a node share one table, in which a key has one slot.
+//! the same rows with it and without it (INV-9). All replicas of a node share one table, where a key has one bucket.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,11 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use latitude_types::{Dependencies, WriteTime};
 use xxhash_rust::xxh3::xxh3_64;
 
-const SLOTS: usize = 1 << 16;
+const BUCKETS: usize = 1 << 14;
+/// The registers of a bucket. With one, a seventh of 10,000 keys would displace each other.
+const WAYS: usize = 4;
 /// A register whose key and dependencies take more is not kept. So the table stays below 32 MiB.
 const BYTES_MAX: usize = 256;
 
-type Slot = Option<Box<Register>>;
+/// Registers with the hashes of their keys, the newest first.
+type Bucket = [Option<(u64, Box<Register>)>; WAYS];
 
 struct Register {
     owner: u64,
@@ -25,7 +28,7 @@ struct Register {
 /// The table of a node. It takes no memory before the first fold.
 #[derive(Default)]
 pub struct RecentTable {
-    slots: OnceLock<Box<[Mutex<Slot>]>>,
+    buckets: OnceLock<Box<[Mutex<Bucket>]>>,
     owners: AtomicU64,
 }
 
@@ -46,27 +49,31 @@ impl Recent {
 
     /// Forgets a row, and returns its version and dependencies if they were known.
     pub(crate) fn take(&self, key: &[u8]) -> Option<(WriteTime, Dependencies)> {
-        let found = slot(self.table.slots.get()?, key)
-            .take_if(|found| found.owner == self.owner && found.key == key)?;
+        let (buckets, hash) = (self.table.buckets.get()?, xxh3_64(key));
+        let (_, found) = bucket(buckets, hash).iter_mut().find_map(|slot| {
+            slot.take_if(|(of, found)| *of == hash && found.owner == self.owner && found.key == key)
+        })?;
         Some((found.version, found.past))
     }
 
+    /// Notes a row that has just been [taken](Self::take).
     pub(crate) fn insert(&self, key: &[u8], version: WriteTime, past: &Dependencies) {
         if key.len() + past.size() <= BYTES_MAX {
-            let slots =
-                self.table.slots.get_or_init(|| (0..SLOTS).map(|_| Mutex::default()).collect());
-            *slot(slots, key) = Some(Box::new(Register {
-                owner: self.owner,
-                key: key.to_vec(),
-                version,
-                past: past.clone(),
-            }));
+            let buckets =
+                self.table.buckets.get_or_init(|| (0..BUCKETS).map(|_| Mutex::default()).collect());
+            let register =
+                Register { owner: self.owner, key: key.to_vec(), version, past: past.clone() };
+            let hash = xxh3_64(key);
+            let mut bucket = bucket(buckets, hash);
+            let free = bucket.iter().position(Option::is_none).unwrap_or(WAYS - 1);
+            bucket[free] = Some((hash, Box::new(register)));
+            bucket[..=free].rotate_right(1);
         }
     }
 }
 
-fn slot<'a>(slots: &'a [Mutex<Slot>], key: &[u8]) -> MutexGuard<'a, Slot> {
-    slots[xxh3_64(key) as usize % SLOTS].lock().unwrap_or_else(PoisonError::into_inner)
+fn bucket(buckets: &[Mutex<Bucket>], hash: u64) -> MutexGuard<'_, Bucket> {
+    buckets[hash as usize % BUCKETS].lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -127,6 +134,18 @@ mod tests {
         engine.write(damage.into_batch()).unwrap();
         fold(2, &mut Staged::new(&engine).with(&recent)).unwrap();
         fold(3, &mut Staged::new(&engine).with(&Recent::new(&table))).unwrap_err();
+    }
+
+    #[test]
+    fn keys_seldom_displace_each_other() {
+        let recent = Recent::new(&Arc::default());
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        fold(1, &mut Staged::new(&engine).with(&recent)).unwrap();
+        let (version, past) = recent.take(&row_key()).unwrap();
+        let keys = || (0..10_000u32).map(u32::to_be_bytes);
+        keys().for_each(|key| recent.insert(&key, version, &past));
+        assert!(keys().filter_map(|key| recent.take(&key)).count() > 9_950);
+        assert_eq!(keys().filter_map(|key| recent.take(&key)).count(), 0);
     }
 
     proptest! {

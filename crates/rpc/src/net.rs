@@ -178,6 +178,8 @@ pub fn channel(
         // KiB would send only 64 KiB per round trip.
         .initial_stream_window_size(16 << 20)
         .initial_connection_window_size(32 << 20)
+        // A stretch or a frame of replies arrives in one frame, and so leaves with one system call.
+        .max_frame_size(256 << 10)
         // Also pings when no call is in flight, so that the next call finds a working connection or opens a new one.
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)

@@ -17,7 +17,7 @@ use futures::{FutureExt, StreamExt};
 use latitude_consensus::LeaderToken;
 use latitude_probe::InjectedBug;
 use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
-use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason};
+use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -38,8 +38,11 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// After a fold of at least so many deltas the next ones gather for so long, unless a request waits for them. Most of
 /// the cost of a fold is that of its entry.
 const BUSY: (usize, Duration) = (4, Duration::from_millis(20));
-/// Deltas of one proposal, about.
-const BYTES_MAX: usize = 256 << 10;
+/// For so long after such a fold, deltas wait until their streams have reached the followers,
+/// so that folds can name them.
+const BUSY_FOR: Duration = Duration::from_millis(100);
+/// Deltas of one proposal, about. Two fit into an entry.
+const BYTES_MAX: usize = 500 << 10;
 /// Proposals of one range under way at once.
 const UNDER_WAY: usize = 4;
 
@@ -64,6 +67,8 @@ struct Folds {
     is_behind: bool,
     /// The range is busy: its deltas gather until then.
     gathers_until: Option<Instant>,
+    /// When the last fold with many deltas was proposed.
+    was_busy: Option<Instant>,
     needs: Vec<Need>,
 }
 
@@ -224,10 +229,20 @@ impl Folds {
         let is_due = self.gathers_until.is_none() || self.is_urgent();
         if may_propose && is_due && self.under_way < UNDER_WAY {
             let local = shared.local();
-            let segments =
-                local.next_segments(&mut self.cursor, handle, &origins, &need, BYTES_MAX);
+            let may_wait = need == OriginTimestamps::default()
+                && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
+            let up_to = |origin| match may_wait {
+                true => local.delivered(shared.peers(), origin),
+                false => Timestamp(u64::MAX),
+            };
+            let segments = local.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
             self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
-            if segments.iter().map(|segment| segment.deltas.len()).sum::<usize>() >= BUSY.0 {
+            let is_busy =
+                segments.iter().map(|segment| segment.deltas.len()).sum::<usize>() >= BUSY.0;
+            if is_busy {
+                self.was_busy = Some(Instant::now());
+            }
+            if is_busy || may_wait {
                 let until = Instant::now() + BUSY.1;
                 self.gathers_until = Some(until);
                 settling.push(sleep_until(until).map(|()| Settled::Gathered).boxed());
@@ -284,10 +299,10 @@ impl Local {
         handle: &RangeHandle,
         origins: &[Origin],
         need: &OriginTimestamps,
-        bytes_max: usize,
+        up_to: impl Fn(NodeId) -> Timestamp,
     ) -> Vec<Segment> {
         let range = handle.id();
-        if need.highest() > latitude_types::Timestamp::ZERO {
+        if need.highest() > Timestamp::ZERO {
             // This node's own stream stands still while nothing is written here.
             self.lift();
         }
@@ -300,7 +315,8 @@ impl Local {
             true => Some(frontier.durable()),
             false => marks.of(range, origin),
         };
-        let segments = cursor.next(origins, span, overlay, marks, need, bytes_max);
+        let marks = |origin| Some(up_to(origin).min(marks(origin)?));
+        let segments = cursor.next(origins, span, overlay, marks, need, BYTES_MAX);
         if InjectedBug::OverlayDropped.is_on() {
             for segment in &segments {
                 let dropped = origins.iter().find(|origin| origin.node == segment.origin);

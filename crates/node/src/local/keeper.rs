@@ -10,25 +10,29 @@
 //! This node's own deltas are kept until every node that follows its stream holds them, or there are too many;
 //! those of others for a while, to be relayed. Of a range that has left this node nothing is kept.
 //!
-//! Only what was seen is dropped, row by row: a span would take along what is stored in it at the same time, by a range
-//! that lags behind. That leaves marks in the store that scans step over, so it is known of each range from where its
-//! rows begin, and no scan looks below.
+//! Rows are dropped as a span where every row in it is known (`runs`). The others are read and dropped one by one: a
+//! span would take along what a range that lags behind stores in it at the same time. Deletions leave marks that scans
+//! step over, so it is known of each range where its rows begin, and no scan looks below.
 //!
 //! A node that asks for a stream from below what is kept gets an error, and waits until its base has it by the log
 //! (pitfall B16). How far that goes is noted by range, because a range's log brings nothing of another's; after a
 //! restart nothing is kept that is folded, as far as this node says.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use latitude_probe::Mark;
+use latitude_range::Delta;
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::keys::NOWHERE;
+use super::runs::Runs;
 use super::{Local, State};
 use crate::shared::Shared;
 
@@ -58,9 +62,13 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// Where the rows of each origin in each range begin, of those that may have any.
+/// What is known of the rows of streams in the store.
 #[derive(Default)]
-pub(super) struct Kept(BTreeMap<(NodeId, RangeId), Rows>);
+pub(super) struct Kept {
+    /// Where the rows of each origin in each range begin, of those that may have any.
+    rows: BTreeMap<(NodeId, RangeId), Rows>,
+    runs: BTreeMap<NodeId, Runs>,
+}
 
 /// Rows of one origin in one range.
 #[derive(Default)]
@@ -92,16 +100,20 @@ struct Look {
 }
 
 impl Kept {
+    pub(super) fn runs(&mut self, origin: NodeId) -> &mut Runs {
+        self.runs.entry(origin).or_default()
+    }
+
     /// There may be rows from there on; below there are those only that are known.
     pub(super) fn expect(&mut self, origin: NodeId, range: RangeId, from: Timestamp) {
         let new = Rows { from, ..Rows::default() };
-        self.0.entry((origin, range)).or_insert(new);
+        self.rows.entry((origin, range)).or_insert(new);
     }
 
     /// Such a row can be read from now on.
     pub(super) fn stored(&mut self, origin: NodeId, range: RangeId, position: Timestamp) {
         self.expect(origin, range, position);
-        if let Some(rows) = self.0.get_mut(&(origin, range)) {
+        if let Some(rows) = self.rows.get_mut(&(origin, range)) {
             rows.from = position.min(rows.from);
             rows.stored = Some(rows.stored.map_or(position, |stored| position.min(stored)));
         }
@@ -110,38 +122,39 @@ impl Kept {
     /// A range has left this node, which may have given origin timestamps in it up to `last`.
     pub(super) fn leave(&mut self, own: NodeId, range: RangeId, last: Timestamp) {
         self.share(range, NOWHERE);
-        self.0.retain(|(_, of), _| *of != range);
-        if let Some(rows) = self.0.get_mut(&(own, NOWHERE)) {
+        self.rows.retain(|(_, of), _| *of != range);
+        if let Some(rows) = self.rows.get_mut(&(own, NOWHERE)) {
             rows.last = last;
         }
     }
 
     /// Rows of one range may be rows of another from now on.
     pub(super) fn share(&mut self, from: RangeId, to: RangeId) {
-        let mut next = self.0.keys().next().map(|(origin, _)| *origin);
+        self.runs.values_mut().for_each(Runs::forget);
+        let mut next = self.rows.keys().next().map(|(origin, _)| *origin);
         while let Some(origin) = next {
-            if let Some(rows) = self.0.get(&(origin, from)) {
+            if let Some(rows) = self.rows.get(&(origin, from)) {
                 self.stored(origin, to, rows.from);
             }
             let later = (Bound::Excluded((origin, NOWHERE)), Bound::Unbounded);
-            next = self.0.range(later).next().map(|((origin, _), _)| *origin);
+            next = self.rows.range(later).next().map(|((origin, _), _)| *origin);
         }
     }
 
     fn origins(&self) -> BTreeSet<NodeId> {
-        self.0.keys().map(|(origin, _)| *origin).collect()
+        self.rows.keys().map(|(origin, _)| *origin).collect()
     }
 
     fn ranges_of(&self, origin: NodeId) -> impl Iterator<Item = RangeId> {
         let ranges = (origin, RangeId(0))..=(origin, RangeId(u64::MAX));
-        self.0.range(ranges).map(|((_, range), _)| *range)
+        self.rows.range(ranges).map(|((_, range), _)| *range)
     }
 
     /// Begins a look at an origin's rows. `None`: there are none that may go.
     fn begin(&mut self, origin: NodeId, mut may_go: BTreeMap<RangeId, MayGo>) -> Option<Look> {
         let (mut from, mut to) = (None::<Timestamp>, Timestamp::ZERO);
         may_go.retain(|range, MayGo { up_to, .. }| {
-            let Some(rows) = self.0.get_mut(&(origin, *range)) else { return false };
+            let Some(rows) = self.rows.get_mut(&(origin, *range)) else { return false };
             rows.stored = None;
             if *up_to < rows.from {
                 return false;
@@ -156,11 +169,11 @@ impl Kept {
     /// Everything has gone that a look had to find.
     fn end(&mut self, Look { origin, may_go, .. }: &Look) {
         for (range, MayGo { up_to, left }) in may_go {
-            let Some(rows) = self.0.get_mut(&(*origin, *range)) else { continue };
+            let Some(rows) = self.rows.get_mut(&(*origin, *range)) else { continue };
             match rows.stored {
                 Some(missed) => rows.from = missed.min(up_to.next()),
                 None if *left && rows.last <= *up_to => {
-                    self.0.remove(&(*origin, *range));
+                    self.rows.remove(&(*origin, *range));
                 }
                 None => rows.from = up_to.next(),
             }
@@ -171,17 +184,52 @@ impl Kept {
 impl Local {
     /// Drops what may go of an origin's.
     async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
+        // In this order: the look must learn of a row that is stored later in a span that it skips.
         let Some(mut look) = self.begin_look(origin) else { return Ok(()) };
-        while self.drop_some(&mut look)? {
-            yield_now().await;
+        let dropped = self.drop_runs(origin).await?;
+        let end = look.to;
+        for span in dropped.into_iter().chain([end.next()..=end.next()]) {
+            // Up to the next span that is gone.
+            look.to = end.min(Timestamp(span.start().0 - 1));
+            while look.from <= look.to && self.drop_some(&mut look)? {
+                yield_now().await;
+            }
+            look.from = look.from.max(span.end().next());
         }
         self.state().kept.end(&look);
         Ok(())
     }
 
-    fn begin_look(&self, origin: NodeId) -> Option<Look> {
-        let now = self.inner.clock.hybrid().peek();
+    /// Drops the runs that may go, and returns their spans.
+    async fn drop_runs(&self, origin: NodeId) -> Result<Vec<RangeInclusive<Timestamp>>, String> {
+        let _storing = self.inner.storing.lock().await;
         let mut state = self.state();
+        let may_go = self.may_go(&state, origin);
+        let taken = state
+            .kept
+            .runs(origin)
+            .take(|range, last| may_go.get(&range).is_some_and(|may_go| last <= may_go.up_to));
+        for (range, last) in taken.last {
+            state.no_longer_keep(self.inner.node, origin, range, last);
+        }
+        drop(state);
+        let mut batch = Batch::new();
+        for span in &taken.spans {
+            Mark::RunDropped.hit();
+            let span = key::stream::span(origin, span.clone());
+            batch.delete_range(Column::Stream, span.start, span.end);
+        }
+        self.delete(origin, batch, taken.bytes).map(|()| taken.spans)
+    }
+
+    fn begin_look(&self, origin: NodeId) -> Option<Look> {
+        let mut state = self.state();
+        let may_go = self.may_go(&state, origin);
+        state.kept.begin(origin, may_go)
+    }
+
+    fn may_go(&self, state: &State, origin: NodeId) -> BTreeMap<RangeId, MayGo> {
+        let now = self.inner.clock.hybrid().peek();
         // What this node is still to write is above.
         let durable = state.frontier.durable();
         let (all, until) = match origin == self.inner.node {
@@ -197,8 +245,7 @@ impl Local {
             };
             Some((range, MayGo { up_to, left }))
         };
-        let may_go = state.kept.ranges_of(origin).filter_map(may_go).collect();
-        state.kept.begin(origin, may_go)
+        state.kept.ranges_of(origin).filter_map(may_go).collect()
     }
 
     /// Drops what may go of the next rows. `false`: there are no more.
@@ -210,30 +257,42 @@ impl Local {
         for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
             let (row_key, row) = row.map_err(|error| error.to_string())?;
             let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
-            let (keyspace, key) =
-                latitude_range::Delta::key_of(&row).map_err(|error| error.to_string())?;
+            let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
             (seen, *from) = (seen + 1, position.next());
             let mut state = self.state();
             let Some(range) = state.keeper_of(keyspace, key) else { continue };
             if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
                 // First: a stretch from below must not be read while rows go.
                 state.no_longer_keep(self.inner.node, *origin, range, position);
+                state.kept.runs(*origin).dropped(position, row.len());
                 bytes += row.len();
                 batch.delete(Column::Stream, row_key);
             }
         }
-        if bytes > 0 {
+        self.delete(*origin, batch, bytes).map(|()| seen == ROWS_MAX)
+    }
+
+    /// Writes the deletions of so many bytes of an origin's rows.
+    fn delete(&self, origin: NodeId, batch: Batch, bytes: usize) -> Result<(), String> {
+        if !batch.is_empty() {
             self.inner.engine.write(batch).map_err(|error| error.to_string())?;
         }
-        if *origin == self.inner.node {
+        if origin == self.inner.node {
             let mut state = self.state();
             state.own_bytes = state.own_bytes.saturating_sub(bytes);
         }
-        Ok(seen == ROWS_MAX && *from <= *to)
+        Ok(())
     }
 }
 
 impl State {
+    /// Adds the row of a delta to a batch that is about to be written.
+    pub(super) fn stage(&mut self, delta: &Delta, row: Bytes, batch: &mut Batch) {
+        let range = self.keeper_of(delta.keyspace, delta.key.as_bytes());
+        self.kept.runs(delta.origin).note(delta.position, range, row.len());
+        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
+    }
+
     /// Of this node's own writes in a range, some up to there may be in the log alone.
     pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
         let above = self.own_above.entry(range).or_default();
@@ -280,12 +339,12 @@ impl State {
 mod tests {
     use std::sync::Mutex;
 
-    use bytes::Bytes;
     use latitude_storage::key::Span;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
 
-    use super::super::testing::{HERE, keyspace, local, origins, row, rows};
+    use super::super::runs::ROWS;
+    use super::super::testing::{HERE, delta, keyspace, local, origins, row, rows};
     use super::*;
 
     const OTHER: NodeId = NodeId(2);
@@ -423,6 +482,74 @@ mod tests {
             assert_eq!(rows(&store, origin), [30, 60], "{origin}");
             assert_eq!(kept_above(A), Some(at(10)), "{origin}: as far as it has dropped");
         }
+    }
+
+    /// Stores rows as a running node does. `is_readable`: otherwise the keeper fails if it reads one.
+    fn stream(
+        local: &Local,
+        origin: NodeId,
+        range: RangeId,
+        positions: impl IntoIterator<Item = u64>,
+        is_readable: bool,
+    ) {
+        let (mut state, mut batch) = (local.state(), Batch::new());
+        for delta in positions.into_iter().map(|position| delta(origin, range, position)) {
+            let row = if is_readable { delta.encode() } else { "unreadable".into() };
+            state.own_bytes += if origin == HERE { row.len() } else { 0 };
+            state.stage(&delta, row, &mut batch);
+            state.kept.stored(origin, range, delta.position);
+        }
+        local.inner.engine.write(batch).unwrap();
+    }
+
+    const RUN: u64 = ROWS as u64;
+
+    #[tokio::test]
+    async fn folded_runs_are_dropped_without_being_read() {
+        for origin in [OTHER, HERE] {
+            let store = engine(&[]);
+            let local = local(&store);
+            open(&local, A, &[(origin, 0)]);
+            local.state().standing.share_with([]);
+            stream(&local, origin, A, 1..=2 * RUN, false);
+            stream(&local, origin, A, 2 * RUN + 1..=3 * RUN, true);
+            for folded in [2 * RUN, 3 * RUN - 1, 3 * RUN] {
+                local.folded(A, &origins(A, &[(origin, folded)]));
+                local.drop_folded(origin).await.unwrap();
+                assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=3 * RUN));
+                assert_eq!(local.state().kept_above(HERE, origin, A), Some(at(folded)));
+            }
+            assert_eq!(local.state().own_bytes, 0);
+        }
+    }
+
+    /// The row of B is there from before a restart, comes in its order, or comes late.
+    #[tokio::test]
+    async fn a_run_takes_along_no_unfolded_row_of_another_range() {
+        for arrival in ["before", "in order", "late"] {
+            let store = engine(if arrival == "before" { &[(OTHER, B, 9)] } else { &[] });
+            let local = local(&store);
+            open(&local, A, &[(OTHER, 4 * RUN)]);
+            open(&local, B, &[(OTHER, 0)]);
+            stream(&local, OTHER, A, 1..9, true);
+            stream(&local, OTHER, B, (arrival == "in order").then_some(9), true);
+            stream(&local, OTHER, A, 10..4 * RUN, true);
+            stream(&local, OTHER, B, (arrival == "late").then_some(9), true);
+            local.drop_folded(OTHER).await.unwrap();
+            assert_eq!(rows(&store, OTHER), [9], "{arrival}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_fold_of_the_parent_drops_no_run_of_the_child() {
+        let store = engine(&[]);
+        let local = local(&store);
+        open(&local, A, &[(OTHER, 0)]);
+        stream(&local, OTHER, A, 1..=RUN, true);
+        local.state().shrink(A, b"k");
+        local.folded(A, &origins(A, &[(OTHER, RUN)]));
+        local.drop_folded(OTHER).await.unwrap();
+        assert_eq!(rows(&store, OTHER).len(), ROWS);
     }
 
     /// A node restarts before all of a dropped keyspace has gone.

@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use latitude_gossip::{Spans, Told};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Delta;
 use latitude_rpc::pb::peer as pb;
-use latitude_storage::{Column, key};
+use latitude_storage::{Column, View, key};
 use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -129,6 +130,20 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
             unknown()
         }
     }
+}
+
+/// The rows of a stream in (`from`, `to`], with their origin timestamps.
+fn stored(
+    view: &dyn View,
+    origin: NodeId,
+    from: Timestamp,
+    to: Timestamp,
+) -> impl Iterator<Item = Result<(Timestamp, Bytes), String>> {
+    view.scan(Column::Stream, key::stream::span(origin, from.next()..=to).into()).map(|row| {
+        let (row_key, row) = row.map_err(|error| error.to_string())?;
+        let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
+        Ok((position, row))
+    })
 }
 
 fn unknown() -> pb::Stretch {
@@ -286,6 +301,7 @@ impl Local {
         if refused.is_empty() {
             subscriber.checked.store(state.own_changes, Ordering::Relaxed);
         }
+        let tail = (origin == self.inner.node).then(|| state.tail.between(from, to)).flatten();
         drop(state);
         if !refused.is_empty() {
             Mark::StreamRefused.hit();
@@ -295,10 +311,9 @@ impl Local {
             return Ok(stretch);
         }
         let mut bytes = 0;
-        let span = key::stream::span(origin, from.next()..=to);
-        for row in view.scan(Column::Stream, span.into()) {
-            let (row_key, row) = row.map_err(|error| error.to_string())?;
-            let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
+        let stored = tail.is_none().then(|| stored(&*view, origin, from, to));
+        for row in tail.into_iter().flatten().map(Ok).chain(stored.into_iter().flatten()) {
+            let (position, row) = row?;
             if bytes >= STRETCH_BYTES_MAX {
                 // Everything before this one is in.
                 stretch.to = position.0 - 1;

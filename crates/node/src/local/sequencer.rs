@@ -8,7 +8,7 @@ use futures::stream::FuturesOrdered;
 use latitude_clock::ClockError;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Op, Origin, OriginState, Refusal};
-use latitude_storage::{Batch, Column, key};
+use latitude_storage::Batch;
 use latitude_types::{
     CommitTimestamp, Dependencies, Error, Key, KeyspaceId, Level, OperationId, RangeId, Reason,
     Timestamp,
@@ -187,16 +187,8 @@ impl Local {
                     let queue = std::mem::take(&mut self.state().queue);
                     let Some(last) = queue.last() else { continue };
                     let up_to = last.delta.position;
-                    let mut batch = Batch::new();
-                    let mut answers = Vec::with_capacity(queue.len());
-                    let mut bytes = 0;
-                    for Queued { delta, answer } in queue {
-                        let row = delta.encode();
-                        bytes += row.len();
-                        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
-                        answers.push(answer);
-                    }
-                    self.state().own_bytes += bytes;
+                    let batch = self.rows_of(&queue);
+                    let answers = queue.into_iter().map(|queued| queued.answer).collect();
                     // Written in the order of the origin timestamps, before anything else is: so a sync covers a
                     // prefix.
                     self.inner.engine.write(batch).map_err(|error| error.to_string())?;
@@ -205,6 +197,18 @@ impl Local {
                 }
             }
         }
+    }
+
+    fn rows_of(&self, queue: &[Queued]) -> Batch {
+        let rows: Vec<_> =
+            queue.iter().map(|Queued { delta, .. }| (delta, delta.encode())).collect();
+        let (mut state, mut batch) = (self.state(), Batch::new());
+        for (delta, row) in rows {
+            state.own_bytes += row.len();
+            state.tail.push(delta.position, row.clone());
+            state.stage(delta, row, &mut batch);
+        }
+        batch
     }
 
     fn written(

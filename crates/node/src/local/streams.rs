@@ -20,7 +20,7 @@ use futures::stream::FuturesOrdered;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Delta, Origin};
 use latitude_rpc::pb::peer as pb;
-use latitude_storage::{Batch, Column, key};
+use latitude_storage::Batch;
 use latitude_types::{Dependencies, Epoch, Error, NodeId, RangeId, Reason, Timestamp};
 use rand::Rng;
 use tokio::time::{Instant, sleep};
@@ -307,6 +307,27 @@ impl Local {
         skipped
     }
 
+    /// Stores the rows of a stretch that are news, durably, and returns their deltas.
+    async fn store_wanted(
+        &self,
+        ranges: &BTreeSet<RangeId>,
+        from: Timestamp,
+        mut rows: Vec<(Arc<Delta>, &Bytes)>,
+    ) -> Result<Vec<Arc<Delta>>, Error> {
+        let (storing, mut batch) = (self.inner.storing.lock().await, Batch::new());
+        {
+            let mut state = self.state();
+            rows.retain(|(delta, _)| state.wants(ranges, from, delta));
+            rows.iter().for_each(|(delta, row)| state.stage(delta, Bytes::clone(row), &mut batch));
+        }
+        if !rows.is_empty() {
+            let durable = self.store(batch);
+            drop(storing);
+            durable.await?;
+        }
+        Ok(rows.into_iter().map(|(delta, _)| delta).collect())
+    }
+
     /// Takes in a stretch of another node's stream: stored and synced first, then held, then it counts. `false`
     /// if there is a gap before it.
     pub(super) async fn take_in(
@@ -318,8 +339,7 @@ impl Local {
     ) -> Result<bool, Error> {
         let (from, to) = (Timestamp(stretch.from), Timestamp(stretch.to));
         let damaged = |message: String| Error::new(Reason::Internal, message);
-        let mut batch = Batch::new();
-        let mut deltas = Vec::with_capacity(stretch.deltas.len());
+        let mut rows = Vec::with_capacity(stretch.deltas.len());
         for bytes in &stretch.deltas {
             let delta = Delta::decode(bytes).map_err(|error| damaged(error.to_string()))?;
             if delta.origin != origin || delta.position <= from || delta.position > to {
@@ -328,15 +348,9 @@ impl Local {
                     delta.origin
                 )));
             }
-            if self.state().wants(ranges, from, &delta) {
-                let row = key::stream::delta(origin, delta.position);
-                batch.put(Column::Stream, row, bytes.clone());
-                deltas.push(Arc::new(delta));
-            }
+            rows.push((Arc::new(delta), bytes));
         }
-        if !deltas.is_empty() {
-            self.store(batch).await?;
-        }
+        let deltas = self.store_wanted(ranges, from, rows).await?;
         let mut state = self.state();
         if via == origin && state.cut_off.contains(&origin) {
             // The leader has been told how much of it is held here.

@@ -1,0 +1,59 @@
+//! The last rows of this node's own stream, so that subscribers that keep up are served without a read of the store.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use latitude_types::Timestamp;
+
+const BYTES_MAX: usize = 1 << 20;
+
+/// Every row of the stream from some origin timestamp on.
+#[derive(Default)]
+pub(super) struct Tail {
+    rows: VecDeque<(Timestamp, Bytes)>,
+    bytes: usize,
+}
+
+impl Tail {
+    /// Adds the next row of the stream.
+    pub(super) fn push(&mut self, position: Timestamp, row: Bytes) {
+        self.bytes += row.len();
+        self.rows.push_back((position, row));
+        while let Some((_, old)) = self.rows.pop_front_if(|_| self.bytes > BYTES_MAX) {
+            self.bytes -= old.len();
+        }
+    }
+
+    /// The rows in (`from`, `to`]. `None`: some may be only in the store.
+    pub(super) fn between(
+        &self,
+        from: Timestamp,
+        to: Timestamp,
+    ) -> Option<Vec<(Timestamp, Bytes)>> {
+        let first = self.rows.partition_point(|(position, _)| *position <= from);
+        let rows = self.rows.range(first..).take_while(|(position, _)| *position <= to);
+        (first > 0).then(|| rows.cloned().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_answers_only_where_it_has_every_row() {
+        let mut tail = Tail::default();
+        let between = |tail: &Tail, from, to| {
+            let rows = tail.between(Timestamp(from), Timestamp(to))?;
+            Some(rows.iter().map(|(position, _)| position.0).collect::<Vec<_>>())
+        };
+        for position in [10, 20, 30, 40, 50] {
+            tail.push(Timestamp(position), vec![0; BYTES_MAX / 4].into());
+        }
+        assert_eq!(between(&tail, 5, 50), None);
+        assert_eq!(between(&tail, 20, 40), Some(vec![30, 40]));
+        assert_eq!(between(&tail, 50, 55), Some(vec![]));
+        tail.push(Timestamp(60), vec![0; BYTES_MAX + 1].into());
+        assert_eq!(between(&tail, 50, 60), None);
+    }
+}

@@ -1,0 +1,201 @@
+//! An entry that names deltas instead of carrying them, for a follower that has them from their origins' streams.
+//!
+//! ```text
+//!   entry:  header, segment n1 (16, 20]  δ17 δ18 δ19   δ20, operations
+//!   named:  header, segment n1 (16, 20]  "n1 (16, 19]"  δ20, operations      + length and hash of the entry
+//! ```
+//!
+//! This form exists only in messages. The follower restores the entry, byte for byte, before Raft sees it. So every log
+//! has whole entries, and the base stays a function of the log alone (INV-9).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use latitude_types::{KeySpan, NodeId, Timestamp};
+use postcard::take_from_bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::{Carried, Delta, Entry};
+
+/// A longer entry is not named. This bounds the memory that a message can make its receiver take.
+const LEN_MAX: usize = 4 << 20;
+
+/// An encoded entry without some of its deltas.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NamedEntry {
+    pieces: Vec<Piece>,
+    len: usize,
+    hash: u128,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Piece {
+    Bytes(Bytes),
+    /// The range's deltas of this origin in (`from`, `to`].
+    Deltas {
+        origin: NodeId,
+        from: Timestamp,
+        to: Timestamp,
+    },
+}
+
+/// The fields of a [`Segment`](crate::Segment) before its deltas, and their number.
+type SegmentHead = (NodeId, Timestamp, Timestamp, KeySpan, usize);
+
+/// [`Carried::Whole`] without a copy.
+#[derive(Deserialize)]
+enum Borrowed<'a> {
+    Whole(&'a [u8]),
+}
+
+impl NamedEntry {
+    /// Leaves out the deltas of each origin up to the origin timestamp that `held` returns. `None`: there are none.
+    pub fn of(entry: &Bytes, held: impl Fn(NodeId) -> Timestamp) -> Option<Self> {
+        let body = Entry::body_of_write(entry).filter(|_| entry.len() <= LEN_MAX)?;
+        let (segments, mut rest) = take_from_bytes::<usize>(body).ok()?;
+        let offset = |rest: &[u8]| entry.len() - rest.len();
+        let (mut pieces, mut done) = (Vec::new(), 0);
+        for _ in 0..segments {
+            let ((origin, from, _, _, deltas), first) =
+                take_from_bytes::<SegmentHead>(rest).ok()?;
+            let (held, mut last) = (held(origin), None);
+            rest = first;
+            for _ in 0..deltas {
+                let (Borrowed::Whole(delta), next) = take_from_bytes(rest).ok()?;
+                let position = Delta::position_of(delta)?;
+                if position <= held {
+                    last = Some((position, offset(next)));
+                }
+                rest = next;
+            }
+            if let Some((to, end)) = last {
+                pieces.extend([
+                    Piece::Bytes(entry.slice(done..offset(first))),
+                    Piece::Deltas { origin, from, to },
+                ]);
+                done = end;
+            }
+        }
+        (done > 0).then(|| {
+            pieces.push(Piece::Bytes(entry.slice(done..)));
+            Self { pieces, len: entry.len(), hash: xxh3_128(entry) }
+        })
+    }
+
+    /// The whole entry. `held` returns the range's deltas of an origin in (`from`, `to`]. `None`: they are not those
+    /// that were left out.
+    pub fn restore(
+        &self,
+        held: impl Fn(NodeId, Timestamp, Timestamp) -> Vec<Arc<Delta>>,
+    ) -> Option<Bytes> {
+        let len = Some(self.len).filter(|len| *len <= LEN_MAX)?;
+        let mut entry = Vec::with_capacity(len);
+        for piece in &self.pieces {
+            match piece {
+                Piece::Bytes(bytes) => entry.extend_from_slice(bytes),
+                Piece::Deltas { origin, from, to } => {
+                    for delta in held(*origin, *from, *to) {
+                        let carried = Carried::Whole(delta.encode());
+                        entry = postcard::to_io(&carried, entry)
+                            .ok()
+                            .filter(|entry| entry.len() <= len)?;
+                    }
+                }
+            }
+        }
+        (xxh3_128(&entry) == self.hash).then(|| entry.into())
+    }
+
+    /// The number of bytes that it leaves out.
+    pub fn saved(&self) -> usize {
+        self.pieces.iter().fold(self.len, |saved, piece| match piece {
+            Piece::Bytes(bytes) => saved.saturating_sub(bytes.len()),
+            Piece::Deltas { .. } => saved,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_crdt::Op;
+    use latitude_fuzz::fuzz;
+
+    use super::*;
+    use crate::fuzz::{delta, entry, operation};
+    use crate::{Body, Segment, Write};
+
+    /// Origins 1 and 2 have one at 21, 22 and 23 ms.
+    fn deltas() -> Vec<Delta> {
+        let of = |origin, at| Delta {
+            origin: NodeId(origin),
+            ..delta(at, Op::Put { value: vec![at as u8; 200].into() })
+        };
+        (1..=2).flat_map(|origin| (1..=3).map(move |at| of(origin, at))).collect()
+    }
+
+    fn whole() -> Bytes {
+        let segment = |deltas: &[Delta]| Segment {
+            origin: deltas[0].origin,
+            from: Timestamp::from_ms(20),
+            to: Timestamp::from_ms(30),
+            span: KeySpan::all(),
+            deltas: deltas.iter().map(|delta| Carried::Whole(delta.encode())).collect(),
+        };
+        let segments = deltas().chunks(3).map(segment).collect();
+        entry(40, Body::Write(Write { segments, operations: vec![operation(1, Op::Delete)] }))
+            .encode()
+    }
+
+    fn name(held: [u64; 2]) -> Option<NamedEntry> {
+        NamedEntry::of(&whole(), |origin| Timestamp::from_ms(20 + held[origin.0 as usize - 1]))
+    }
+
+    fn restore(named: &NamedEntry, held: &[Delta]) -> Option<Bytes> {
+        named.restore(|origin, from, to| {
+            let is_asked = |delta: &&Delta| {
+                delta.origin == origin && from < delta.position && delta.position <= to
+            };
+            held.iter().filter(is_asked).cloned().map(Arc::new).collect()
+        })
+    }
+
+    #[test]
+    fn any_prefixes_of_the_segments_are_left_out_and_restored() {
+        assert_eq!(name([0, 0]), None);
+        for held in (1..16).map(|both| [both / 4, both % 4]) {
+            let named = name(held).unwrap();
+            assert_eq!(named.saved() / deltas()[0].encode().len(), (held[0] + held[1]) as usize);
+            assert_eq!(restore(&named, &deltas()), Some(whole()));
+        }
+    }
+
+    #[test]
+    fn a_delta_that_is_missing_or_another_is_noticed() {
+        let named = name([3, 3]).unwrap();
+        for at in 0..deltas().len() {
+            let mut held = deltas();
+            held[at].op = Op::Put { value: vec![9; 200].into() };
+            assert_eq!(restore(&named, &held), None);
+            held.remove(at);
+            assert_eq!(restore(&named, &held), None);
+        }
+    }
+
+    #[test]
+    fn the_layout_never_changes() {
+        let deltas = Piece::Deltas { origin: NodeId(3), from: Timestamp(4), to: Timestamp(5) };
+        let named = NamedEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
+        assert_eq!(postcard::to_stdvec(&named).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
+    }
+
+    #[test]
+    fn a_damaged_message_restores_the_entry_or_nothing() {
+        let (whole, deltas) = (whole(), deltas());
+        fuzz([postcard::to_stdvec(&name([2, 3]).unwrap()).unwrap()], |bytes| {
+            let Ok(named) = postcard::from_bytes(bytes) else { return false };
+            assert!(restore(&named, &deltas).is_none_or(|restored| restored == whole));
+            true
+        });
+    }
+}

@@ -1,0 +1,74 @@
+//! Folding by name. This program has one test, because marks are counted for the whole process.
+
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
+mod common;
+
+use std::time::Duration;
+
+use common::run_near;
+use futures::future::try_join_all;
+use latitude_client::{Level, wire};
+use latitude_probe::Mark;
+use latitude_sim::cluster::Crash;
+use latitude_sim::{Cluster, Layout};
+
+const KEYSPACE: &str = "busy";
+const WRITES: u64 = 400;
+
+/// Makes causal writes at a node, one each millisecond.
+fn write(cluster: &mut Cluster, node: u32, prefix: &'static str) {
+    run_near(cluster, node, move |host| async move {
+        let near = &host.client.without_session().keyspace(KEYSPACE).with_level(Level::Causal);
+        near.get("route").await?;
+        let put = |at| async move {
+            tokio::time::sleep(Duration::from_millis(at)).await;
+            near.put(format!("{prefix}{at}"), "value").await
+        };
+        Ok(try_join_all((0..WRITES).map(put)).await.map(drop)?)
+    });
+}
+
+#[test]
+fn folds_name_what_followers_hold_and_carry_what_they_lack() {
+    let mut cluster = Cluster::new(Layout::three_regions(91));
+    cluster.init().unwrap();
+    let leader = run_near(&mut cluster, 1, |host| async move {
+        let request = wire::CreateKeyspaceRequest { name: KEYSPACE.into(), ..Default::default() };
+        host.client.admin().create_keyspace(request).await?;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        Ok(host.client.admin().ranges(KEYSPACE).await?[0].leader)
+    });
+    let (origin, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+
+    // One fold in 20 ms to each of two followers. Neither is the origin, so the folds have waited for the stream.
+    write(&mut cluster, leader, "a");
+    cluster.run_for(Duration::from_secs(1)).unwrap();
+    let restored = Mark::FoldRestored.count();
+    assert!((WRITES / 20..WRITES / 8).contains(&restored), "{restored}");
+    assert_eq!(Mark::FoldRefused.count(), 0);
+
+    cluster.partition(origin, follower);
+    write(&mut cluster, origin, "b");
+    cluster.run_for(Duration::from_millis(300)).unwrap();
+    let refused = Mark::FoldRefused.count();
+    assert!((1..=4).contains(&refused), "{refused}: only the folds that were under way");
+
+    // The follower is needed for a quorum now, and only the log has brought it the deltas.
+    cluster.crash(origin, Crash::Killed);
+    run_near(&mut cluster, leader, |host| async move {
+        let strict = &host.client.keyspace(KEYSPACE).with_level(Level::Strict);
+        strict.put("after", "value").await?;
+        let keys = (0..WRITES).flat_map(|at| [format!("a{at}"), format!("b{at}")]);
+        let found = try_join_all(keys.map(|key| async move { strict.get(key).await })).await?;
+        assert!(found.iter().all(|got| got.value.is_some()));
+        Ok(())
+    });
+
+    cluster.heal();
+    cluster.restart(origin);
+    cluster.run_for(Duration::from_secs(20)).unwrap();
+    assert!(cluster.replicas_differ().is_none());
+    assert!(Mark::RunDropped.count() > 0);
+    assert_eq!(cluster.stream_rows(follower, leader), Some([].into()));
+}
