@@ -137,6 +137,18 @@ impl Subject {
         }
     }
 
+    /// Lets instrumented nodes exit by themselves: one that is killed writes no profile.
+    ///
+    /// # Errors
+    /// If a node does not exit.
+    pub(crate) async fn stop_if_profiled(&self) -> Result<()> {
+        let cluster = self.cluster().filter(|_| std::env::var_os("LLVM_PROFILE_FILE").is_some());
+        for node in cluster.iter().flat_map(|cluster| cluster.nodes()) {
+            node.terminate(Duration::from_secs(60)).await?;
+        }
+        Ok(())
+    }
+
     /// The peer, unless this is a cluster of Latitude.
     pub(crate) fn peer(&self) -> Option<&Running> {
         match &self.own.as_ref()?.nodes {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use latitude_client::{Level, ReceiptDetail, Role};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngExt, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -28,26 +28,22 @@ const PRELOADERS: u64 = 64;
 /// How they write.
 const LOADING: Manner =
     Manner { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
-/// Values are slices of this many random bytes.
-const VALUE_POOL: usize = 1 << 20;
 
-/// Values to write: random bytes, which do not compress.
+/// Values to write: new random bytes each time. They do not compress, and the journal finds no part of one in another.
 #[derive(Debug)]
 pub(crate) struct Values {
-    pool: Bytes,
     size: usize,
 }
 
 impl Values {
-    pub(crate) fn new(size: usize, rng: &mut SmallRng) -> Self {
-        let mut pool = vec![0; VALUE_POOL + size];
-        rng.fill_bytes(&mut pool);
-        Self { pool: pool.into(), size }
+    pub(crate) fn new(size: usize) -> Self {
+        Self { size }
     }
 
     pub(crate) fn next(&self, rng: &mut SmallRng) -> Bytes {
-        let at = rng.random_range(0..VALUE_POOL);
-        self.pool.slice(at..at + self.size)
+        let mut value = vec![0; self.size];
+        rng.fill_bytes(&mut value);
+        value.into()
     }
 }
 
@@ -145,11 +141,12 @@ async fn ask(
     loop {
         let step = workload.step(&mut rng);
         let key = common.keys.get(chooser.next(&mut rng));
+        let value = if step == Step::Get { Bytes::new() } else { common.values.next(&mut rng) };
         let started = Instant::now();
         if started >= end {
             return tally;
         }
-        let result = service.take(step, key, common.values.next(&mut rng)).await;
+        let result = service.take(step, key, value).await;
         let now = Instant::now();
         let counts = started >= begin;
         match result {
@@ -210,11 +207,11 @@ mod tests {
     #[test]
     fn values_have_their_size_and_differ() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let values = Values::new(1000, &mut rng);
+        let values = Values::new(1000);
         let (first, second) = (values.next(&mut rng), values.next(&mut rng));
         assert_eq!((first.len(), second.len()), (1000, 1000));
         assert_ne!(first, second);
-        assert!(Values::new(0, &mut rng).next(&mut rng).is_empty());
+        assert!(Values::new(0).next(&mut rng).is_empty());
     }
 
     #[test]

@@ -7,8 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use latitude_client::wire::CreateKeyspaceRequest;
 use latitude_client::{Builder, Reason};
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
 
 use crate::cluster::{Subject, Wiring};
 use crate::idle;
@@ -148,11 +146,9 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
     if let (Some(peer), true) = (peer, load.workloads.contains(&Workload::Mixed)) {
         bail!("--workload mixed is not for {}: take put, get, a or b", peer.label);
     }
-    let mut rng = SmallRng::seed_from_u64(load.seed);
-    let common = Arc::new(Common {
-        keys: Keys::new(load.keys),
-        values: Values::new(load.value_size, &mut rng),
-    });
+
+    let common =
+        Arc::new(Common { keys: Keys::new(load.keys), values: Values::new(load.value_size) });
     let mut sides = Vec::new();
     for subject in subjects {
         let services = connect(&subject, load).await?;
@@ -186,6 +182,9 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
                 }
             }
         }
+    }
+    for side in &sides {
+        side.subject.stop_if_profiled().await?;
     }
     Ok(rounds)
 }

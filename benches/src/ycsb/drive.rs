@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn shared(begin: Instant, left: u64, lanes: Vec<Arc<Lane>>) -> Arc<Shared> {
-        let records = Records::new(10, &mut SmallRng::seed_from_u64(1));
+        let records = Records::new(10);
         Arc::new(Shared {
             mix: Core::A.mix(),
             levels: Level::Causal.into(),

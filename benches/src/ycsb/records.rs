@@ -32,10 +32,10 @@ struct Inserts {
 }
 
 impl Records {
-    /// `count` records, whose contents come from `rng`.
-    pub(crate) fn new(count: u64, rng: &mut SmallRng) -> Self {
+    /// `count` records.
+    pub(crate) fn new(count: u64) -> Self {
         let inserts = Inserts { next: count, ahead: BTreeSet::new() };
-        let values = Values::new(FIELDS * FIELD_BYTES, rng);
+        let values = Values::new(FIELDS * FIELD_BYTES);
         Self { values, present: AtomicU64::new(count), inserts: Mutex::new(inserts) }
     }
 
@@ -76,13 +76,12 @@ pub(crate) fn key_of(record: u64) -> [u8; KEY_LEN] {
 
 #[cfg(test)]
 mod tests {
-    use rand::SeedableRng;
 
     use super::*;
 
     #[test]
     fn a_record_can_be_read_once_all_before_it_are_written() {
-        let records = Records::new(5, &mut SmallRng::seed_from_u64(1));
+        let records = Records::new(5);
         let inserted: Vec<u64> = (0..3).map(|_| records.begin_insert()).collect();
         assert_eq!(inserted, [5, 6, 7]);
         let counts = [6, 5, 7].map(|record| {

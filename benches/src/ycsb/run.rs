@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use latitude_client::{Client, Keyspace};
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
 use tokio::time::{Instant, interval_at};
 
 use super::core::Core;
@@ -108,8 +106,7 @@ pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report>
     let regions = regions(options, &subject)?;
     let places = places(options, &subject, &regions, say).await?;
 
-    let mut rng = SmallRng::seed_from_u64(options.seed);
-    let records = Arc::new(Records::new(options.records, &mut rng));
+    let records = Arc::new(Records::new(options.records));
     if options.phases != Phases::Run {
         load_all(options, &places, &records, say).await?;
     }

@@ -16,6 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::cargo::{output, root};
+use crate::pgo;
 use crate::run::build_with;
 
 const FLOORS: &str = "benches/floors.toml";
@@ -95,7 +96,7 @@ fn on_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&dirs).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-/// A figure of Latitude divided by the peer's, or the reverse for CPU time: above 1 Latitude is better.
+/// A figure of Latitude divided by the peer's, or the reverse for times: above 1 Latitude is better.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Ratio {
     median: f64,
@@ -122,13 +123,15 @@ struct Outcome {
     server_us: [f64; 2],
     throughput: Ratio,
     cpu: Ratio,
+    /// Of the median latencies.
+    p50: Ratio,
 }
 
 impl Outcome {
     /// Reads the output of `latitude bench`.
     fn parse(lines: &str, peer: &str) -> Result<Self> {
         // By round: Latitude, then the peer.
-        let mut rounds: BTreeMap<u64, [Option<[f64; 2]>; 2]> = BTreeMap::new();
+        let mut rounds: BTreeMap<u64, [Option<[f64; 3]>; 2]> = BTreeMap::new();
         for line in lines.lines() {
             let line: Value = serde_json::from_str(line).context("output of latitude bench")?;
             if line["kind"] != "round" {
@@ -137,16 +140,22 @@ impl Outcome {
             let errors = line["errors"].as_object().is_some_and(|errors| !errors.is_empty());
             ensure!(!errors, "operations failed, so nothing can be compared: {}", line["errors"]);
             let figure = |name: &str| {
-                let figure = line[name].as_f64().filter(|figure| *figure > 0.0);
+                let figure = line
+                    .pointer(&format!("/{name}"))
+                    .and_then(Value::as_f64)
+                    .filter(|figure| *figure > 0.0);
                 figure.with_context(|| format!("a round has no {name}"))
             };
-            let figures =
-                [figure("operations_per_second")?, figure("server_cpu_us_per_operation")?];
+            let figures = [
+                figure("operations_per_second")?,
+                figure("server_cpu_us_per_operation")?,
+                figure("latency_us/p50")?,
+            ];
             let side = usize::from(line["binary"] == peer);
             rounds.entry(line["round"].as_u64().unwrap_or_default()).or_default()[side] =
                 Some(figures);
         }
-        let pairs: Vec<[[f64; 2]; 2]> =
+        let pairs: Vec<[[f64; 3]; 2]> =
             rounds.into_values().filter_map(|[ours, theirs]| Some([ours?, theirs?])).collect();
         let median = |side: usize, figure: usize| {
             Ratio::of(pairs.iter().map(|pair| pair[side][figure]).collect())
@@ -154,13 +163,16 @@ impl Outcome {
         };
         let both = |figure| Some([median(0, figure)?, median(1, figure)?]);
         let throughput = pairs.iter().map(|[ours, theirs]| ours[0] / theirs[0]).collect();
-        let cpu = pairs.iter().map(|[ours, theirs]| theirs[1] / ours[1]).collect();
+        let time = |figure: usize| {
+            Ratio::of(pairs.iter().map(|[ours, theirs]| theirs[figure] / ours[figure]).collect())
+        };
         let outcome = || {
             Some(Self {
                 per_second: both(0)?,
                 server_us: both(1)?,
                 throughput: Ratio::of(throughput)?,
-                cpu: Ratio::of(cpu)?,
+                cpu: time(1)?,
+                p50: time(2)?,
             })
         };
         outcome().context("latitude bench has measured no round of both")
@@ -172,6 +184,7 @@ impl Outcome {
 struct Floor {
     throughput: f64,
     cpu: f64,
+    p50: f64,
     goal: f64,
 }
 
@@ -189,8 +202,9 @@ fn floors(text: &str) -> Result<BTreeMap<String, Floor>> {
             match key.trim() {
                 "throughput" => floor.throughput = value,
                 "cpu" => floor.cpu = value,
+                "p50" => floor.p50 = value,
                 "goal" => floor.goal = value,
-                key => bail!("`{key}` is none of throughput, cpu and goal"),
+                key => bail!("`{key}` is none of throughput, cpu, p50 and goal"),
             }
         }
     }
@@ -217,8 +231,7 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     );
     let latitude = match &args.latitude {
         Some(latitude) => latitude.clone(),
-        None => build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?
-            .join("latitude"),
+        None => fastest()?,
     };
     let (mut table, mut low) = (vec![header()], Vec::new());
     for contest in &CONTESTS {
@@ -226,9 +239,11 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
         println!("{}: Latitude and {}", contest.name, contest.peer);
         let outcome = run(contest, &latitude, peer, &args)?;
         let floor = floors.get(contest.name).copied().unwrap_or_default();
-        for (what, ratio, floor) in
-            [("throughput", outcome.throughput, floor.throughput), ("cpu", outcome.cpu, floor.cpu)]
-        {
+        for (what, ratio, floor) in [
+            ("throughput", outcome.throughput, floor.throughput),
+            ("cpu", outcome.cpu, floor.cpu),
+            ("p50", outcome.p50, floor.p50),
+        ] {
             if ratio.median < floor {
                 low.push(format!("{} {what}: {:.2} is below {floor}", contest.name, ratio.median));
             }
@@ -241,6 +256,13 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     }
     ensure!(!args.check || low.is_empty(), "below the floors: {}", low.join("; "));
     Ok(())
+}
+
+/// Builds the fastest program that this machine can.
+fn fastest() -> Result<PathBuf> {
+    let Err(missing) = pgo::profdata() else { return pgo::build() };
+    println!("{missing}. This build is not guided by a profile, so it may miss the floors.");
+    Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }
 
 fn run(contest: &Contest, latitude: &Path, peer: &Path, args: &Arguments) -> Result<Outcome> {
@@ -263,15 +285,25 @@ fn run(contest: &Contest, latitude: &Path, peer: &Path, args: &Arguments) -> Res
 
 fn header() -> String {
     format!(
-        "{:<12}{:>12}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}",
-        "", "LATITUDE/s", "PEER/s", "RATIO", "FLOOR", "GOAL", "SERVER us/op", "RATIO", "FLOOR"
+        "{:<12}{:>12}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}{:>20}{:>8}",
+        "",
+        "LATITUDE/s",
+        "PEER/s",
+        "RATIO",
+        "FLOOR",
+        "GOAL",
+        "SERVER us/op",
+        "RATIO",
+        "FLOOR",
+        "P50 RATIO",
+        "FLOOR"
     )
 }
 
 fn row(contest: &Contest, outcome: &Outcome, floor: Floor) -> String {
     let ([ours, theirs], [our_cpu, their_cpu]) = (outcome.per_second, outcome.server_us);
     format!(
-        "{:<12}{ours:>12.0}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}",
+        "{:<12}{ours:>12.0}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}{:>20}{:>8}",
         contest.name,
         format!("{} {theirs:.0}", contest.peer),
         outcome.throughput.shown(),
@@ -279,7 +311,9 @@ fn row(contest: &Contest, outcome: &Outcome, floor: Floor) -> String {
         floor.goal,
         format!("{our_cpu:.0} : {their_cpu:.0}"),
         outcome.cpu.shown(),
-        floor.cpu
+        floor.cpu,
+        outcome.p50.shown(),
+        floor.p50
     )
 }
 
@@ -304,7 +338,7 @@ mod tests {
     fn ratios_are_those_of_the_same_round() {
         let round = |binary: &str, round: u32, rate: f64, cpu: f64| {
             format!(
-                r#"{{"kind":"round","binary":"{binary}","round":{round},"errors":{{}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
+                r#"{{"kind":"round","binary":"{binary}","round":{round},"errors":{{}},"latency_us":{{"p50":{rate}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
             )
         };
         let lines = [
@@ -317,6 +351,7 @@ mod tests {
         let outcome = Outcome::parse(&lines.join("\n"), "etcd").unwrap();
         assert_eq!(outcome.throughput, Ratio { median: 4.0, least: 2.0, most: 4.0 });
         assert_eq!(outcome.cpu, Ratio { median: 3.0, least: 1.0, most: 3.0 });
+        assert_eq!(outcome.p50, Ratio { median: 0.5, least: 0.25, most: 0.5 });
         Outcome::parse(&lines[0], "etcd").unwrap_err();
         Outcome::parse(&lines[0].replace("{}", r#"{"NO_QUORUM":1}"#), "etcd").unwrap_err();
     }

@@ -18,6 +18,7 @@ mod compare;
 mod fuzz;
 mod graph;
 mod packages;
+mod pgo;
 mod planted;
 mod programs;
 mod run;
@@ -53,6 +54,8 @@ cargo xtask <verb>
   demo [args]   Builds the database and the demo in release and runs the demo; `demo --help`
                 shows its arguments.
   bench [args]  Builds the database in release and runs `latitude bench` with the arguments.
+  pgo           Builds the fastest program, target/pgo/latitude: the profile `production`, guided by
+                a profile of the benchmark. Needs `rustup component add llvm-tools`.
   compare       Runs the same load on the database and on etcd and Redis, if they are installed, and
                 prints ratios. `--check` fails if one is below benches/floors.toml.
 
@@ -98,6 +101,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
         "graph" => graph::print(),
         "demo" => run::demo(&args),
         "bench" => run::bench(&args),
+        "pgo" => pgo::build().map(drop),
         "compare" => compare::compare(&args),
         "jepsen" => run::jepsen(&args),
         "sim" => sim::sim(&args),
