@@ -20,6 +20,7 @@ use latitude_directory::{
     key as directory_key,
 };
 use latitude_range::{Reader, ScanRequest, Value, ValueType};
+use latitude_rpc::error_from_status;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{
@@ -37,8 +38,10 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// While the nodes that have the meta range have not answered for so long, all others are asked as well.
 const UNANSWERED: Duration = Duration::from_secs(3);
-/// A question about a keyspace that is not known here waits at most this long for each of two steps.
+/// A question about a keyspace that is not known here waits, in each of two steps, at most this long ...
 const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
+/// ... and so many heartbeat intervals, of two round trips each: for a connection, the question, and the leader's round.
+const REFRESH_HEARTBEATS: u32 = 2;
 /// After so long without an answer the next one is asked as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(150);
 
@@ -288,29 +291,47 @@ fn answer_by_hearsay(
 
 /// Waits, for a moment, until the catalog is not older than this call. Whether it is not.
 ///
-/// Any replica of the meta range can tell, its own among them: each is asked a little after the one before, so that
-/// one that is silent keeps from nothing.
+/// Only the leader of the meta range can tell. The replica that is thought to lead is asked first, and each other one a
+/// little after the one before, so that a silent one keeps from nothing.
 pub(crate) async fn refresh(shared: &Shared) -> bool {
-    let own = async {
-        let meta = shared.range(RangeId::META)?;
-        meta.strict_read_barrier(CommitTimestamp::ZERO).await.ok()?;
-        Some(meta.group.applied_position().0.index)
-    };
-    let places = u32::from(shared.range(RangeId::META).is_some())..;
-    let others = others_with_meta(shared).into_iter().zip(places).map(|(node, place)| async move {
-        sleep(HEDGE_AFTER * place).await;
-        let request = pb::DirectoryRequest { version: u64::MAX, strict: true };
-        let mut client = shared.peers().client(node).ok()?;
-        Some(client.directory(request).await.ok()?.into_inner().version)
+    let meta = shared.range(RangeId::META);
+    let own = meta.as_ref().map(|meta| meta.group.replica().node);
+    let leader = meta.and_then(|meta| meta.group.leadership().leader).map(|leader| leader.node);
+    let mut holders: Vec<_> = own.into_iter().chain(others_with_meta(shared)).collect();
+    holders.sort_by_key(|node| Some(*node) != leader);
+    let asked = holders.into_iter().zip(0..).map(|(node, place)| async move {
+        if place > 0 {
+            sleep(HEDGE_AFTER * place).await;
+        }
+        loop {
+            match proved_version(shared, node).await {
+                // The leadership may be on its way to this node.
+                Err(Reason::NotLeader | Reason::NoLeader) => sleep(HEDGE_AFTER).await,
+                proved => return proved.ok(),
+            }
+        }
     });
-    let mut asked = FuturesUnordered::new();
-    asked.push(own.boxed());
-    asked.extend(others.map(FutureExt::boxed));
+    let asked: FuturesUnordered<_> = asked.map(FutureExt::boxed).collect();
     let newest = async { pin!(asked.filter_map(ready)).next().await };
-    let Ok(Some(version)) = timeout(REFRESH_PATIENCE, newest).await else { return false };
+    let patience =
+        REFRESH_PATIENCE + REFRESH_HEARTBEATS * shared.config.settings.heartbeat_interval;
+    let Ok(Some(version)) = timeout(patience, newest).await else { return false };
     let reached =
         shared.catalog.wait_for(|directory| (directory.version() >= version).then_some(()));
-    timeout(REFRESH_PATIENCE, reached).await.is_ok()
+    timeout(patience, reached).await.is_ok()
+}
+
+/// The version of the directory after a strict read at a node.
+async fn proved_version(shared: &Shared, node: NodeId) -> Result<u64, Reason> {
+    let request = pb::DirectoryRequest { version: u64::MAX, strict: true };
+    let reply = if shared.node().is_ok_and(|own| own == node) {
+        answer(shared, &request).await
+    } else {
+        let mut client = shared.peers().client(node).map_err(|_| Reason::Unreachable)?;
+        let reply = client.directory(request).await;
+        reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
+    };
+    reply.map(|reply| reply.version).map_err(|error| error.reason)
 }
 
 /// The other nodes that have a replica of the meta range, as far as is known.

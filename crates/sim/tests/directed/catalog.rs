@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use futures::future::try_join_all;
 use latitude_client::{Level, wire};
+use latitude_consistency::Token;
 use latitude_rpc::ToWire;
 use latitude_sim::cluster::Crash;
-use latitude_sim::{Cluster, Layout};
+use latitude_sim::{ClientHost, Cluster, Layout};
+use latitude_types::{NodeId, RangeId, Reason};
+use tokio::time::sleep;
 
 const WITHIN: Duration = Duration::from_secs(60);
 /// Less than such a node waits before it gives up, and more than it takes to ask the next one.
@@ -74,4 +78,56 @@ fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_hear
     }
     cluster.run_for(Duration::from_secs(10)).unwrap();
     each_is_known_at_once(&mut cluster);
+}
+
+/// Sends a node a token that names no node of the cluster. Only the newest directory proves that.
+async fn a_made_up_node_is_refused(host: &ClientHost, at: u32) -> anyhow::Result<()> {
+    let get = wire::Get { key: b"k".to_vec().into() };
+    let command = wire::Command {
+        level: Level::Sequential.to_wire(),
+        timeout_ms: 5_000,
+        operation: Some(wire::command::Operation::Get(get)),
+        ..wire::Command::default()
+    };
+    let mut token = Token::decode(&host.send(at, command.clone()).await?.token)?;
+    token.meet_own_write(NodeId(9), token.clock());
+    let command = wire::Command { token: token.encode().into(), ..command };
+    let error = host.send(at, command).await.err().context("the token was accepted")?;
+    ensure!(error.reason == Reason::TokenInvalid, "{error:?}");
+    Ok(())
+}
+
+#[test]
+fn the_newest_directory_is_learnt_from_a_far_leader() {
+    let far = Duration::from_millis(250);
+    let mut cluster = Cluster::new(Layout { far: (far, far), ..Layout::three_regions(2) });
+    cluster.init().unwrap();
+    cluster.run_for(Duration::from_secs(10)).unwrap();
+    let program = cluster.run_client(WITHIN, |host| async move {
+        try_join_all([1, 2, 3].map(|node| a_made_up_node_is_refused(&host, node))).await
+    });
+    program.unwrap().unwrap();
+}
+
+#[test]
+fn the_newest_directory_is_learnt_while_the_meta_range_changes_its_leader() {
+    let mut cluster = Cluster::new(Layout::three_regions(3));
+    cluster.init().unwrap();
+    cluster.run_for(Duration::from_secs(10)).unwrap();
+    let program = cluster.run_client(WITHIN, |host| async move {
+        let transfers = async {
+            for to in [2, 1, 3, 1] {
+                sleep(Duration::from_secs(1)).await;
+                host.client.admin().transfer_leader(RangeId::META, NodeId(to)).await?;
+            }
+            anyhow::Ok(())
+        };
+        let host = &host;
+        let questions = (0..100).map(|at| async move {
+            sleep(Duration::from_millis(50) * at).await;
+            a_made_up_node_is_refused(host, 1).await
+        });
+        futures::try_join!(transfers, try_join_all(questions)).map(drop)
+    });
+    program.unwrap().unwrap();
 }
