@@ -7,6 +7,7 @@
 //! Two planners at once, around an election, do no harm: a change begins only while there is none. Also here, because
 //! one node must do it: what the cluster's records say of its nodes follows what happens to them.
 
+mod departures;
 mod explain;
 mod preview;
 mod view;
@@ -22,6 +23,7 @@ use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
+use departures::Departures;
 pub(crate) use explain::explain;
 pub(crate) use preview::{answer, name_of_keyspace};
 use view::cluster;
@@ -41,6 +43,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     let mut blocked = Vec::new();
     let window = shared.config.thresholds.window;
     let mut loads = Loads::default();
+    let mut departures = Departures::default();
     // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
     let mut asked: Option<(Instant, usize)> = None;
     loop {
@@ -54,7 +57,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             continue;
         }
         let directory = shared.catalog.current();
-        if let Err(error) = follow_nodes(&shared, &directory).await {
+        if let Err(error) = follow_nodes(&shared, &directory, &mut departures).await {
             tracing::debug!(%error, "the records of the nodes are not up to date");
             continue;
         }
@@ -93,7 +96,11 @@ fn may_begin(shared: &Shared, directory: &Directory, proposal: &Proposal) -> boo
 
 /// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have
 /// left.
-async fn follow_nodes(shared: &Arc<Shared>, directory: &Directory) -> Result<(), Error> {
+async fn follow_nodes(
+    shared: &Arc<Shared>,
+    directory: &Directory,
+    departures: &mut Departures,
+) -> Result<(), Error> {
     let (level, _) = shared.peers().lowest_level(shared.node()?);
     if level.min(LEVEL) > directory.level() {
         moves::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
@@ -101,7 +108,10 @@ async fn follow_nodes(shared: &Arc<Shared>, directory: &Directory) -> Result<(),
     journal::keep(shared, directory).await?;
     for node in directory.nodes() {
         let changed = if node.state.is_leaving() {
-            node.retire(directory).ok()
+            match node.retire(directory) {
+                Ok(gone) if departures.is_due(shared, node.id).await => Some(gone),
+                _ => None,
+            }
         } else if let Some(other) = replaced_by(shared, directory, node) {
             tracing::warn!(node = %node.id, by = %other, "lost: another store has its address");
             node.forget(level).ok()

@@ -1,0 +1,65 @@
+//! When a leaving node is noted as gone, once no record names it.
+//!
+//! Its peers refuse it from then on. If it has not read those records by then, it never deletes its last replicas.
+
+use std::collections::BTreeMap;
+
+use latitude_rpc::pb::peer::LoadAnswer;
+use latitude_types::NodeId;
+use tokio::time::timeout;
+
+use crate::liveness::{self, is_live};
+use crate::loads;
+use crate::shared::Shared;
+
+/// A node that keeps a replica is asked so often. Then it leaves with the replica on its disk.
+const ASKED_MAX: u32 = 6;
+
+/// How often each leaving node has reported a replica.
+#[derive(Default)]
+pub(super) struct Departures(BTreeMap<NodeId, u32>);
+
+impl Departures {
+    /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
+    pub(super) async fn is_due(&mut self, shared: &Shared, node: NodeId) -> bool {
+        let report = if shared.node().is_ok_and(|own| own == node) {
+            Some(loads::own(shared))
+        } else if is_live(shared, node) {
+            let asked = timeout(liveness::patience(shared), shared.peers().load(node));
+            asked.await.ok().and_then(Result::ok)
+        } else {
+            None
+        };
+        self.note(node, &report.unwrap_or_default())
+    }
+
+    fn note(&mut self, node: NodeId, report: &LoadAnswer) -> bool {
+        let asked = self.0.entry(node).or_default();
+        *asked += 1;
+        // A report also has the traffic of replicas that have left.
+        let is_due = *asked > ASKED_MAX || report.ranges.iter().all(|range| range.applied == 0);
+        if is_due {
+            self.0.remove(&node);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_rpc::pb::peer::RangeLoad;
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_an_open_replica_is_waited_for_but_not_for_ever() {
+        let report = |applied| LoadAnswer {
+            ranges: vec![RangeLoad { applied, ..RangeLoad::default() }],
+            ..LoadAnswer::default()
+        };
+        let mut departures = Departures::default();
+        assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), &report(7))));
+        assert!(departures.note(NodeId(2), &report(0)));
+        assert!(departures.note(NodeId(1), &report(7)));
+    }
+}
