@@ -37,6 +37,7 @@ use crate::settings::Settings;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::{self, Place};
 use crate::snapshot::receive::Receiver;
+use crate::spare::Spares;
 use crate::types::{Entry, LeaderId, LeaderToken, LogId, Membership, Proposal, TypeConfig};
 use crate::wire::{self, Request, Response};
 
@@ -112,7 +113,7 @@ pub struct GroupStatus {
     pub first_index: u64,
     /// About how many bytes the log holds.
     pub log_bytes: u64,
-    /// On the leader: the replicas whose log is known to equal the leader's.
+    /// On the leader: the replicas whose log is known to equal the leader's, but for entries that it gathers for them.
     pub caught_up: BTreeSet<ReplicaId>,
     /// On the leader: the other replicas, including learners, that have not answered for more than two
     /// heartbeats, or not since this replica began to lead, if that was as long ago. While the range is quiet: those
@@ -307,6 +308,7 @@ impl Group {
             place: place.clone(),
             acks: Acks::default(),
             known_logs: KnownLogs::default(),
+            spares: Spares::default(),
         };
         // A replica that never voted never made a promise: a new range gets a leader at once.
         let has_voted = log.has_voted().map_err(fail)?;
@@ -418,7 +420,10 @@ impl Group {
         let last_index = metrics.last_log_index.unwrap_or(0);
         let mut caught_up = BTreeSet::new();
         for (replica, matched) in metrics.replication.iter().flatten() {
-            if matched.as_ref().is_some_and(|id| id.index == last_index) {
+            let has_all = |index| {
+                index == last_index || self.network.spares.lacks_only_gathered(*replica, index)
+            };
+            if matched.as_ref().is_some_and(|id| has_all(id.index)) {
                 caught_up.insert(*replica);
             }
         }
@@ -443,6 +448,11 @@ impl Group {
             caught_up,
             silent,
         }
+    }
+
+    /// A request waits until entries have reached followers outside the quorum: this leader sends them at once.
+    pub fn hurry(&self) {
+        self.network.spares.hurry();
     }
 
     /// About how many bytes this replica's log holds.
@@ -691,6 +701,7 @@ impl Group {
         // Noted before the transfer begins: after that openraft's leader accepts nothing and must become silent.
         *self.handed_over() = status.leadership.token.map(|leadership| (leadership, target));
         self.wake_to_elect();
+        self.hurry();
         self.raft.trigger().transfer_leader(target).await.map_err(|_| TransferError::Stopped)
     }
 

@@ -55,6 +55,7 @@ mod runtime;
 pub mod settings;
 mod sizes;
 mod snapshot;
+mod spare;
 mod trim;
 mod types;
 mod wire;

@@ -399,7 +399,7 @@ impl State {
 }
 
 /// The size of an entry in the cache and in a request.
-fn payload_len(entry: &Entry) -> usize {
+pub(crate) fn payload_len(entry: &Entry) -> usize {
     const OVERHEAD: usize = 128;
     OVERHEAD
         + match &entry.payload {

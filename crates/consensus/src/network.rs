@@ -31,6 +31,7 @@ use crate::notices::Notices;
 use crate::settings::Settings;
 use crate::snapshot::install::Place;
 use crate::snapshot::{SnapshotData, send};
+use crate::spare::{Spare, Spares};
 use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::{self, Request, Response};
 
@@ -89,6 +90,8 @@ pub(crate) struct Network {
     pub(crate) acks: Acks,
     /// What the others' logs are known to hold.
     pub(crate) known_logs: KnownLogs,
+    /// The followers whose appends are gathered.
+    pub(crate) spares: Spares,
 }
 
 impl Network {
@@ -221,6 +224,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let pipeline = Pipeline {
+            spare: Spare::new(&self.network.spares, self.target),
             peer: self,
             input,
             in_flight: VecDeque::new(),
@@ -323,6 +327,7 @@ struct Pipeline<'s, S> {
     input: S,
     in_flight: VecDeque<InFlight>,
     notices: Notices<AppendEntriesRequest<TypeConfig>>,
+    spare: Spare,
     ended: bool,
 }
 
@@ -339,11 +344,15 @@ where
             tokio::select! {
                 biased;
                 request = self.input.next(), if takes_more => match request {
-                    Some(request) => self.offer(request),
+                    Some(request) => {
+                        let now = self.spare.offer(request, Instant::now());
+                        now.into_iter().flatten().for_each(|request| self.offer(request));
+                    }
                     None => self.ended = true,
                 },
                 answer = async { (&mut self.in_flight[0].answer).await }, if !self.in_flight.is_empty() => {
                     if answer.is_some() {
+                        self.spare.answered(&self.in_flight[0].request);
                         self.in_flight.pop_front();
                         return answer;
                     }
@@ -354,6 +363,7 @@ where
                         self.send(notice);
                     }
                 }
+                Some(gathered) = self.spare.due(), if self.spare.is_gathering() => self.offer(gathered),
                 else => return None,
             }
         }
@@ -480,7 +490,8 @@ mod tests {
         };
         let (range, from) = (RangeId(7), replica(1));
         let (acks, known_logs) = (Acks::default(), KnownLogs::default());
-        let network = Network { transport, range, from, settings, place, acks, known_logs };
+        let spares = Spares::default();
+        let network = Network { transport, range, from, settings, place, acks, known_logs, spares };
         network.peer(replica(2), Class::Raft)
     }
 
@@ -534,6 +545,8 @@ mod tests {
     async fn only_commit_notices_that_an_entry_follows_at_once_are_dropped() {
         let commits = Arc::new(Commits::default());
         let mut peer = peer(commits.clone());
+        // Its answers come after the commits here, which would make it spare.
+        peer.network.spares.hurry();
         let (requests, input) = futures::channel::mpsc::unbounded();
         let mut answers =
             peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();

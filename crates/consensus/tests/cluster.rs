@@ -340,3 +340,58 @@ async fn reads_ask_only_a_prompt_quorum_and_the_others_when_it_fails() {
     cluster.net.cut(1, if asked[0] > asked[1] { 2 } else { 3 });
     read().await;
 }
+
+/// Three voters, of which node 3 answers 3 ms after node 2, and writes have followed each other for a while.
+async fn with_a_spare_follower() -> (Cluster, LeaderToken) {
+    let (cluster, token) = Cluster::with_delay(Duration::from_millis(1)).await.lead().await;
+    cluster.net.set_detour(3, Duration::from_millis(3));
+    put_many(&cluster, token, 20).await;
+    (cluster, token)
+}
+
+/// Writes one after the other. Returns the last index, and the calls to nodes 2 and 3.
+async fn put_many(cluster: &Cluster, token: LeaderToken, count: usize) -> (u64, [usize; 2]) {
+    let calls = || [2, 3].map(|node| cluster.net.calls(1, node));
+    let (before, mut last) = (calls(), 0);
+    for _ in 0..count {
+        last = cluster.put(1, token, "k", "v").await.expect("a quorum answers").at.index;
+    }
+    (last, [0, 1].map(|at| calls()[at] - before[at]))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_outside_the_quorum_gets_every_entry_in_fewer_messages() {
+    let (cluster, token) = with_a_spare_follower().await;
+    let (last, [prompt, spare]) = put_many(&cluster, token, 100).await;
+    assert!(prompt >= 100 && spare <= 25, "{prompt}, {spare}");
+    tokio::time::sleep(Duration::from_millis(15)).await;
+    assert_eq!(cluster.group(3).applied_position().0.index, last);
+
+    put_many(&cluster, token, 20).await;
+    cluster.group(1).hurry();
+    let (_, [_, awaited]) = put_many(&cluster, token, 100).await;
+    assert!(awaited >= 100, "{awaited}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_follower_takes_the_place_of_one_that_fails() {
+    let (cluster, token) = with_a_spare_follower().await;
+    cluster.net.isolate(2);
+    let began = Instant::now();
+    put_many(&cluster, token, 100).await;
+    // A round trip for each, and one wait for the gathering.
+    assert!(began.elapsed() <= Duration::from_millis(100 * 5 + 20), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_follower_can_be_handed_a_busy_range() {
+    let (cluster, token) = with_a_spare_follower().await;
+    let (mut last, mut refused) = (0, 0);
+    while cluster.group(1).transfer_leader(NodeId(3)).await.is_err() {
+        (last, _) = put_many(&cluster, token, 1).await;
+        refused += 1;
+        assert!(refused < 10, "it never counts as caught up");
+    }
+    assert_eq!(cluster.leader_other_than(1).await.0, 3);
+    assert!(cluster.group(3).read_index(WAIT).await.expect("all are up") > last);
+}

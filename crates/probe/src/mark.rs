@@ -38,6 +38,8 @@ marks! {
     IdRetired = "id-retired",
     /// Several entries are applied in one batch.
     BatchApplied = "batch-applied",
+    /// A leader joins two appends for a follower that its quorum does not need.
+    AppendsGathered = "appends-gathered",
     /// A former leader's uncommitted entries are truncated.
     LogTruncated = "log-truncated",
     /// A leader that has not heard from a quorum lately takes no entry.

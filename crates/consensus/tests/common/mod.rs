@@ -50,6 +50,8 @@ struct Message {
 struct NetState {
     registries: BTreeMap<NodeId, Registry>,
     delay: Duration,
+    /// The additional latency of calls to a node.
+    detours: BTreeMap<NodeId, Duration>,
     /// Cut directions: from, to.
     cut: BTreeSet<(u32, u32)>,
     /// The number of calls from one node to another.
@@ -69,6 +71,11 @@ impl Net {
     /// Sets the latency of every message, each way.
     pub(crate) fn set_delay(&self, delay: Duration) {
         self.lock().delay = delay;
+    }
+
+    /// Makes calls to a node take longer than others.
+    pub(crate) fn set_detour(&self, node: u32, more: Duration) {
+        self.lock().detours.insert(NodeId(node), more);
     }
 
     /// Cuts one direction between two nodes; messages in flight are lost.
@@ -161,7 +168,8 @@ impl Transport for End {
             return async move { Err(error) }.boxed();
         }
         let mut state = self.net.lock();
-        let due = Instant::now() + state.delay;
+        let detour = state.detours.get(&to.node).copied().unwrap_or_default();
+        let due = Instant::now() + state.delay + detour;
         let key = (self.from, to, class);
         let connection = state.connections.entry(key).or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();

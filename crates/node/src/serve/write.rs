@@ -85,6 +85,10 @@ impl Serving<'_> {
             extensions: Vec::new(),
         };
         self.have_fold_proposed(&need).await?;
+        if request.ack_replicas > 2 {
+            // Every quorum of several voters has two, and more may include a spare follower.
+            handle.group.hurry();
+        }
         let Written { reply, at, stamp } =
             match timeout_at(self.give_up_at(), handle.proposer.propose(operation)).await {
                 Ok(written) => written.map_err(|error| with_silent(handle, error))?,

@@ -263,6 +263,10 @@ async fn take_frame(
                 std::task::Poll::Pending => in_hand.push(served),
             }
         } else if kind == pb::MessageKind::Close {
+            // Reads at that node wait for the log up to the closed timestamp.
+            if let Some(handle) = shared.range(RangeId(range_id)) {
+                handle.group.hurry();
+            }
             let shared = Arc::clone(shared);
             in_hand.push(
                 async move {
