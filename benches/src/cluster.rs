@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail, ensure};
 use latitude_client::{Builder, Client, Tls};
 use latitude_testbed::{AP, Certs, Cluster, ClusterBuilder, EU, RoundTrips, US};
 use tempfile::TempDir;
@@ -88,6 +88,13 @@ impl Subject {
         nodes: usize,
         wiring: Wiring,
     ) -> Result<Self> {
+        if let Some(peer) = Peer::of(binary) {
+            bail!(
+                "{} gets only the puts and gets of `latitude bench`, not this measurement",
+                peer.name()
+            );
+        }
+        ensure!(!binary.is_dir(), "{} is a directory: name the program", binary.display());
         let temp = new_dir(dir)?;
         let regions: Vec<&str> = [EU, US, AP].into_iter().cycle().take(nodes).collect();
         let builder = ClusterBuilder::new(binary, temp.path()).nodes_in(&regions);

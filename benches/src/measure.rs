@@ -106,7 +106,7 @@ pub(crate) async fn measure(
         server_us: nodes_cpu.and_then(per_operation),
         client_us: per_operation(own_cpu),
         syncs_per_1000_writes: if tally.writes > 0 { syncs.collect() } else { Vec::new() },
-        operations_per_entry: (entries > 0.0).then(|| in_entries / entries),
+        operations_per_entry: (tally.writes > 0 && in_entries > 0.0).then(|| in_entries / entries),
         other_cores: others
             .map(|cpu| cpu.as_secs_f64() / (after.at - before.at).as_secs_f64().max(f64::EPSILON)),
         errors: tally.errors,

@@ -25,8 +25,12 @@ gone afterwards. Clients ask, wait for the answer and ask again; each figure is 
   FOLLOWERS %   reads that a replica served that does not lead, by their receipts
   WAITS %       reads that waited until their replica knew enough for their session
 
+With --binary, etcd gets as many nodes as Latitude and is asked at its leader; Redis gets one. Both sync each write. \
+Gets of etcd are linearizable at level strict and serializable at the others; otherwise levels mean nothing to them.
+
 Examples:
-  latitude bench
+  latitude bench --clients 64 --rounds 1 --seconds 3
+  latitude bench --binary latitude,/usr/bin/etcd --clients 64
   latitude bench --workload put,get --clients 1,16,64 --rounds 5
   latitude bench --workload get,b --level strict,sequential --session no,yes --connections 3
   latitude bench --workload a --keys 1000000 --ranges 12 --output json
@@ -116,7 +120,8 @@ pub struct BenchArgs {
     /// system's for temporary files]
     #[arg(long, value_name = "DIR", conflicts_with = "to")]
     pub dir: Option<PathBuf>,
-    /// The programs whose clusters to compare, round by round [default: this one]
+    /// The programs whose clusters to compare, round by round: builds of Latitude, `etcd`, `redis-server` [default: this
+    /// one]
     #[arg(long, value_name = "FILE", value_delimiter = ',', conflicts_with = "to")]
     pub binary: Vec<PathBuf>,
     /// Compare with a second cluster of its own that speaks TLS, round by round

@@ -1,8 +1,9 @@
 //! Measuring: `bench`.
 
-use std::env;
+use std::future::pending;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{env, fs};
 
 use latitude_bench::{Idle, Load, Manner, Options, Own, Style, Target, WideArea, ycsb};
 
@@ -17,11 +18,28 @@ use crate::output::{Format, Output};
 /// Measures until it is done or told to stop. Either way its own cluster ends, and is removed.
 pub(super) async fn run(args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let mut terminate = signal(SignalKind::terminate())?;
+    // A handler would undo `nohup`.
+    let hangup = (!ignores_hangups()).then(|| signal(SignalKind::hangup())).transpose()?;
+    let hung_up = async {
+        match hangup {
+            Some(mut hangup) => hangup.recv().await,
+            None => pending().await,
+        }
+    };
     tokio::select! {
         done = Box::pin(measure(args, output)) => done,
         () = interrupted() => Err(anyhow::anyhow!("interrupted").into()),
         _ = terminate.recv() => Err(anyhow::anyhow!("told to stop").into()),
+        _ = hung_up => Err(anyhow::anyhow!("the terminal was closed").into()),
     }
+}
+
+/// Whether the process was started with SIGHUP ignored, or the system does not tell.
+fn ignores_hangups() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    ignored.is_none_or(|mask| mask & 1 == 1)
 }
 
 async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {

@@ -1,0 +1,47 @@
+//! `latitude bench` cleans up after itself, and says which programs it cannot measure.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use latitude_testbed::{Binary, Process};
+use latitude_tests::bed::{PATIENCE, binary};
+use latitude_tests::eventually;
+use tokio::time::timeout;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (stores, log) = (dir.path().join("stores"), dir.path().join("bench.log"));
+    fs::create_dir(&stores)?;
+    // The tests themselves may run under `nohup`.
+    let bench = Binary::new("env").args(["--default-signal=HUP"]).args([binary()?]);
+    let flags = "bench --nodes 1 --workload get --clients 1 --keys 10 --seconds 600 --dir";
+    let mut bench = Process::spawn(&bench.args(flags.split(' ')).args([&stores]), &log)?;
+    eventually("a round has begun", async || {
+        let said = fs::read_to_string(&log)?;
+        ensure!(said.contains("round 1"), "{said}");
+        Ok(())
+    })
+    .await?;
+    ensure!(fs::read_dir(&stores)?.count() == 1, "its store is elsewhere");
+    ensure!(
+        Command::new("sh").args(["-c", &format!("kill -HUP {}", bench.pid())]).status()?.success()
+    );
+    timeout(PATIENCE, bench.wait()).await??;
+    ensure!(fs::read_dir(&stores)?.count() == 0, "{}", fs::read_to_string(&log)?);
+    Ok(())
+}
+
+#[test]
+fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
+    for (line, wanted) in [
+        ("bench ycsb --workload a --binary nowhere/etcd", "etcd gets only the puts and gets"),
+        ("bench --binary /", "/ is a directory"),
+    ] {
+        let ran = Command::new(binary()?).args(line.split(' ')).output()?;
+        let said = String::from_utf8_lossy(&ran.stderr);
+        ensure!(!ran.status.success() && said.contains(wanted), "{line}: {said}");
+    }
+    Ok(())
+}
