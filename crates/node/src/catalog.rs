@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::identity::Membership;
+use crate::peers::Peers;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How often a node without the meta range asks, unless it is told that it is behind.
@@ -40,8 +41,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const UNANSWERED: Duration = Duration::from_secs(3);
 /// A question about a keyspace that is not known here waits, in each of two steps, at most this long ...
 const REFRESH_PATIENCE: Duration = Duration::from_secs(1);
-/// ... and so many heartbeat intervals, of two round trips each: for a connection, the question, and the leader's round.
-const REFRESH_HEARTBEATS: u32 = 2;
+/// ... and so many round trips: for a new connection, the question, and the leader's round with a quorum.
+const REFRESH_ROUND_TRIPS: u32 = 4;
+/// A replica that does not lead is asked again for so long, and the same round trips: enough for a leader transfer.
+const TRANSFER_WITHIN: Duration = Duration::from_millis(400);
 /// After so long without an answer the next one is asked as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(150);
 
@@ -299,6 +302,9 @@ pub(crate) async fn refresh(shared: &Shared) -> bool {
     let leader = meta.and_then(|meta| meta.group.leadership().leader).map(|leader| leader.node);
     let mut holders: Vec<_> = own.into_iter().chain(others_with_meta(shared)).collect();
     holders.sort_by_key(|node| Some(*node) != leader);
+    let far =
+        REFRESH_ROUND_TRIPS * shared.peers.get().map(Peers::round_trip_max).unwrap_or_default();
+    let transferred = Instant::now() + TRANSFER_WITHIN + far;
     let asked = holders.into_iter().zip(0..).map(|(node, place)| async move {
         if place > 0 {
             sleep(HEDGE_AFTER * place).await;
@@ -306,15 +312,16 @@ pub(crate) async fn refresh(shared: &Shared) -> bool {
         loop {
             match proved_version(shared, node).await {
                 // The leadership may be on its way to this node.
-                Err(Reason::NotLeader | Reason::NoLeader) => sleep(HEDGE_AFTER).await,
+                Err(Reason::NotLeader | Reason::NoLeader) if Instant::now() < transferred => {
+                    sleep(HEDGE_AFTER).await
+                }
                 proved => return proved.ok(),
             }
         }
     });
     let asked: FuturesUnordered<_> = asked.map(FutureExt::boxed).collect();
     let newest = async { pin!(asked.filter_map(ready)).next().await };
-    let patience =
-        REFRESH_PATIENCE + REFRESH_HEARTBEATS * shared.config.settings.heartbeat_interval;
+    let patience = REFRESH_PATIENCE + far;
     let Ok(Some(version)) = timeout(patience, newest).await else { return false };
     let reached =
         shared.catalog.wait_for(|directory| (directory.version() >= version).then_some(()));

@@ -28,16 +28,18 @@ impl Departures {
             let asked = timeout(liveness::patience(shared), shared.peers().load(node));
             asked.await.ok().and_then(Result::ok)
         } else {
-            None
+            Some(LoadAnswer::default())
         };
-        self.note(node, &report.unwrap_or_default())
+        self.note(node, report.as_ref())
     }
 
-    fn note(&mut self, node: NodeId, report: &LoadAnswer) -> bool {
+    /// `None`: a live node has not answered.
+    fn note(&mut self, node: NodeId, report: Option<&LoadAnswer>) -> bool {
         let asked = self.0.entry(node).or_default();
         *asked += 1;
         // A report also has the traffic of replicas that have left.
-        let is_due = *asked > ASKED_MAX || report.ranges.iter().all(|range| range.applied == 0);
+        let is_empty = |report: &LoadAnswer| report.ranges.iter().all(|range| range.applied == 0);
+        let is_due = *asked > ASKED_MAX || report.is_some_and(is_empty);
         if is_due {
             self.0.remove(&node);
         }
@@ -58,8 +60,9 @@ mod tests {
             ..LoadAnswer::default()
         };
         let mut departures = Departures::default();
-        assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), &report(7))));
-        assert!(departures.note(NodeId(2), &report(0)));
-        assert!(departures.note(NodeId(1), &report(7)));
+        assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
+        assert!(!departures.note(NodeId(2), None));
+        assert!(departures.note(NodeId(2), Some(&report(0))));
+        assert!(departures.note(NodeId(1), Some(&report(7))));
     }
 }
