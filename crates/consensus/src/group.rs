@@ -17,7 +17,7 @@ use openraft::errors::{
     ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::impls::ProgressResponder;
-use openraft::raft::{TransferLeaderRequest, VoteResponse};
+use openraft::raft::VoteResponse;
 use openraft::{Instant, LinearizerOption, Raft, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant as TokioInstant;
@@ -669,28 +669,6 @@ impl Group {
             return Err(TransferError::Behind(to.node));
         }
         self.give_leadership(&status, to).await
-    }
-
-    /// Campaigns at once in the place of a leader that most voters have lost, instead of after its lease and an election
-    /// timeout. No effect if that leader has been replaced.
-    ///
-    /// HAZARD: voters grant this vote also while their lease for the old leader lasts. Not to be called where that leader
-    /// may answer reads by its lease.
-    pub async fn succeed(&self, lost: ReplicaId) -> io::Result<()> {
-        if self.is_silent() {
-            return Ok(());
-        }
-        let state =
-            self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
-        let (vote, last) = state.await.map_err(io::Error::other)?;
-        if vote.leader_id.node_id != lost || !vote.committed {
-            return Ok(());
-        }
-        Mark::LeaderSucceeded.hit();
-        self.wake_to_elect();
-        let request = TransferLeaderRequest::new(vote, self.replica, last);
-        let begun = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
-        begun.map_err(|error| io::Error::other(error.to_string()))
     }
 
     async fn give_leadership(

@@ -56,6 +56,7 @@ pub mod settings;
 mod sizes;
 mod snapshot;
 mod spare;
+mod successor;
 mod trim;
 mod types;
 mod wire;

@@ -108,8 +108,9 @@ impl Spare {
 
     /// The follower has answered a request.
     pub(crate) fn answered(&mut self, request: &Append) {
-        if let Some(first) = request.entries.first() {
-            let is_late = first.log_id.index <= self.committed;
+        // Not the first entry: followers that take turns at committing the end of a batch would all stay spare.
+        if let Some(last) = request.entries.last() {
+            let is_late = last.log_id.index <= self.committed;
             self.late = if is_late { self.late.saturating_add(1) } else { 0 };
         }
     }
@@ -247,6 +248,16 @@ mod tests {
         let mut idle = spare(&spares);
         tokio::time::advance(2 * GATHER).await;
         assert_eq!(offer(&mut idle, append(4, 1)), [[4]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_answer_that_commits_the_end_of_a_batch_ends_the_gathering() {
+        let mut spare = spare(&Spares::default());
+        offer(&mut spare, append(4, 1));
+        offer(&mut spare, append(5, 1));
+        let batch = spare.due().await.unwrap();
+        spare.answered(&batch);
+        assert_eq!(offer(&mut spare, append(6, 1)), [[6]]);
     }
 
     #[tokio::test(start_paused = true)]

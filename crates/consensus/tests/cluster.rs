@@ -395,3 +395,15 @@ async fn a_spare_follower_can_be_handed_a_busy_range() {
     assert_eq!(cluster.leader_other_than(1).await.0, 3);
     assert!(cluster.group(3).read_index(WAIT).await.expect("all are up") > last);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_spare_follower_lets_the_one_with_the_longer_log_succeed_a_lost_leader() {
+    let (cluster, token) = with_a_spare_follower().await;
+    let (last, _) = put_many(&cluster, token, 1).await;
+    cluster.net.isolate(1);
+    let began = Instant::now();
+    assert!(cluster.group(3).status().last_index < last);
+    cluster.group(3).succeed(replica(1), true).await.expect("it runs");
+    assert_eq!(cluster.leader_other_than(1).await.0, 2);
+    assert!(began.elapsed() < cluster.settings.election_timeout_min, "{:?}", began.elapsed());
+}

@@ -28,6 +28,8 @@ const LATE: Duration = Duration::from_millis(150);
 const NEXT_AFTER: Duration = Duration::from_millis(200);
 /// It waits this much longer for each lost range: the voter before it has many elections to win.
 const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
+/// The voters of a range without a write for so long do not compare their logs: thousands may be lost at once.
+const WRITTEN_WITHIN_MS: u64 = 10_000;
 
 /// Looks for lost leaders for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
@@ -72,15 +74,17 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             if since.elapsed() >= turn * place {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
-                campaigns.push(succeed(handle, leader));
+                campaigns.push(succeed(&shared, handle, leader));
             }
         }
         join_all(campaigns).await;
     }
 }
 
-async fn succeed(handle: &RangeHandle, lost: ReplicaId) {
-    if let Err(error) = handle.group.succeed(lost).await {
+async fn succeed(shared: &Shared, handle: &RangeHandle, lost: ReplicaId) {
+    let (now, written) = (shared.clock.hybrid().peek(), handle.group.stamp_max().time);
+    let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
+    if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
         tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
     }
 }

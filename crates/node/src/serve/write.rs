@@ -85,8 +85,8 @@ impl Serving<'_> {
             extensions: Vec::new(),
         };
         self.have_fold_proposed(&need).await?;
-        if request.ack_replicas > 2 {
-            // Every quorum of several voters has two, and more may include a spare follower.
+        if request.ack_replicas > 1 {
+            // The quorum may have fewer replicas.
             handle.group.hurry();
         }
         let Written { reply, at, stamp } =

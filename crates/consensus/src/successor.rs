@@ -1,0 +1,90 @@
+//! The election in the place of a lost leader, without a wait for its lease.
+//!
+//! A voter with a shorter log must not campaign. It cannot win, and within a term the vote of the higher node id prevails,
+//! so it can also defeat the voter that could. Under load logs differ: the [spare](crate::spare) follower lacks what the
+//! leader had gathered for it. So the voters of a written range first compare their logs, by a pre-vote.
+
+use std::io;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use latitude_probe::Mark;
+use latitude_types::ReplicaId;
+use openraft::RPCTypes;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+
+use crate::group::Group;
+use crate::network::Class;
+use crate::types::{LogId, TypeConfig, Vote};
+use crate::wire::{Request, Response};
+
+impl Group {
+    /// Has a voter campaign at once in the place of a leader that most voters have lost, instead of after its lease and
+    /// an election timeout. No effect if that leader has been replaced.
+    ///
+    /// That voter is this one, unless `logs_may_differ` and another one has a longer log. The comparison takes a round
+    /// trip.
+    ///
+    /// HAZARD: voters grant this vote also while their lease for the old leader lasts. Not to be called where that leader
+    /// may answer reads by its lease.
+    pub async fn succeed(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
+        if self.is_silent() {
+            return Ok(());
+        }
+        let state =
+            self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
+        let (vote, last) = state.await.map_err(io::Error::other)?;
+        if vote.leader_id.node_id != lost || !vote.committed {
+            return Ok(());
+        }
+        Mark::LeaderSucceeded.hit();
+        self.wake_to_elect();
+        let successor = match logs_may_differ {
+            true => self.longest_log(vote, last).await,
+            false => self.replica(),
+        };
+        // It has no effect on a voter whose vote has changed since.
+        let request = TransferLeaderRequest::new(vote, successor, last);
+        if successor != self.replica() {
+            let (peer, wait) =
+                (self.network.peer(successor, Class::Raft), self.settings().vote_timeout());
+            // If the message is lost, that voter campaigns at its own turn.
+            drop(peer.call(RPCTypes::TransferLeader, Class::Raft, &(&request).into(), wait));
+            return Ok(());
+        }
+        let begun = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
+        begun.map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// The voter with the longest log among the first quorum that answers; this one if none is longer.
+    async fn longest_log(&self, vote: Vote, last: Option<LogId>) -> ReplicaId {
+        let (own, lost, voters) = (self.replica(), vote.leader_id.node_id, self.voters());
+        let next = Vote::new(vote.leader_id.term + 1, own);
+        let request = Request::PreVote((&VoteRequest::<TypeConfig>::new(next, last)).into());
+        let ask = |voter: &ReplicaId| {
+            let (voter, wait) = (*voter, self.settings().vote_timeout());
+            let answer = self.network.peer(voter, Class::Raft).call(
+                RPCTypes::Vote,
+                Class::Raft,
+                &request,
+                wait,
+            );
+            async move { (voter, answer.await) }
+        };
+        let others = voters.iter().filter(|voter| ![own, lost].contains(voter));
+        let mut answers: FuturesUnordered<_> = others.map(ask).collect();
+        let (mut longest, mut heard) = ((own, last), 1);
+        while heard <= voters.len() / 2
+            && let Some((voter, answer)) = answers.next().await
+        {
+            // A refusal names the end of the log too.
+            let Ok(Response::Vote { last, .. }) = answer else { continue };
+            let last = last.map(LogId::from);
+            heard += 1;
+            if last > longest.1 {
+                longest = (voter, last);
+            }
+        }
+        longest.0
+    }
+}
