@@ -12,9 +12,9 @@ use latitude_client::{
 };
 use latitude_rpc::error_from_status;
 use latitude_testbed::RoundTrips;
-use latitude_tests::Bed;
 use latitude_tests::bed::PATIENCE;
 use latitude_tests::raw::{self, Raw};
+use latitude_tests::{Bed, eventually};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Status};
 use v1::command::Operation;
@@ -339,6 +339,15 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
         Ok((range.leader, range.term))
     };
     // Wait until leadership has settled, because a leader may still move to its preferred node.
+    eventually("the preferred node leads", async || {
+        let range = bed.ranges("large").await?.pop().context("the keyspace has a range")?;
+        ensure!(
+            range.replicas.first().is_some_and(|first| first.node == range.leader),
+            "{range:?}"
+        );
+        Ok(())
+    })
+    .await?;
     let keyspace = client.keyspace("large").with_timeout(PATIENCE);
     keyspace.put("warm", "up").await?;
     let before = term().await?;
