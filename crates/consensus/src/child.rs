@@ -61,7 +61,7 @@ impl Group {
     /// Campaigns in a child in which this replica has not voted yet. For the node that leads the parent: it applies
     /// the split first, so it saves the round trip of a pre-vote. Writes of the child's keys wait for this election.
     pub async fn campaign_after_split(&self) {
-        if matches!(self.log.has_voted(), Ok(false)) && self.leadership().term == 0 {
+        if self.knows_no_vote() {
             // A group that has stopped needs no leader.
             let _ = self.raft.trigger().elect(false).await;
         }

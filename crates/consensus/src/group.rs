@@ -41,9 +41,6 @@ use crate::spare::Spares;
 use crate::types::{Entry, LeaderId, LeaderToken, LogId, Membership, Proposal, TypeConfig};
 use crate::wire::{self, Request, Response};
 
-/// A replica that lacks at most this many entries has them within a moment.
-const ON_THE_WAY_MAX: u64 = 256;
-
 /// Shared by all groups of a node.
 #[derive(Clone)]
 pub struct GroupContext {
@@ -180,26 +177,6 @@ pub enum ReadError {
     Stopped,
 }
 
-/// Why leadership was not transferred.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum TransferError {
-    /// This replica does not lead.
-    #[error("this replica does not lead the range")]
-    NotLeader,
-    /// The target is no voter.
-    #[error("{0} holds no voter of the range")]
-    NotVoter(NodeId),
-    /// The target's log is behind: the range would be without a leader until it caught up.
-    #[error("{0} has not caught up")]
-    Behind(NodeId),
-    /// The voters are being changed.
-    #[error("the range's voters are being changed")]
-    Joint,
-    /// The group stopped.
-    #[error("the replica has stopped")]
-    Stopped,
-}
-
 /// Why a replica cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("replica {replica} of range {range} cannot be opened: {source}")]
@@ -236,7 +213,7 @@ pub struct Group {
     /// The leadership last seen here, and since when.
     leads_since: Arc<Mutex<Option<(LeaderToken, TokioInstant)>>>,
     /// The leadership that was last transferred, and the target.
-    handed_over: Arc<Mutex<Option<(LeaderToken, ReplicaId)>>>,
+    pub(crate) handed_over: Arc<Mutex<Option<(LeaderToken, ReplicaId)>>>,
 }
 
 impl Birth {
@@ -371,10 +348,25 @@ impl Group {
     /// no leader and no lease, and waiting for an election timeout has no use. The others are first asked whether they
     /// would vote: this replica may be the one that has not heard yet of the leader they have.
     pub async fn campaign_at_birth(&self) {
-        if matches!(self.log.has_voted(), Ok(false)) && self.leadership().term == 0 {
+        if self.knows_no_vote() {
             // A group that has stopped needs no leader.
             let _ = self.raft.trigger().elect(true).await;
         }
+    }
+
+    /// Repeats [`Group::campaign_at_birth`] until the group has a vote or an election timeout has passed: the other
+    /// nodes may create their replicas a moment after this one.
+    pub async fn repeat_first_campaign(&self) {
+        let Settings { heartbeat_interval, election_timeout_min, .. } = self.settings;
+        let until = TokioInstant::now() + election_timeout_min;
+        while self.knows_no_vote() && TokioInstant::now() < until {
+            tokio::time::sleep(heartbeat_interval).await;
+            self.campaign_at_birth().await;
+        }
+    }
+
+    pub(crate) fn knows_no_vote(&self) -> bool {
+        self.leadership().term == 0 && matches!(self.log.has_voted(), Ok(false))
     }
 
     /// The leader, as far as this replica knows now. A group that has stopped leads nothing.
@@ -625,73 +617,6 @@ impl Group {
             let index = progress.borrow_and_update().index;
             Some((index, progress))
         })
-    }
-
-    /// Transfers leadership to the voter on `to`.
-    ///
-    /// A failed transfer leaves the range without a leader for an election timeout, so it is refused unless
-    /// the target has all entries.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
-        let status = self.status();
-        if status.leadership.token.is_none() {
-            return Err(TransferError::NotLeader);
-        }
-        if status.joint {
-            return Err(TransferError::Joint);
-        }
-        let target = status
-            .voters
-            .iter()
-            .find(|replica| replica.node == to)
-            .ok_or(TransferError::NotVoter(to))?;
-        if *target == self.replica {
-            return Ok(());
-        }
-        if !status.caught_up.contains(target) || status.silent.contains(target) {
-            Mark::TransferRefused.hit();
-            return Err(TransferError::Behind(to));
-        }
-        self.give_leadership(&status, *target).await
-    }
-
-    /// Transfers leadership to a voter that lacks only entries in flight: under load no voter has everything.
-    /// The range accepts no writes until they have arrived.
-    pub async fn hand_over(&self, to: ReplicaId) -> Result<(), TransferError> {
-        let status = self.status();
-        if status.leadership.token.is_none() {
-            return Err(TransferError::NotLeader);
-        }
-        if !status.voters.contains(&to) {
-            return Err(TransferError::NotVoter(to.node));
-        }
-        let lacks = status.last_index.saturating_sub(self.matched(to).unwrap_or(0));
-        if lacks > ON_THE_WAY_MAX || status.silent.contains(&to) {
-            return Err(TransferError::Behind(to.node));
-        }
-        self.give_leadership(&status, to).await
-    }
-
-    async fn give_leadership(
-        &self,
-        status: &GroupStatus,
-        target: ReplicaId,
-    ) -> Result<(), TransferError> {
-        // Noted before the transfer begins: after that openraft's leader accepts nothing and must become silent.
-        *self.handed_over() = status.leadership.token.map(|leadership| (leadership, target));
-        self.wake_to_elect();
-        self.hurry();
-        self.raft.trigger().transfer_leader(target).await.map_err(|_| TransferError::Stopped)
-    }
-
-    /// The target of this leadership's transfer, if there was one. openraft never cancels a transfer: if it
-    /// fails, the leader must stay silent until another one is elected.
-    pub(crate) fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
-        let handed_over = *self.handed_over();
-        handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)
-    }
-
-    fn handed_over(&self) -> MutexGuard<'_, Option<(LeaderToken, ReplicaId)>> {
-        self.handed_over.lock().expect("nothing panics while it holds this")
     }
 
     /// Whether the replica keeps silent: see [`GroupContext::silent_until`].

@@ -57,6 +57,7 @@ mod sizes;
 mod snapshot;
 mod spare;
 mod successor;
+mod transfer;
 mod trim;
 mod types;
 mod wire;
@@ -69,7 +70,7 @@ pub use committer::{CommitStats, Committer, Flush, FlushInline};
 pub use creation::Creation;
 pub use group::{
     Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,
-    ProposeError, ReadError, Role, TransferError,
+    ProposeError, ReadError, Role,
 };
 pub use members::{Configuration, MembersError, Origins};
 pub use naming::Streams;
@@ -79,4 +80,5 @@ pub use registry::{DispatchError, Registry};
 pub use runtime::seed_thread_rng;
 pub use settings::Settings;
 pub use snapshot::{Failpoints, NoFailpoints, SnapshotSettings, SnapshotStats, Snapshots, Step};
+pub use transfer::TransferError;
 pub use types::LeaderToken;

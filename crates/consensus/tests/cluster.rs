@@ -49,6 +49,19 @@ async fn without_a_campaign_at_birth_an_election_timeout_makes_a_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_first_campaign_that_reached_no_replica_is_repeated() {
+    let cluster = Cluster::new().await;
+    let begun = Instant::now();
+    cluster.net.isolate(1);
+    cluster.group(1).campaign_at_birth().await;
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    cluster.net.heal();
+    cluster.group(1).repeat_first_campaign().await;
+    assert_eq!(cluster.leader().await.1, LeaderToken { term: 1, replica: replica(1) });
+    assert!(begun.elapsed() < cluster.settings.election_timeout_min, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_campaign_at_birth_of_one_that_missed_the_election_deposes_nobody() {
     let cluster = Cluster::new().await;
     // Node 3 receives nothing, but the others receive what it sends.
@@ -180,7 +193,7 @@ async fn reads_and_proposals_at_a_follower_name_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_handed_over_to_a_voter_that_has_everything_and_to_no_other() {
+async fn leadership_is_handed_over_to_a_voter_that_keeps_up_and_to_no_other() {
     let (cluster, token) = Cluster::led().await;
     let group = cluster.group(1);
     cluster.applied_everywhere(1).await;
@@ -206,6 +219,25 @@ async fn leadership_is_handed_over_to_a_voter_that_has_everything_and_to_no_othe
     cluster.net.heal();
     cluster.group(2).read_index(WAIT).await.expect("all are up");
     assert!(written(&cluster.put(2, token, "k", "w").await.expect("all are up")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_is_transferred_while_entries_are_always_in_flight() {
+    let (cluster, token) = Cluster::with_delay(Duration::from_millis(10)).await.lead().await;
+    let group = cluster.group(1);
+    let writes = futures::future::join_all((0..200).map(async |at| {
+        tokio::time::sleep(Duration::from_millis(2) * at).await;
+        cluster.put(1, token, "k", "v").await
+    }));
+    let transfer = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert!(!group.status().caught_up.contains(&replica(2)));
+        group.transfer_leader(NodeId(2)).await.expect("it keeps up");
+        let begun = Instant::now();
+        assert_eq!(cluster.leader_other_than(1).await.0, 2);
+        assert!(begun.elapsed() < cluster.settings.election_timeout_min, "{:?}", begun.elapsed());
+    };
+    tokio::join!(writes, transfer);
 }
 
 /// Found by a simulated run (a leader transfers its leadership while connections break, and clients read all

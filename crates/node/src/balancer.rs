@@ -95,7 +95,8 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
         let replicas = record.replicas().map(|replica| ReplicaInfo {
             node: replica.node,
             is_voter: status.voters.contains(&replica) && may_lead(replica.node),
-            is_caught_up: replica == handle.group.replica() || status.caught_up.contains(&replica),
+            is_caught_up: replica == handle.group.replica()
+                || handle.group.keeps_up(&status, replica),
         });
         ranges.push(RangeInfo {
             id: handle.id(),

@@ -350,6 +350,8 @@ async fn open(
         }
     } else if record.voters.first() == Some(&replica) {
         group.campaign_at_birth().await;
+        // Ends within an election timeout.
+        tokio::spawn(async move { group.repeat_first_campaign().await });
     }
     tracing::debug!(range = %record.id, %replica, "replica opened");
     Ok(())

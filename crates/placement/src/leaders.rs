@@ -29,7 +29,7 @@ pub struct ReplicaInfo {
     pub node: NodeId,
     /// Voter, else learner.
     pub is_voter: bool,
-    /// Whether it has every entry of the leader's log.
+    /// Whether it has the leader's log, but for entries in flight.
     pub is_caught_up: bool,
 }
 

@@ -1,0 +1,122 @@
+//! Leader transfer: when a voter may be given the leadership.
+//!
+//! A failed transfer leaves the range without a leader for an election timeout, so the target must keep up with the
+//! log. It need not have every entry: under load some are always in flight. The range accepts no writes until they
+//! have arrived.
+
+use std::sync::MutexGuard;
+
+use latitude_probe::Mark;
+use latitude_types::{NodeId, ReplicaId};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::timeout;
+
+use crate::group::{Group, GroupStatus};
+use crate::types::LeaderToken;
+
+/// A replica that lacks at most this many entries has them within a moment.
+const ON_THE_WAY_MAX: u64 = 256;
+/// A transfer waits so many heartbeat intervals for the entries in flight. A voter that takes longer counts as silent.
+const HEARTBEATS_WAITED: u32 = 2;
+
+/// Why leadership was not transferred.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TransferError {
+    /// This replica does not lead.
+    #[error("this replica does not lead the range")]
+    NotLeader,
+    /// The target is no voter.
+    #[error("{0} holds no voter of the range")]
+    NotVoter(NodeId),
+    /// The target's log is behind: the range would be without a leader until it caught up.
+    #[error("{0} has not caught up")]
+    Behind(NodeId),
+    /// The voters are being changed.
+    #[error("the range's voters are being changed")]
+    Joint,
+    /// The group stopped.
+    #[error("the replica has stopped")]
+    Stopped,
+}
+
+impl Group {
+    /// Transfers leadership to the voter on `to`, once it has acknowledged the entries that the log has now.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+        let status = self.status();
+        let target = target_of(&status, to)?;
+        if target == self.replica() {
+            return Ok(());
+        }
+        let has_all = status.caught_up.contains(&target);
+        if !self.keeps_up(&status, target)
+            || !(has_all || self.acknowledges(target, status.last_index).await)
+        {
+            Mark::TransferRefused.hit();
+            return Err(TransferError::Behind(to));
+        }
+        // The group may have changed during the wait.
+        self.hand_over(target_of(&self.status(), to)?).await
+    }
+
+    /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without a wait.
+    pub async fn hand_over(&self, to: ReplicaId) -> Result<(), TransferError> {
+        let status = self.status();
+        let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
+        if !status.voters.contains(&to) {
+            return Err(TransferError::NotVoter(to.node));
+        }
+        if !self.keeps_up(&status, to) {
+            return Err(TransferError::Behind(to.node));
+        }
+        // Noted before the transfer begins: after that openraft's leader accepts nothing and must become silent.
+        *self.handed_over() = Some((leadership, to));
+        self.wake_to_elect();
+        self.hurry();
+        self.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)
+    }
+
+    /// On the leader: whether another replica answers, and lacks only entries that may be in flight.
+    pub fn keeps_up(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
+        let is_near = || {
+            status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= ON_THE_WAY_MAX
+        };
+        !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
+    }
+
+    /// Whether a replica acknowledges the entry at `index` soon.
+    async fn acknowledges(&self, replica: ReplicaId, index: u64) -> bool {
+        self.hurry();
+        let mut metrics = self.raft.metrics();
+        let acknowledged = async {
+            while self.matched(replica) < Some(index) {
+                metrics.changed().await.ok()?;
+            }
+            Some(())
+        };
+        let patience = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
+        matches!(timeout(patience, acknowledged).await, Ok(Some(())))
+    }
+
+    /// The target of this leadership's transfer, if there was one. openraft never cancels a transfer: if it
+    /// fails, the leader must stay silent until another one is elected.
+    pub(crate) fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
+        let handed_over = *self.handed_over();
+        handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)
+    }
+
+    fn handed_over(&self) -> MutexGuard<'_, Option<(LeaderToken, ReplicaId)>> {
+        self.handed_over.lock().expect("nothing panics while it holds this")
+    }
+}
+
+/// The voter on a node, if the group's state allows a transfer.
+fn target_of(status: &GroupStatus, node: NodeId) -> Result<ReplicaId, TransferError> {
+    if status.leadership.token.is_none() {
+        return Err(TransferError::NotLeader);
+    }
+    if status.joint {
+        return Err(TransferError::Joint);
+    }
+    let voter = status.voters.iter().find(|replica| replica.node == node);
+    voter.copied().ok_or(TransferError::NotVoter(node))
+}
