@@ -558,7 +558,7 @@ pub(crate) async fn locate(
     let name = if request.keyspace.is_empty() { "default" } else { &request.keyspace };
     access::check_locate(asker, name, &shared.catalog.current())?;
     let span = KeySpan::from_wire((&request.start, request.end.as_ref()))?;
-    let keyspace = router::find_keyspace(shared, name, None).await?;
+    let keyspace = router::find_keyspace(shared, name, None, None).await?;
     let directory = shared.catalog.current();
     let limit = if request.limit == 0 { 1000 } else { request.limit as usize };
     let ranges = directory.ranges_in(keyspace.id, &span).take(limit).map(|range| {

@@ -170,10 +170,7 @@ impl Request {
             }),
             _ => None,
         };
-        let timeout = match command.timeout_ms {
-            0 => default_timeout,
-            ms => Duration::from_millis(u64::from(ms)).min(TIMEOUT_MAX),
-        };
+        let timeout = timeout_of(&command, default_timeout);
         let receipt = match command.receipt() {
             v1::ReceiptDetail::Unspecified => v1::ReceiptDetail::Short,
             detail => detail,
@@ -299,6 +296,14 @@ impl RoutingKey<'_> {
             Self::Below(key) => span.start() < key && span.end().is_none_or(|end| key <= end),
             Self::Last => span.end().is_none(),
         }
+    }
+}
+
+/// How long a command may take.
+pub(crate) fn timeout_of(command: &v1::Command, default: Duration) -> Duration {
+    match command.timeout_ms {
+        0 => default,
+        ms => Duration::from_millis(u64::from(ms)).min(TIMEOUT_MAX),
     }
 }
 

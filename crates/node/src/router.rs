@@ -34,7 +34,7 @@ use crate::metrics::Asked;
 use crate::proposer::not_leader;
 use crate::quota::Quota;
 use crate::range_handle::RangeHandle;
-use crate::request::{Request, RoutingKey, WriteId};
+use crate::request::{Request, RoutingKey, WriteId, timeout_of};
 use crate::serve::{Answer, give_up_at, session_of_own_writes};
 use crate::shared::{Beginning, NO_PANIC, OwnId, Shared};
 
@@ -120,14 +120,15 @@ async fn admitted(
     };
     let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
     let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
-    let keyspace = find_keyspace(shared, name, known).await?;
+    let deadline = started + timeout_of(command, shared.config.limits.default_timeout);
+    let keyspace = find_keyspace(shared, name, known, Some(deadline)).await?;
     let mut request = parse(shared, command.clone(), &keyspace, started)?;
     asked.at(request.level_asked);
     let allowed = access::check_command(asker, &request, &keyspace.name, &shared.catalog.current());
     access_log::command(asker, &request, &keyspace.name, &allowed);
     allowed?;
     if let Some(session) = &request.session {
-        check_nodes(shared, session).await?;
+        check_nodes(shared, session, request.deadline).await?;
         // Before the request has any effect (INV-2): what it leads to is above all the session has seen.
         let until = give_up_at(shared, request.deadline, started);
         in_time(until, shared.clock.admit_session(session.clock())).await?;
@@ -155,7 +156,7 @@ fn parse(
 
 /// A token names only nodes that there are, or were: their numbers bound its size. One that is made up would
 /// otherwise grow every session that meets what was written with it.
-async fn check_nodes(shared: &Shared, session: &Token) -> Result<(), Error> {
+async fn check_nodes(shared: &Shared, session: &Token, deadline: Instant) -> Result<(), Error> {
     let unknown = || {
         let highest = shared.catalog.current().last_node();
         session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
@@ -164,7 +165,7 @@ async fn check_nodes(shared: &Shared, session: &Token) -> Result<(), Error> {
         return Ok(());
     }
     // A node that joined a moment ago, of which this one has not heard.
-    let is_current = catalog::refresh(shared).await;
+    let is_current = refresh_before(shared, Some(deadline)).await;
     match unknown() {
         None => Ok(()),
         Some(node) if !is_current => Err(Error::new(
@@ -227,13 +228,14 @@ pub(crate) async fn find_keyspace(
     shared: &Shared,
     name: &str,
     known: Option<KeyspaceId>,
+    deadline: Option<Instant>,
 ) -> Result<Arc<KeyspaceRecord>, Error> {
     let found = shared.catalog.current().keyspace(name, known).cloned();
     if found.is_ok() {
         return found;
     }
     // One look that is not older than the question: what was created before it is there.
-    catalog::refresh(shared).await;
+    let is_current = refresh_before(shared, deadline).await;
     let directory = shared.catalog.current();
     if directory.version() == 0 {
         if let Some(why) = shared.identity.lock().expect(NO_PANIC).quarantine.clone() {
@@ -248,7 +250,21 @@ pub(crate) async fn find_keyspace(
     if found.is_err() && directory.keyspace(DEFAULT, None).is_err() {
         return Err(Beginning::Learning.error());
     }
+    if found.is_err() && !is_current {
+        let message = format!(
+            "this node does not know the keyspace {name:?}, and cannot learn whether it exists: ask another one"
+        );
+        return Err(Error::new(Reason::NoQuorum, message));
+    }
     found
+}
+
+/// Refreshes the directory, and leaves a request the time for its answer. Returns whether the directory is current.
+async fn refresh_before(shared: &Shared, deadline: Option<Instant>) -> bool {
+    // Boxed, or every command would carry the room for it.
+    let refresh = Box::pin(catalog::refresh(shared));
+    let Some(deadline) = deadline else { return refresh.await };
+    timeout_at(give_up_at(shared, deadline, Instant::now()), refresh).await.unwrap_or(false)
 }
 
 /// Serves a request here or, for a client that does not route by itself, wherever it can be served.

@@ -51,7 +51,7 @@ async fn take(
     }
     let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     access::check_limit(asker, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
-    let keyspace = find_keyspace(shared, keyspace, None).await?;
+    let keyspace = find_keyspace(shared, keyspace, None, None).await?;
     let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
     limiter::take(shared, &Limit::new(Of::Application, &name, rate), tokens).await
 }

@@ -80,6 +80,33 @@ fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_hear
     each_is_known_at_once(&mut cluster);
 }
 
+/// The node used to answer that there was no such keyspace, and only after the request's deadline.
+#[test]
+fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
+    let mut cluster = cluster();
+    cluster.isolate(ELSEWHERE);
+    let program = cluster.run_client(WITHIN, |mut host| async move {
+        host.restart_client(Some(1));
+        let request = wire::CreateKeyspaceRequest { name: "new".into(), ..Default::default() };
+        host.client.admin().create_keyspace(request).await?;
+        let get = wire::Get { key: b"k".to_vec().into() };
+        let command = wire::Command {
+            keyspace: "new".into(),
+            timeout_ms: 300,
+            operation: Some(wire::command::Operation::Get(get)),
+            ..wire::Command::default()
+        };
+        let asked = host.now();
+        let error = host.send(ELSEWHERE, command).await.err().context("it was served")?;
+        let took = host.now() - asked;
+        ensure!(error.reason == Reason::NoQuorum, "{error:?}");
+        ensure!(error.message.contains("cannot learn whether it exists"), "{error:?}");
+        ensure!(took < Duration::from_millis(900), "it took {took:?}");
+        anyhow::Ok(())
+    });
+    program.unwrap().unwrap();
+}
+
 /// Sends a node a token that names no node of the cluster. Only the newest directory proves that.
 async fn a_made_up_node_is_refused(host: &ClientHost, at: u32) -> anyhow::Result<()> {
     let get = wire::Get { key: b"k".to_vec().into() };
