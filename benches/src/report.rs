@@ -103,7 +103,9 @@ impl Report {
         match style {
             Style::Table => {
                 let parts = [
-                    self.load_table(),
+                    self.speed_table(),
+                    self.cost_table(),
+                    self.read_table(),
                     self.errors(),
                     self.idle_table(),
                     wide_area::near_table(&self.wide_area),
@@ -138,64 +140,61 @@ impl Report {
         cases.into_iter().map(median_of).collect()
     }
 
-    fn load_table(&self) -> Option<String> {
-        if self.rounds.is_empty() {
-            return None;
-        }
-        let labelled = self.rounds.iter().any(|round| !round.case.label.is_empty());
-        let mut header =
-            vec!["WORKLOAD", "LEVEL", "CLIENTS", "OPS/S", "MIN-MAX", "P50", "P95", "P99"];
-        header.extend([
-            "P99.9",
-            "MAX ms",
-            "SERVER",
-            "CLIENT us/op",
-            "SYNCS/1000 W",
-            "OPS/ENTRY",
-            "OTHERS",
-            "READ P50",
-            "READ P99",
-            "FOLLOWERS %",
-            "WAITS %",
-        ]);
-        if labelled {
-            header.insert(0, "BINARY");
-        }
-        let rows = self.medians().into_iter().map(|median| {
+    fn speed_table(&self) -> Option<String> {
+        let header = ["OPS/S", "MIN-MAX", "P50", "P95", "P99", "P99.9", "MAX ms"];
+        self.table_of_cases(&header, |median| {
             let same = self.rounds.iter().filter(|round| round.case == median.case);
-            let rates: Vec<f64> = same.map(|round| round.per_second).collect();
-            let (least, most) =
-                rates.iter().fold((f64::INFINITY, 0.0_f64), |(least, most), rate| {
-                    (least.min(*rate), most.max(*rate))
-                });
-            let mut row = vec![
-                median.case.workload.name().to_string(),
-                median.case.manner.to_string(),
-                median.case.clients.to_string(),
-                format!("{:.0}", median.per_second),
-                format!("{least:.0}-{most:.0}"),
-            ];
+            let (least, most) = same.fold((f64::INFINITY, 0.0_f64), |(least, most), round| {
+                (least.min(round.per_second), most.max(round.per_second))
+            });
+            let mut row =
+                vec![format!("{:.0}", median.per_second), format!("{least:.0}-{most:.0}")];
             row.extend(median.latency_us.map(|us| format!("{:.2}", us / 1000.0)));
             row.push(format!("{:.0}", median.latency_max_us / 1000.0));
-            let optional = |value: Option<f64>, digits: usize| {
-                value.map_or_else(|| "-".to_string(), |value| format!("{value:.digits$}"))
-            };
-            row.push(optional(median.server_us, 0));
-            row.push(optional(median.client_us, 0));
-            row.push(list(&median.syncs_per_1000_writes, 0));
-            row.push(optional(median.operations_per_entry, 1));
-            row.push(optional(median.other_cores, 2));
-            for at in [0, 1] {
-                row.push(optional(median.read_latency_us.map(|read| read[at] / 1000.0), 2));
-            }
+            Some(row)
+        })
+    }
+
+    fn cost_table(&self) -> Option<String> {
+        let header = ["SERVER", "CLIENT us/op", "SYNCS/1000 W", "OPS/ENTRY", "OTHERS"];
+        self.table_of_cases(&header, |median| {
+            Some(vec![
+                optional(median.server_us, 0),
+                optional(median.client_us, 0),
+                list(&median.syncs_per_1000_writes, 0),
+                optional(median.operations_per_entry, 1),
+                optional(median.other_cores, 2),
+            ])
+        })
+    }
+
+    fn read_table(&self) -> Option<String> {
+        self.table_of_cases(&["READ P50", "READ P99 ms", "FOLLOWERS %", "WAITS %"], |median| {
+            let mut row =
+                Vec::from(median.read_latency_us?.map(|us| format!("{:.2}", us / 1000.0)));
             row.push(optional(median.by_followers.map(|share| share * 100.0), 0));
             row.push(optional(median.waited.map(|share| share * 100.0), 1));
-            if labelled {
-                row.insert(0, median.case.label);
-            }
-            row
-        });
-        Some(table(&header, rows))
+            Some(row)
+        })
+    }
+
+    /// A table with a row for each case of which `figures` has some. `None` if there is no such case.
+    fn table_of_cases(
+        &self,
+        header: &[&str],
+        figures: impl Fn(&Round) -> Option<Vec<String>>,
+    ) -> Option<String> {
+        let labelled = self.rounds.iter().any(|round| !round.case.label.is_empty());
+        let skipped = usize::from(!labelled);
+        let row_of = |median: &Round| {
+            let Case { label, workload, manner, clients, .. } = &median.case;
+            let case =
+                [label.clone(), workload.name().into(), manner.to_string(), clients.to_string()];
+            Some(case.into_iter().skip(skipped).chain(figures(median)?).collect())
+        };
+        let rows: Vec<Vec<String>> = self.medians().iter().filter_map(row_of).collect();
+        let header = [&["BINARY", "WORKLOAD", "LEVEL", "CLIENTS"][skipped..], header].concat();
+        (!rows.is_empty()).then(|| table(&header, rows.into_iter()))
     }
 
     fn errors(&self) -> Option<String> {
@@ -333,6 +332,10 @@ fn median(mut figures: Vec<f64>) -> Option<f64> {
     figures.get(figures.len() / 2).copied()
 }
 
+fn optional(figure: Option<f64>, digits: usize) -> String {
+    list(figure.as_slice(), digits)
+}
+
 /// One figure per node: `12 11 13`.
 fn list(figures: &[f64], digits: usize) -> String {
     if figures.is_empty() {
@@ -435,6 +438,18 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is missing:\n{text}");
         }
+    }
+
+    #[test]
+    fn tables_fit_a_terminal_and_only_cases_with_reads_have_figures_of_reads() {
+        let mut report = report();
+        assert!(!report.render(Style::Table).contains("READ P50"));
+        report.rounds[1].read_latency_us = Some([250.0, 750.0]);
+        let reads = report.read_table().unwrap();
+        assert_eq!(reads.lines().count(), 2, "{reads}");
+        assert!(reads.contains("0.75"), "{reads}");
+        let text = report.render(Style::Table);
+        assert!(text.lines().all(|line| line.len() <= 100), "{text}");
     }
 
     #[test]
