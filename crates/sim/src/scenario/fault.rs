@@ -420,6 +420,45 @@ pub(crate) fn draw(
     steps.actions
 }
 
+/// The steps of a [`Kind::TransferStorm`] to and from a node that receives everything late, but not so late that its
+/// followers count as silent. That node still waits for answers to its leadership while its successor accepts writes.
+pub(crate) fn draw_late_transfers(
+    from: Duration,
+    targets: &Targets,
+    random: &mut SmallRng,
+) -> Vec<(Duration, Action)> {
+    let nodes = targets.shuffled(random);
+    let (late, more) = (nodes[0], between(random, 120, 250));
+    let until = from + between(random, 4_000, 8_000);
+    let mut steps = Steps { from, until, actions: Vec::new() };
+    for other in &nodes[1..] {
+        steps.lasting(Action::Delay(*other, late, more), Action::Hasten(*other, late, more));
+    }
+    steps.again_and_again(random, 100, 400, |random| {
+        let to = if random.random() { 0 } else { random.random_range(1..nodes.len()) };
+        Action::Transfer(nodes[to])
+    });
+    steps.actions
+}
+
+/// The steps of a [`Kind::Split`] that cuts off the first or second region, until the others have elected leaders. With
+/// five nodes in three regions, a leader there still hears a learner.
+pub(crate) fn draw_lost_region(
+    from: Duration,
+    targets: &Targets,
+    random: &mut SmallRng,
+) -> Vec<(Duration, Action)> {
+    let one = random.random_range(1..=2);
+    let until = from + 3 * targets.timeout + between(random, 2_000, 4_000);
+    let mut steps = Steps { from, until, actions: Vec::new() };
+    let (near, far): (Vec<u32>, Vec<u32>) =
+        (1..=targets.nodes).partition(|node| targets.are_near(*node, one));
+    for node in near {
+        far.iter().for_each(|other| steps.partition(node, *other));
+    }
+    steps.actions
+}
+
 /// A random duration.
 fn between(random: &mut SmallRng, from_ms: u64, to_ms: u64) -> Duration {
     Duration::from_millis(random.random_range(from_ms..=to_ms))

@@ -109,6 +109,15 @@ impl Plan {
                 Some((from, kind, fault::draw(kind, from, for_ms, &targets, random)))
             })
             .collect();
+        // Stale reads at a former leader take coincidences that the faults above seldom make.
+        let former = &mut random_of(seed, "former leaders");
+        let from = lasts.mul_f64(former.random::<f64>() / 2.0);
+        if workload.learners && targets.regions > 1 {
+            drawn.push((from, Kind::Split, fault::draw_lost_region(from, &targets, former)));
+        } else if !leases && targets.regions == 1 && former.random() {
+            let steps = fault::draw_late_transfers(from, &targets, former);
+            drawn.push((from, Kind::TransferStorm, steps));
+        }
         drawn.sort_by_key(|(from, ..)| *from);
         let faults = drawn.iter().map(|(_, kind, _)| *kind).collect();
         let mut steps: Vec<_> = drawn.into_iter().flat_map(|(.., steps)| steps).collect();
