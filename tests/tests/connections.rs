@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use latitude_client::{Client, Level, Reason};
 use latitude_rpc::pb::v1::{self, command::Operation};
-use latitude_testbed::{Binary, Link, LinkOptions, Process};
+use latitude_testbed::{Binary, Link, LinkOptions, Process, RoundTrips};
 use latitude_tests::bed::{Kept, PATIENCE, binary};
 use latitude_tests::raw::{self, Raw};
 use latitude_tests::single::Single;
@@ -233,6 +233,34 @@ async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
         let refused = refused?;
         ensure!(refused.reason != Reason::TooManyRequests, "a client was told: {refused}");
     }
+    bed.passed();
+    Ok(())
+}
+
+/// Regression test: the node waited for a voter with every entry, and under load over a distance there is none.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<()> {
+    let bed = Bed::start("stopping-busy", |builder| builder.wan(RoundTrips::published())).await?;
+    bed.keyspace("busy", 1).await?;
+    let keyspace = bed.client("eu").keyspace("busy");
+    keyspace.put("k", "v").await?;
+    let mut writers = JoinSet::new();
+    for writer in 0..32 {
+        let keyspace = keyspace.clone();
+        writers.spawn(async move { while keyspace.put(format!("{writer}"), "v").await.is_ok() {} });
+        // So that they do not wait for the same entry.
+        tokio::time::sleep(Duration::from_millis(11)).await;
+    }
+    let leader = bed.ranges("busy").await?[0].leader;
+    let mut at = 0;
+    while bed.number(at).await? != leader {
+        at += 1;
+    }
+    let node = bed.cluster().node(at);
+    node.terminate(PATIENCE).await?;
+    let log = std::fs::read_to_string(node.log())?;
+    ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
+    keyspace.put("k", "w").await?;
     bed.passed();
     Ok(())
 }

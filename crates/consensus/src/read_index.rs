@@ -135,7 +135,7 @@ impl Group {
     }
 
     /// Sends a voter an append without entries, and resolves once its answer has been noted or will not be.
-    fn ask(
+    pub(crate) fn ask(
         &self,
         voter: ReplicaId,
         leadership: LeaderToken,

@@ -8,15 +8,13 @@ use std::sync::MutexGuard;
 
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
-use openraft::async_runtime::WatchReceiver;
-use tokio::time::timeout;
 
 use crate::group::{Group, GroupStatus};
 use crate::types::LeaderToken;
 
 /// A replica that lacks at most this many entries has them within a moment.
 const ON_THE_WAY_MAX: u64 = 256;
-/// A transfer waits so many heartbeat intervals for the entries in flight. A voter that takes longer counts as silent.
+/// A transfer waits so many heartbeat intervals for its target's answer. A voter that takes longer counts as silent.
 const HEARTBEATS_WAITED: u32 = 2;
 
 /// Why leadership was not transferred.
@@ -40,22 +38,21 @@ pub enum TransferError {
 }
 
 impl Group {
-    /// Transfers leadership to the voter on `to`, once it has acknowledged the entries that the log has now.
+    /// Transfers leadership to the voter on `to`, once it has answered a message that is sent now.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let status = self.status();
-        let target = target_of(&status, to)?;
+        let (leadership, target) = parties(&status, to)?;
         if target == self.replica() {
             return Ok(());
         }
-        let has_all = status.caught_up.contains(&target);
-        if !self.keeps_up(&status, target)
-            || !(has_all || self.acknowledges(target, status.last_index).await)
-        {
+        // A leader whose transfer has begun must stay silent.
+        let may_ask = self.handed_over_to(leadership).is_none();
+        if !self.keeps_up(&status, target) || may_ask && !self.answers(target, leadership).await {
             Mark::TransferRefused.hit();
             return Err(TransferError::Behind(to));
         }
         // The group may have changed during the wait.
-        self.hand_over(target_of(&self.status(), to)?).await
+        self.hand_over(parties(&self.status(), to)?.1).await
     }
 
     /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without a wait.
@@ -83,23 +80,18 @@ impl Group {
         !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
     }
 
-    /// Whether a replica acknowledges the entry at `index` soon.
-    async fn acknowledges(&self, replica: ReplicaId, index: u64) -> bool {
+    /// Whether a voter answers now. One that has just fallen silent still seems to keep up.
+    async fn answers(&self, voter: ReplicaId, leadership: LeaderToken) -> bool {
+        self.wake();
         self.hurry();
-        let mut metrics = self.raft.metrics();
-        let acknowledged = async {
-            while self.matched(replica) < Some(index) {
-                metrics.changed().await.ok()?;
-            }
-            Some(())
-        };
-        let patience = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
-        matches!(timeout(patience, acknowledged).await, Ok(Some(())))
+        let ticket = self.network.acks.ticket();
+        self.ask(voter, leadership, HEARTBEATS_WAITED * self.settings().heartbeat_interval).await;
+        self.network.acks.heard(leadership, ticket).contains(&voter)
     }
 
     /// The target of this leadership's transfer, if there was one. openraft never cancels a transfer: if it
     /// fails, the leader must stay silent until another one is elected.
-    pub(crate) fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
+    pub fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
         let handed_over = *self.handed_over();
         handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)
     }
@@ -109,14 +101,12 @@ impl Group {
     }
 }
 
-/// The voter on a node, if the group's state allows a transfer.
-fn target_of(status: &GroupStatus, node: NodeId) -> Result<ReplicaId, TransferError> {
-    if status.leadership.token.is_none() {
-        return Err(TransferError::NotLeader);
-    }
+/// The leadership and the voter on a node, if the group's state allows a transfer.
+fn parties(status: &GroupStatus, node: NodeId) -> Result<(LeaderToken, ReplicaId), TransferError> {
+    let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
     if status.joint {
         return Err(TransferError::Joint);
     }
     let voter = status.voters.iter().find(|replica| replica.node == node);
-    voter.copied().ok_or(TransferError::NotVoter(node))
+    Ok((leadership, *voter.ok_or(TransferError::NotVoter(node))?))
 }

@@ -254,7 +254,7 @@ async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhil
         })
         .await;
     cluster.net.cut(1, 3);
-    group.transfer_leader(NodeId(3)).await.expect("it had everything when it was last heard");
+    group.hand_over(replica(3)).await.expect("it had everything when it was last heard");
     let patience = Instant::now() + 4 * cluster.settings.election_timeout_max;
     while group.leadership().leader == Some(replica(1)) {
         assert!(Instant::now() < patience, "no other replica was elected");
@@ -273,6 +273,8 @@ async fn a_caught_up_voter_that_has_fallen_silent_is_handed_nothing() {
     let group = cluster.group(1);
     cluster.wait("all are caught up", || (group.status().caught_up.len() == 3).then_some(())).await;
     cluster.net.cut(1, 3);
+    assert!(group.keeps_up(&group.status(), replica(3)), "it has answered until now");
+    assert_eq!(group.transfer_leader(NodeId(3)).await, Err(TransferError::Behind(NodeId(3))));
     tokio::time::sleep(4 * cluster.settings.heartbeat_interval).await;
     let status = group.status();
     assert!(status.caught_up.contains(&replica(3)), "nothing was written since");

@@ -8,7 +8,7 @@ mod common;
 
 use std::time::Duration;
 
-use common::{Cluster, written};
+use common::{Cluster, replica, written};
 use latitude_consensus::{LeaderToken, ReadError};
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep};
@@ -142,7 +142,7 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
     let begun = Instant::now();
     // The message takes long to arrive.
     cluster.net.set_delay(lease * 6 / 10);
-    cluster.group(1).transfer_leader(NodeId(2)).await.expect("node 2 has everything");
+    cluster.group(1).hand_over(replica(2)).await.expect("node 2 has everything");
     sleep(Duration::from_millis(1)).await;
     cluster.net.set_delay(Duration::from_millis(5));
     cluster.crash(1).await;

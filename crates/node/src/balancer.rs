@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
 use latitude_probe::Mark;
-use latitude_types::{NodeId, RangeId};
+use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::node_info;
@@ -116,17 +117,24 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
         })
         .collect();
     let mine = |transfer: &latitude_placement::Transfer| transfer.from == own;
+    let mut transfers = Vec::new();
     for transfer in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX).into_iter().filter(mine) {
         let Some(handle) = shared.range(transfer.range) else { continue };
         resting.insert(transfer.range, Instant::now());
         if shared.leases.are_in_use() {
             Mark::TransferUnderLease.hit();
         }
-        match handle.group.transfer_leader(transfer.to).await {
-            Ok(()) => tracing::debug!(range = %transfer.range, to = %transfer.to, "leader moved"),
-            Err(error) => tracing::debug!(range = %transfer.range, %error, "leader not moved"),
-        }
+        transfers.push(async move {
+            match handle.group.transfer_leader(transfer.to).await {
+                Ok(()) => {
+                    tracing::debug!(range = %transfer.range, to = %transfer.to, "leader moved")
+                }
+                Err(error) => tracing::debug!(range = %transfer.range, %error, "leader not moved"),
+            }
+        });
     }
+    // Each takes a round trip.
+    join_all(transfers).await;
 }
 
 /// Whether a node answers, and would not refuse a transfer because it has just started.
@@ -134,34 +142,34 @@ fn can_take_over(shared: &Shared, node: NodeId) -> bool {
     is_live(shared, node) && !shared.leases.may_be_silent(node)
 }
 
-/// Hands every leadership to another node, as far as one can take it, before this one stops.
-pub(crate) async fn hand_over(shared: &Shared, patience: Duration) {
+/// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
+pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     loop {
-        let led: Vec<RangeHandle> = shared
-            .all_ranges()
-            .into_iter()
-            .filter(|handle| handle.group.leadership().token.is_some())
-            .collect();
         let mut waiting = false;
-        for handle in led {
-            let status = handle.group.status();
-            let others = status.voters.iter().filter(|replica| **replica != handle.group.replica());
-            let Some(to) = others.map(|replica| replica.node).find(|node| {
-                can_take_over(shared, *node)
-                    && status.caught_up.iter().any(|replica| replica.node == *node)
-            }) else {
-                // Alone, or no replica has caught up yet; the latter may change.
-                waiting |= status.voters.len() > 1;
-                continue;
+        for handle in shared.all_ranges().into_iter().filter(RangeHandle::leads) {
+            let (group, status) = (&handle.group, handle.group.status());
+            // If no voter can take over yet, that may change.
+            waiting |= status.voters.len() > 1;
+            let can_lead = |voter: &ReplicaId| {
+                *voter != group.replica()
+                    && can_take_over(shared, voter.node)
+                    && group.keeps_up(&status, *voter)
             };
-            waiting = true;
-            if let Err(error) = handle.group.transfer_leader(to).await {
+            let voters = status.voters.iter().copied().filter(can_lead);
+            // Two targets of one leadership would compete in the election.
+            let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
+            let heir = begun
+                .filter(can_lead)
+                .or(voters.min_by_key(|voter| !status.caught_up.contains(voter)));
+            if let Some(to) = heir.filter(|_| !status.joint)
+                && let Err(error) = group.hand_over(to).await
+            {
                 tracing::debug!(range = %handle.id(), %error, "leader not handed over");
             }
         }
         if !waiting || Instant::now() >= deadline {
-            return;
+            return !waiting;
         }
         sleep(Duration::from_millis(50)).await;
     }

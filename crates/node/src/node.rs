@@ -219,8 +219,11 @@ impl Node {
 
     async fn wind_up(self) {
         let Self { shared, server, .. } = self;
-        if shared.membership().is_some() {
-            balancer::hand_over(&shared, HAND_OVER_PATIENCE).await;
+        if shared.membership().is_some() && !balancer::hand_over(&shared, HAND_OVER_PATIENCE).await
+        {
+            tracing::warn!(
+                "this node stops while it still leads: no other voter took over in time"
+            );
         }
         // Only now: while others took over, clients were still served here.
         shared.draining.send_replace(true);
