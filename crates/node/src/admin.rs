@@ -34,6 +34,7 @@ use crate::access::{self, Asker};
 use crate::bootstrap::put_if_absent;
 use crate::condition;
 use crate::liveness::{self, is_live};
+use crate::lookup;
 use crate::router;
 use crate::shared::{Beginning, NO_PANIC, Shared};
 use crate::typed;
@@ -349,6 +350,7 @@ pub(crate) async fn drop_keyspace(
     if request.name == "default" {
         return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" always exists"));
     }
+    lookup::keyspace(shared, &request.name).await?;
     let directory = shared.catalog.current();
     let keyspace = directory.keyspace(&request.name, None)?;
     let dropped = KeyspaceRecord {
@@ -558,7 +560,7 @@ pub(crate) async fn locate(
     let name = if request.keyspace.is_empty() { "default" } else { &request.keyspace };
     access::check_locate(asker, name, &shared.catalog.current())?;
     let span = KeySpan::from_wire((&request.start, request.end.as_ref()))?;
-    let keyspace = router::find_keyspace(shared, name, None, None).await?;
+    let keyspace = lookup::keyspace(shared, name).await?;
     let directory = shared.catalog.current();
     let limit = if request.limit == 0 { 1000 } else { request.limit as usize };
     let ranges = directory.ranges_in(keyspace.id, &span).take(limit).map(|range| {

@@ -46,6 +46,7 @@ mod lives;
 mod loads;
 mod local;
 mod login;
+mod lookup;
 mod members;
 mod metrics;
 mod moves;

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::others::{admin_of, at_leader, passed_on};
 use crate::liveness::is_live;
+use crate::lookup;
 use crate::proposer::not_leader;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
@@ -25,16 +26,12 @@ const ON_THE_WAY: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The origins of the ranges that have replicas here.
-pub(crate) fn list(
+pub(crate) async fn list(
     shared: &Shared,
     request: &v1::ListOriginsRequest,
 ) -> Result<v1::ListOriginsReply, Error> {
     let node = shared.node()?;
-    let directory = shared.catalog.current();
-    let wanted = match request.keyspace.as_str() {
-        "" => None,
-        name => Some(directory.keyspace(name, None)?.id),
-    };
+    let wanted = lookup::listed(shared, &request.keyspace).await?;
     let mut origins = Vec::new();
     for handle in shared.all_ranges() {
         if wanted.is_none_or(|wanted| wanted == handle.record.keyspace) {

@@ -28,15 +28,16 @@ use self::here::serve;
 use self::search::{Next, Search};
 use crate::access::{self, Asker};
 use crate::access_log;
-use crate::catalog::{self, meta_keyspace};
+use crate::catalog::meta_keyspace;
 use crate::clock_keeper::in_time;
+use crate::lookup;
 use crate::metrics::Asked;
 use crate::proposer::not_leader;
 use crate::quota::Quota;
 use crate::range_handle::RangeHandle;
 use crate::request::{Request, RoutingKey, WriteId, timeout_of};
 use crate::serve::{Answer, give_up_at, session_of_own_writes};
-use crate::shared::{Beginning, NO_PANIC, OwnId, Shared};
+use crate::shared::{OwnId, Shared};
 
 /// How long a request waits for the end of an election at a node that does not lead.
 const ELECTED_WITHIN: Duration = Duration::from_millis(500);
@@ -121,16 +122,17 @@ async fn admitted(
     let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
     let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
     let deadline = started + timeout_of(command, shared.config.limits.default_timeout);
-    let keyspace = find_keyspace(shared, name, known, Some(deadline)).await?;
+    let until = || give_up_at(shared, deadline, started);
+    let keyspace = lookup::keyspace_until(shared, name, known, until).await?;
     let mut request = parse(shared, command.clone(), &keyspace, started)?;
     asked.at(request.level_asked);
     let allowed = access::check_command(asker, &request, &keyspace.name, &shared.catalog.current());
     access_log::command(asker, &request, &keyspace.name, &allowed);
     allowed?;
     if let Some(session) = &request.session {
-        check_nodes(shared, session, request.deadline).await?;
+        let until = until();
+        check_nodes(shared, session, until).await?;
         // Before the request has any effect (INV-2): what it leads to is above all the session has seen.
-        let until = give_up_at(shared, request.deadline, started);
         in_time(until, shared.clock.admit_session(session.clock())).await?;
     }
     let span =
@@ -156,7 +158,7 @@ fn parse(
 
 /// A token names only nodes that there are, or were: their numbers bound its size. One that is made up would
 /// otherwise grow every session that meets what was written with it.
-async fn check_nodes(shared: &Shared, session: &Token, deadline: Instant) -> Result<(), Error> {
+async fn check_nodes(shared: &Shared, session: &Token, until: Instant) -> Result<(), Error> {
     let unknown = || {
         let highest = shared.catalog.current().last_node();
         session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
@@ -165,7 +167,7 @@ async fn check_nodes(shared: &Shared, session: &Token, deadline: Instant) -> Res
         return Ok(());
     }
     // A node that joined a moment ago, of which this one has not heard.
-    let is_current = refresh_before(shared, Some(deadline)).await;
+    let is_current = lookup::refresh_until(shared, until).await;
     match unknown() {
         None => Ok(()),
         Some(node) if !is_current => Err(Error::new(
@@ -221,50 +223,6 @@ async fn at_an_accepted_level(
         command.level = request.plan.level.to_wire();
         command.accept = request.accepted_levels().map(|level| level.to_wire()).collect();
     }
-}
-
-/// The keyspace of that name; if this node knows none, it may only not have heard of it yet.
-pub(crate) async fn find_keyspace(
-    shared: &Shared,
-    name: &str,
-    known: Option<KeyspaceId>,
-    deadline: Option<Instant>,
-) -> Result<Arc<KeyspaceRecord>, Error> {
-    let found = shared.catalog.current().keyspace(name, known).cloned();
-    if found.is_ok() {
-        return found;
-    }
-    // One look that is not older than the question: what was created before it is there.
-    let is_current = refresh_before(shared, deadline).await;
-    let directory = shared.catalog.current();
-    if directory.version() == 0 {
-        if let Some(why) = shared.identity.lock().expect(NO_PANIC).quarantine.clone() {
-            return Err(Error::new(Reason::ReplicaQuarantined, why));
-        }
-        let message =
-            "this node has not heard yet which keyspaces there are: too few others answer it";
-        return Err(Error::new(Reason::Unreachable, message));
-    }
-    let found = directory.keyspace(name, known).cloned();
-    // Every cluster has that one, from the end of its founding on: what lacks it is not the whole directory.
-    if found.is_err() && directory.keyspace(DEFAULT, None).is_err() {
-        return Err(Beginning::Learning.error());
-    }
-    if found.is_err() && !is_current {
-        let message = format!(
-            "this node does not know the keyspace {name:?}, and cannot learn whether it exists: ask another one"
-        );
-        return Err(Error::new(Reason::NoQuorum, message));
-    }
-    found
-}
-
-/// Refreshes the directory, and leaves a request the time for its answer. Returns whether the directory is current.
-async fn refresh_before(shared: &Shared, deadline: Option<Instant>) -> bool {
-    // Boxed, or every command would carry the room for it.
-    let refresh = Box::pin(catalog::refresh(shared));
-    let Some(deadline) = deadline else { return refresh.await };
-    timeout_at(give_up_at(shared, deadline, Instant::now()), refresh).await.unwrap_or(false)
 }
 
 /// Serves a request here or, for a client that does not route by itself, wherever it can be served.

@@ -11,6 +11,7 @@ use latitude_types::{Error, RangeId};
 
 use crate::access::{Asker, may_see};
 use crate::loads::{Loads, add_traffic};
+use crate::lookup;
 use crate::planner::name_of_keyspace;
 use crate::shared::Shared;
 
@@ -23,11 +24,8 @@ pub(crate) async fn answer(
     request: &v1::LoadRequest,
 ) -> Result<v1::LoadReply, Error> {
     shared.node()?;
+    let wanted = lookup::listed(shared, &request.keyspace).await?;
     let directory = shared.catalog.current();
-    let wanted = match request.keyspace.as_str() {
-        "" => None,
-        name => Some(directory.keyspace(name, None)?.id),
-    };
     let is_wanted = |record: &RangeRecord| wanted.is_none_or(|wanted| record.keyspace == wanted);
     let limit = if request.limit == 0 { LISTED.1 } else { LISTED.0.min(request.limit as usize) };
     let loads = Loads::ask(shared).await;

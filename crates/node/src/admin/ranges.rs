@@ -7,6 +7,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::Error;
 
 use super::others::{ask_all, passed_on};
+use crate::lookup;
 use crate::shared::Shared;
 
 /// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.
@@ -15,7 +16,7 @@ pub(crate) async fn list(
     request: v1::ListRangesRequest,
     passed_on: bool,
 ) -> Result<v1::ListRangesReply, Error> {
-    let mut reply = known_here(shared, &request)?;
+    let mut reply = known_here(shared, &request).await?;
     let is_unknown = |range: &v1::RangeStatus| range.leader == 0;
     if !passed_on && reply.ranges.iter().any(is_unknown) {
         let told = ask_others(shared, &request).await;
@@ -41,16 +42,13 @@ async fn ask_others(shared: &Shared, request: &v1::ListRangesRequest) -> BTreeMa
     leaders
 }
 
-fn known_here(
+async fn known_here(
     shared: &Shared,
     request: &v1::ListRangesRequest,
 ) -> Result<v1::ListRangesReply, Error> {
     shared.node()?;
+    let wanted = lookup::listed(shared, &request.keyspace).await?;
     let directory = shared.catalog.current();
-    let wanted = match request.keyspace.as_str() {
-        "" => None,
-        name => Some(directory.keyspace(name, None)?.id),
-    };
     let names: BTreeMap<_, _> =
         directory.keyspaces().map(|keyspace| (keyspace.id, keyspace.name.clone())).collect();
     let ranges =

@@ -6,6 +6,7 @@ use latitude_types::{Error, NodeId, RangeId, Timestamp};
 
 use super::Local;
 use crate::liveness::is_live;
+use crate::lookup;
 use crate::range_handle::RangeHandle;
 use crate::shared::Shared;
 
@@ -46,16 +47,13 @@ struct OfOrigin {
 }
 
 /// The unfolded local writes at this node, by range and origin.
-pub(crate) fn unfolded(
+pub(crate) async fn unfolded(
     shared: &Shared,
     request: &v1::ListDeltasRequest,
 ) -> Result<v1::ListDeltasReply, Error> {
     let node = shared.node()?;
+    let wanted = lookup::listed(shared, &request.keyspace).await?;
     let directory = shared.catalog.current();
-    let wanted = match request.keyspace.as_str() {
-        "" => None,
-        name => Some(directory.keyspace(name, None)?.id),
-    };
     let name_of = |handle: &RangeHandle| {
         let mut keyspaces = directory.keyspaces();
         let found = keyspaces.find(|keyspace| keyspace.id == handle.record.keyspace);

@@ -10,8 +10,9 @@ use tonic::{Request, Response, Status};
 use super::{Doors, asker, status};
 use crate::access::{self, Asker};
 use crate::limiter::{self, Limit, Of};
+use crate::lookup;
 use crate::quota::Quota;
-use crate::router::{DEFAULT, find_keyspace};
+use crate::router::DEFAULT;
 use crate::shared::Shared;
 
 /// Keys of limits are kept in memory.
@@ -51,7 +52,7 @@ async fn take(
     }
     let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     access::check_limit(asker, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
-    let keyspace = find_keyspace(shared, keyspace, None, None).await?;
+    let keyspace = lookup::keyspace(shared, keyspace).await?;
     let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
     limiter::take(shared, &Limit::new(Of::Application, &name, rate), tokens).await
 }

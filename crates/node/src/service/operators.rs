@@ -50,7 +50,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::ListDeltasRequest>,
     ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        let reply = local::report_unfolded(&self.shared, &request.into_inner());
+        let reply = local::report_unfolded(&self.shared, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -58,7 +58,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::ListOriginsRequest>,
     ) -> Result<Response<v1::ListOriginsReply>, Status> {
-        origins::list(&self.shared, &request.into_inner()).map(Response::new).map_err(status)
+        origins::list(&self.shared, &request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn set_origin(

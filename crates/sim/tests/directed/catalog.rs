@@ -32,6 +32,8 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
     let program = cluster.run_client(WITHIN, |mut host| async move {
         // The node that creates them learns of the others.
         host.restart_client(Some(1));
+        let meta_term = async || anyhow::Ok(host.client.admin().ranges("").await?[0].term);
+        let mut term = meta_term().await?;
         for at in 0..6 {
             let name = format!("new-{at}");
             let request = wire::CreateKeyspaceRequest {
@@ -52,7 +54,9 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
             let asked = host.now();
             host.send(ELSEWHERE, command).await.context(name)?;
             let took = host.now() - asked;
-            ensure!(took < KNOWN_WITHIN, "it took {took:?}");
+            // The balancer may transfer the meta range once, and a question waits for that.
+            let is_transferred = std::mem::replace(&mut term, meta_term().await?) != term;
+            ensure!(took < KNOWN_WITHIN || at == 0 && is_transferred, "it took {took:?}");
         }
         anyhow::Ok(())
     });
@@ -102,6 +106,10 @@ fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
         ensure!(error.reason == Reason::NoQuorum, "{error:?}");
         ensure!(error.message.contains("cannot learn whether it exists"), "{error:?}");
         ensure!(took < Duration::from_millis(900), "it took {took:?}");
+        host.restart_client(Some(ELSEWHERE));
+        // The client may have found a node that knows the keyspace.
+        let listed = host.client.admin().ranges("new").await.err();
+        ensure!(listed.as_ref().is_none_or(|error| error.reason == Reason::NoQuorum), "{listed:?}");
         anyhow::Ok(())
     });
     program.unwrap().unwrap();
