@@ -8,6 +8,8 @@ use std::sync::MutexGuard;
 
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::timeout;
 
 use crate::group::{Group, GroupStatus};
 use crate::types::LeaderToken;
@@ -38,7 +40,7 @@ pub enum TransferError {
 }
 
 impl Group {
-    /// Transfers leadership to the voter on `to`, once it has answered a message that is sent now.
+    /// Transfers leadership to the voter on `to`, once it has answered and has the entries that the log has now.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let status = self.status();
         let (leadership, target) = parties(&status, to)?;
@@ -47,7 +49,9 @@ impl Group {
         }
         // A leader whose transfer has begun must stay silent.
         let may_ask = self.handed_over_to(leadership).is_none();
-        if !self.keeps_up(&status, target) || may_ask && !self.answers(target, leadership).await {
+        if !self.keeps_up(&status, target)
+            || may_ask && !self.confirms(target, leadership, status.last_index).await
+        {
             Mark::TransferRefused.hit();
             return Err(TransferError::Behind(to));
         }
@@ -80,13 +84,19 @@ impl Group {
         !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
     }
 
-    /// Whether a voter answers now. One that has just fallen silent still seems to keep up.
-    async fn answers(&self, voter: ReplicaId, leadership: LeaderToken) -> bool {
+    /// Whether a voter soon answers a new message, and has the log up to `index`. [`Self::keeps_up`] does not prove that:
+    /// the voter may have just fallen silent, and a few entries may be large or need a snapshot.
+    async fn confirms(&self, voter: ReplicaId, leadership: LeaderToken, index: u64) -> bool {
         self.wake();
         self.hurry();
-        let ticket = self.network.acks.ticket();
-        self.ask(voter, leadership, HEARTBEATS_WAITED * self.settings().heartbeat_interval).await;
-        self.network.acks.heard(leadership, ticket).contains(&voter)
+        let patience = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
+        let (ticket, mut metrics) = (self.network.acks.ticket(), self.raft.metrics());
+        let confirmed = async {
+            self.ask(voter, leadership, patience).await;
+            while self.matched(voter) < Some(index) && metrics.changed().await.is_ok() {}
+            self.network.acks.heard(leadership, ticket).contains(&voter)
+        };
+        timeout(patience, confirmed).await.unwrap_or(false)
     }
 
     /// The target of this leadership's transfer, if there was one. openraft never cancels a transfer: if it

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::{Cluster, RANGE, written};
-use latitude_consensus::{LeaderToken, SnapshotSettings, Step};
+use common::{Cluster, RANGE, replica, written};
+use latitude_consensus::{LeaderToken, SnapshotSettings, Step, TransferError};
 use latitude_range::Reader;
 use latitude_storage::{Column, Engine, Scan, View, key};
 use latitude_types::{Generation, Key, NodeId};
@@ -88,6 +88,18 @@ async fn a_follower_behind_a_purge_is_caught_up_by_one_snapshot_and_can_lead() {
     fill(&cluster, 3, token, "led by 3, ", 5).await;
     cluster.applied_everywhere(cluster.group(3).status().applied_index).await;
     assert_eq!(rows(&cluster, 1), rows(&cluster, 3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_answers_but_waits_for_a_snapshot_is_not_made_the_leader() {
+    let slow = SnapshotSettings { bytes_per_second: 32 << 10, ..SMALL };
+    let (cluster, token) = Cluster::with(Duration::from_millis(5), slow).await.lead().await;
+    behind(&cluster, token).await;
+    cluster.net.heal();
+    let group = cluster.group(1);
+    cluster.wait("it answers", || group.keeps_up(&group.status(), replica(3)).then_some(())).await;
+    assert_eq!(group.transfer_leader(NodeId(3)).await, Err(TransferError::Behind(NodeId(3))));
+    fill(&cluster, 1, token, "after", 1).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -159,9 +159,7 @@ pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
             let voters = status.voters.iter().copied().filter(can_lead);
             // Two targets of one leadership would compete in the election.
             let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
-            let heir = begun
-                .filter(can_lead)
-                .or(voters.min_by_key(|voter| !status.caught_up.contains(voter)));
+            let heir = begun.filter(can_lead).or(voters.max_by_key(|voter| group.matched(*voter)));
             if let Some(to) = heir.filter(|_| !status.joint)
                 && let Err(error) = group.hand_over(to).await
             {
