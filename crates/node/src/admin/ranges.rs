@@ -8,6 +8,7 @@ use latitude_types::Error;
 
 use super::others::{ask_all, passed_on};
 use crate::lookup;
+use crate::router::DEFAULT;
 use crate::shared::Shared;
 
 /// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.
@@ -47,6 +48,8 @@ async fn known_here(
     request: &v1::ListRangesRequest,
 ) -> Result<v1::ListRangesReply, Error> {
     shared.node()?;
+    // Every whole directory has this keyspace. A node that has just started would list only the meta range.
+    lookup::keyspace(shared, DEFAULT).await?;
     let wanted = lookup::listed(shared, &request.keyspace).await?;
     let directory = shared.catalog.current();
     let names: BTreeMap<_, _> =

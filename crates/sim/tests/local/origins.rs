@@ -22,7 +22,9 @@ const WITHIN: Duration = Duration::from_secs(120);
 /// Seals a node in every range, or admits it again.
 async fn set_everywhere(host: ClientHost, node: u32, wanted: OriginState) -> Result<()> {
     let (admin, node) = (host.client.admin(), NodeId(node));
-    for range in ranges(&host, "").await? {
+    let ranges = ranges(&host, "").await?;
+    ensure!(!ranges.is_empty(), "a node that has just started lists no range");
+    for range in ranges {
         loop {
             let within = Duration::from_secs(5);
             let set = match wanted {
