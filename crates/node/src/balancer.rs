@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
 use latitude_probe::Mark;
 use latitude_types::{NodeId, RangeId, ReplicaId};
@@ -20,6 +21,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const REST: u32 = 3;
 /// Transfers begun at once.
 const TRANSFERS_MAX: usize = 4;
+/// The same for a node that gives up all its ranges.
+const HAND_OVERS_MAX: usize = 256;
 /// While no leader moves, one look is left out for each so many replicas: a look visits the quiet ones too.
 const REPLICAS_PER_LOOK: usize = 256;
 
@@ -146,29 +149,34 @@ fn can_take_over(shared: &Shared, node: NodeId) -> bool {
 pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     loop {
-        let mut waiting = false;
-        for handle in shared.all_ranges().into_iter().filter(RangeHandle::leads) {
-            let (group, status) = (&handle.group, handle.group.status());
+        let mut led = shared.all_ranges();
+        led.retain(|handle| handle.leads() && handle.group.voters().len() > 1);
+        if led.is_empty() || Instant::now() >= deadline {
+            return led.is_empty();
+        }
+        let transfer = |handle: RangeHandle| async move {
             // If no voter can take over yet, that may change.
-            waiting |= status.voters.len() > 1;
-            let can_lead = |voter: &ReplicaId| {
-                *voter != group.replica()
-                    && can_take_over(shared, voter.node)
-                    && group.keeps_up(&status, *voter)
-            };
-            let voters = status.voters.iter().copied().filter(can_lead);
-            // Two targets of one leadership would compete in the election.
-            let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
-            let heir = begun.filter(can_lead).or(voters.max_by_key(|voter| group.matched(*voter)));
-            if let Some(to) = heir.filter(|_| !status.joint)
-                && let Err(error) = group.hand_over(to).await
+            if let Some(to) = heir(shared, &handle).filter(|_| Instant::now() < deadline)
+                && let Err(error) = handle.group.transfer_leader(to.node).await
             {
                 tracing::debug!(range = %handle.id(), %error, "leader not handed over");
             }
-        }
-        if !waiting || Instant::now() >= deadline {
-            return !waiting;
-        }
+        };
+        stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// The voter with the longest log among those that can take a range over.
+fn heir(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
+    let (group, status) = (&handle.group, handle.group.status());
+    let can_lead = |voter: &ReplicaId| {
+        *voter != group.replica()
+            && can_take_over(shared, voter.node)
+            && group.keeps_up(&status, *voter)
+    };
+    let voters = status.voters.iter().copied().filter(can_lead);
+    // Two targets of one leadership would compete in the election.
+    let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
+    begun.filter(can_lead).or(voters.max_by_key(|voter| group.matched(*voter)))
 }
