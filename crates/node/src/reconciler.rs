@@ -318,7 +318,13 @@ async fn open(
         tokio::spawn(group.make_audits()),
         tokio::spawn(shared.metrics.count_elections(group.clone())),
     ];
-    let tasks = tasks.iter().map(tokio::task::JoinHandle::abort_handle).collect();
+    let campaigns_first =
+        replica.generation != CHILD_GENERATION && record.voters.first() == Some(&replica);
+    let campaign = campaigns_first.then(|| {
+        let group = group.clone();
+        tokio::spawn(async move { group.repeat_first_campaign().await })
+    });
+    let tasks = tasks.iter().chain(&campaign).map(tokio::task::JoinHandle::abort_handle).collect();
     let handle = RangeHandle::new(RangeParts {
         record: Arc::clone(record),
         group: group.clone(),
@@ -348,10 +354,8 @@ async fn open(
         if parent.and_then(|parent| shared.range(parent)).is_some_and(|parent| parent.leads()) {
             group.campaign_after_split().await;
         }
-    } else if record.voters.first() == Some(&replica) {
+    } else if campaigns_first {
         group.campaign_at_birth().await;
-        // Ends within an election timeout.
-        tokio::spawn(async move { group.repeat_first_campaign().await });
     }
     tracing::debug!(range = %record.id, %replica, "replica opened");
     Ok(())
