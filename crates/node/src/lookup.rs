@@ -12,7 +12,10 @@ use crate::peers::Peers;
 use crate::router::DEFAULT;
 use crate::shared::{Beginning, NO_PANIC, Shared};
 
-/// A call without a deadline waits so long for a refresh, and so many round trips. The SDK waits a second for its answer.
+/// A call without a deadline waits so long for a refresh, and so many round trips.
+///
+/// The SDK waits about a second. So over the wide area it gives up first on a node that is cut off, and reports that node
+/// as unreachable. A shorter wait would refuse calls in a healthy cluster.
 const PATIENCE: (Duration, u32) = (Duration::from_millis(750), 8);
 
 /// The keyspace of that name, for a call without a deadline.

@@ -32,17 +32,18 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
     let program = cluster.run_client(WITHIN, |mut host| async move {
         // The node that creates them learns of the others.
         host.restart_client(Some(1));
-        let meta_term = async || anyhow::Ok(host.client.admin().ranges("").await?[0].term);
-        let mut term = meta_term().await?;
+        let in_eu = |name: &str| wire::CreateKeyspaceRequest {
+            name: name.into(),
+            // Nodes that get a replica are told at once.
+            place: vec![wire::RegionReplicas { region: "eu".into(), replicas: 1 }],
+            ..wire::CreateKeyspaceRequest::default()
+        };
+        // With one more range to lead, the node in eu gives up the meta range. Another test asks during a transfer.
+        host.client.admin().create_keyspace(in_eu("first")).await?;
+        sleep(Duration::from_secs(5)).await;
         for at in 0..6 {
             let name = format!("new-{at}");
-            let request = wire::CreateKeyspaceRequest {
-                name: name.clone(),
-                // Nodes that get a replica are told at once.
-                place: vec![wire::RegionReplicas { region: "eu".into(), replicas: 1 }],
-                ..wire::CreateKeyspaceRequest::default()
-            };
-            host.client.admin().create_keyspace(request).await?;
+            host.client.admin().create_keyspace(in_eu(&name)).await?;
             let get = wire::Get { key: b"k".to_vec().into() };
             let command = wire::Command {
                 keyspace: name.clone(),
@@ -54,9 +55,7 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
             let asked = host.now();
             host.send(ELSEWHERE, command).await.context(name)?;
             let took = host.now() - asked;
-            // The balancer may transfer the meta range once, and a question waits for that.
-            let is_transferred = std::mem::replace(&mut term, meta_term().await?) != term;
-            ensure!(took < KNOWN_WITHIN || at == 0 && is_transferred, "it took {took:?}");
+            ensure!(took < KNOWN_WITHIN, "it took {took:?}");
         }
         anyhow::Ok(())
     });
@@ -105,11 +104,29 @@ fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
         let took = host.now() - asked;
         ensure!(error.reason == Reason::NoQuorum, "{error:?}");
         ensure!(error.message.contains("cannot learn whether it exists"), "{error:?}");
-        ensure!(took < Duration::from_millis(900), "it took {took:?}");
-        host.restart_client(Some(ELSEWHERE));
-        // The client may have found a node that knows the keyspace.
-        let listed = host.client.admin().ranges("new").await.err();
-        ensure!(listed.as_ref().is_none_or(|error| error.reason == Reason::NoQuorum), "{listed:?}");
+        // The deadline, and two round trips for the connection and the request.
+        ensure!(took <= Duration::from_millis(300 + 2 * 80), "it took {took:?}");
+        anyhow::Ok(())
+    });
+    program.unwrap().unwrap();
+}
+
+#[test]
+fn an_operator_is_told_that_a_keyspace_is_unknown_only_by_a_node_with_a_quorum() {
+    let mut cluster = Cluster::new(Layout::small(1));
+    cluster.init().unwrap();
+    cluster.isolate(3);
+    cluster.run_for(Duration::from_secs(10)).unwrap();
+    let program = cluster.run_client(WITHIN, |mut host| async move {
+        host.restart_client(Some(1));
+        let nodes = host.client.admin().nodes().await?;
+        ensure!(nodes.len() == 3, "{nodes:?}");
+        for node in nodes {
+            let listed = host.client.origins_at(&node.address, "nowhere").await;
+            let error = listed.err().context("it was listed")?;
+            let reason = if node.node == 3 { Reason::NoQuorum } else { Reason::KeyspaceUnknown };
+            ensure!(error.reason == reason, "n{}: {error:?}", node.node);
+        }
         anyhow::Ok(())
     });
     program.unwrap().unwrap();
