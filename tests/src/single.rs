@@ -1,11 +1,11 @@
 //! A single node, with any flags and any store.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use latitude_client::{Client, Level};
-use latitude_testbed::{Binary, Process};
+use latitude_testbed::{Binary, Port, Process};
 
 use crate::bed::{PATIENCE, binary, eventually};
 
@@ -17,13 +17,12 @@ pub struct Single {
 }
 
 impl Single {
-    /// An address for a node. It is free now; if another process takes it before the node does, the test
-    /// fails with a clear error.
+    /// An address for a node. No other test gets it while this process runs.
     ///
     /// # Errors
     /// If there is none.
     pub fn free_address() -> Result<SocketAddr> {
-        Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
+        Ok(Box::leak(Box::new(Port::draw()?)).address())
     }
 
     /// Starts a node with a store and an address. Its output is written next to the store.

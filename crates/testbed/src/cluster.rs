@@ -227,7 +227,7 @@ impl ClusterBuilder {
             let address = hosts.add(&format!("n{}", index + 1)).await?;
             return Ok(Seat { address, _port: None });
         }
-        let port = Port::draw().await.context("cannot find a free port")?;
+        let port = Port::draw().context("cannot find a free port")?;
         Ok(Seat { address: port.address(), _port: Some(port) })
     }
 

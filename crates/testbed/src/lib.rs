@@ -38,6 +38,7 @@ pub use disk::Disk;
 pub use hosts::{Hosts, enter_own_network};
 pub use link::{Link, LinkCounts, LinkOptions};
 pub use node::Node;
+pub use ports::Port;
 pub use process::{Binary, Process};
 pub use wan::{AP, EU, RoundTrips, US, Wan};
 pub use way::{Way, WayCounts};

@@ -12,11 +12,10 @@
 
 use std::fs;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
-use tokio::net::TcpStream;
 
 /// The lowest port drawn: well-known services are below it.
 const PORT_MIN: u16 = 16_000;
@@ -38,14 +37,17 @@ const DRAWS: u32 = 1_000;
 
 /// A port of 127.0.0.1 that no other testbed takes until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub struct Port {
     address: SocketAddr,
     _claim: TcpListener,
 }
 
 impl Port {
     /// Draws a port on which no process listens.
-    pub(crate) async fn draw() -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If no port is free.
+    pub fn draw() -> io::Result<Self> {
         let end = fs::read_to_string(EPHEMERAL_RANGE).ok();
         let end = end.as_deref().and_then(ephemeral_start).unwrap_or(EPHEMERAL_START);
         let mut random = rand::make_rng::<SmallRng>();
@@ -53,7 +55,7 @@ impl Port {
         for _ in 0..DRAWS {
             let has_room = end >= PORT_MIN + PORTS_MIN;
             let port = if has_room { random.random_range(PORT_MIN..end) } else { 0 };
-            match Self::claim(port).await {
+            match Self::claim(port) {
                 Ok(Some(port)) => return Ok(port),
                 Ok(None) => {}
                 Err(error) => refusal = Some(error),
@@ -63,14 +65,15 @@ impl Port {
     }
 
     /// Claims a port, or any if it is 0. Returns `None` if a process listens there.
-    async fn claim(port: u16) -> io::Result<Option<Self>> {
+    fn claim(port: u16) -> io::Result<Option<Self>> {
         let claim = TcpListener::bind((CLAIMS, port))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, claim.local_addr()?.port()));
-        let is_free = TcpStream::connect(address).await.is_err();
+        let is_free = TcpStream::connect(address).is_err();
         Ok(is_free.then_some(Self { address, _claim: claim }))
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    /// The address at which a process may listen.
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
@@ -87,7 +90,7 @@ mod tests {
     async fn ports_are_distinct_and_can_be_listened_on_while_they_are_claimed() {
         let mut held = Vec::new();
         for _ in 0..50 {
-            let port = Port::draw().await.unwrap();
+            let port = Port::draw().unwrap();
             let listener = tokio::net::TcpListener::bind(port.address()).await.unwrap();
             held.push((port, listener));
         }
@@ -95,14 +98,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_claimed_or_listened_on_is_not_claimed_again() {
-        let port = Port::draw().await.unwrap();
+        let port = Port::draw().unwrap();
         let number = port.address().port();
-        Port::claim(number).await.unwrap_err();
+        Port::claim(number).unwrap_err();
         let _listener = tokio::net::TcpListener::bind(port.address()).await.unwrap();
         drop(port);
         // Other tests may be spawning processes, which hold a copy of the claim for a moment.
         let claimed = loop {
-            match Port::claim(number).await {
+            match Port::claim(number) {
                 Ok(claimed) => break claimed,
                 Err(_) => tokio::task::yield_now().await,
             }
