@@ -112,6 +112,34 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     Ok(())
 }
 
+/// The node's own directory does not have the decommission when it announces its address.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()> {
+    let dir = Kept::new("returns")?;
+    let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
+    let first = start(dir.path(), "n1", at[0], &[])?;
+    first.serves().await?;
+    let _second = start(dir.path(), "n2", at[1], &at)?;
+    let third = start(dir.path(), "n3", at[2], &at)?;
+    let others = client(&at[..2]);
+    is_healthy(&others, 3).await?;
+    let node_at = async |address: SocketAddr| {
+        let nodes = others.admin().nodes().await?;
+        let found = nodes.iter().find(|node| node.address == address.to_string());
+        found.cloned().with_context(|| format!("{nodes:?}"))
+    };
+    let leaving = node_at(at[2]).await?.node;
+    third.stop().await?;
+    // No node can take its replicas, so it stays in this state.
+    others.admin().set_node(NodeId(leaving), NodeState::Leaving).await?;
+
+    let third = start(dir.path(), "n3", Single::free_address()?, &at)?;
+    let moved = eventually("the address is known", async || node_at(third.address()).await).await?;
+    ensure!((moved.node, moved.state()) == (leaving, NodeState::Leaving), "{moved:?}");
+    dir.discard();
+    Ok(())
+}
+
 /// A node that is killed is replaced as leader within moments, not after a lease and an election timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_death_of_a_leader_is_noticed_at_once() -> Result<()> {

@@ -34,6 +34,7 @@ use crate::admin;
 use crate::identity::{Membership, Plan};
 use crate::liveness;
 use crate::lives;
+use crate::moves;
 use crate::node;
 use crate::peers::{address_from, region_addresses};
 use crate::router::execute_meta;
@@ -307,7 +308,7 @@ fn decode_range(bytes: &[u8]) -> Result<RangeRecord, Error> {
     RangeRecord::decode(bytes).map_err(|error| Error::new(Reason::Malformed, error.to_string()))
 }
 
-fn decode_node(bytes: &[u8]) -> Result<NodeRecord, Error> {
+pub(crate) fn decode_node(bytes: &[u8]) -> Result<NodeRecord, Error> {
     NodeRecord::decode(bytes).map_err(|error| Error::new(Reason::Malformed, error.to_string()))
 }
 
@@ -510,73 +511,11 @@ async fn given_number(
     key: &Key,
     deadline: Instant,
 ) -> Result<Option<NodeId>, Error> {
-    let internal = |message: &str| Error::new(Reason::Internal, message);
-    let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
-    let Some(v1::reply::Result::Get(found)) = execute_meta(shared, get, deadline).await?.result
-    else {
-        return Err(internal("the meta range answered something else"));
-    };
-    let Some(value) = found.value else { return Ok(None) };
+    let Some(value) = moves::get(shared, key, deadline).await? else { return Ok(None) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
     number
         .map(|number| Some(NodeId(number)))
-        .ok_or_else(|| internal("a node's number is no number"))
-}
-
-/// Tells the cluster where this node is reached now and where it stands, if that is not what its record
-/// says: a node may be started again at another address.
-pub(crate) async fn announce(shared: Arc<Shared>) {
-    let Ok(node) = shared.node() else { return };
-    let record = shared.catalog.wait_for(|directory| {
-        // Its own record, from the meta range and not from the founding.
-        (directory.version() > 0).then(|| directory.node(node).cloned()).flatten()
-    });
-    let known = tokio::select! {
-        biased;
-        () = shared.stop.cancelled() => return,
-        known = record => known,
-    };
-    let now = NodeRecord {
-        region: shared.config.region.clone(),
-        zone: shared.config.zone.clone(),
-        address: shared.address.clone(),
-        ..known.clone()
-    };
-    if now == known {
-        return;
-    }
-    // A copy of the store must not lead the others away from the original.
-    if shared.catalog.current().nodes().count() > 1 {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = shared.lives.are_let_in() => {}
-        }
-    }
-    loop {
-        let put = v1::command::Operation::Put(v1::Put {
-            key: Bytes::copy_from_slice(directory_key::node(node).as_bytes()),
-            value: now.encode().into(),
-            ..v1::Put::default()
-        });
-        match execute_meta(&shared, put, Instant::now() + RESUME_PATIENCE).await {
-            Ok(_) => {
-                tracing::info!(
-                    address = now.address.default,
-                    "the cluster knows this node's new place"
-                );
-                return;
-            }
-            Err(error) => {
-                tracing::warn!(%error, "the cluster does not know this node's new place yet")
-            }
-        }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(ASK_EVERY) => {}
-        }
-    }
+        .ok_or_else(|| Error::new(Reason::Internal, "a node's number is no number"))
 }
 
 /// How often the join list is asked while a node is not heard.

@@ -20,6 +20,7 @@ mod access_log;
 pub mod adapters;
 mod admin;
 mod adversary;
+mod announce;
 mod audit;
 mod awake;
 mod balancer;

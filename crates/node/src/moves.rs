@@ -74,6 +74,19 @@ pub(crate) async fn swap(
     }
 }
 
+/// Reads a row of the meta range, strictly.
+pub(crate) async fn get(
+    shared: &Arc<Shared>,
+    key: &Key,
+    deadline: Instant,
+) -> Result<Option<Bytes>, Error> {
+    let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
+    match router::execute_meta(shared, get, deadline).await?.result {
+        Some(v1::reply::Result::Get(found)) => Ok(found.value),
+        _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
+    }
+}
+
 /// Writes a row of the meta range.
 pub(crate) async fn put(shared: &Arc<Shared>, key: &Key, value: Bytes) -> Result<(), Error> {
     let key = Bytes::copy_from_slice(key.as_bytes());

@@ -99,8 +99,7 @@ pub(crate) fn why_no_split(
     }
 }
 
-/// Hands a range that is busy, or whose keyspace says where to lead, to its preferred leader. The balancer waits for a
-/// follower that lacks nothing, and under steady writes there is none.
+/// Hands a range that is busy, or whose keyspace says where to lead, to its preferred leader.
 async fn hand_over(
     shared: &Shared,
     directory: &Directory,
