@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   follower in the quorum   │1│2│3│4│5│6│7│8│9│…     a message and a sync for each entry
-//!   spare follower           │1│2│3 4 5 6 7 8 9│…     one for all entries of 10 ms
+//!   spare follower           │1│2│3 4 5 6 7 8 9│…     one for all entries of 30 ms
 //! ```
 //!
 //! The stream needs no knowledge of the configuration. A follower is spare while its answers arrive after their entries
-//! were committed. If the quorum loses a member, the gathered entries leave when they are due, their answer commits them,
-//! and the follower is no longer spare. To Raft a gathered append is a delayed message.
+//! were committed. If the quorum loses a member, the commit index stands still. Then the gathered entries leave early,
+//! their answer commits them, and the follower is no longer spare. To Raft a gathered append is a delayed message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,8 +23,11 @@ use crate::types::TypeConfig;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// How long an append waits at most. A range is busy while its entries follow each other sooner.
+/// How long an append waits while the commit index stands still. A range is busy while its entries follow each other
+/// sooner.
 const GATHER: Duration = Duration::from_millis(10);
+/// How long an append waits at most.
+const GATHER_MAX: Duration = Duration::from_millis(30);
 /// A follower is spare once so many answers in a row came after the commit.
 const LATE_MIN: u32 = 2;
 /// After so long it gets single entries again: it may have become the faster one.
@@ -73,6 +76,7 @@ impl Spares {
 struct Gathered {
     append: Append,
     bytes: usize,
+    began: Instant,
     due: Instant,
 }
 
@@ -138,6 +142,9 @@ impl Spare {
             if !gathered.append.entries.is_empty() && !request.entries.is_empty() {
                 Mark::AppendsGathered.hit();
             }
+            if request.leader_commit > gathered.append.leader_commit {
+                gathered.due = (now + GATHER).min(gathered.began + GATHER_MAX);
+            }
             gathered.append.entries.append(&mut request.entries);
             gathered.append.leader_commit = request.leader_commit;
             gathered.bytes += bytes;
@@ -145,7 +152,7 @@ impl Spare {
         }
         let before = self.release();
         self.spares.note(self.follower, request.prev_log_id.map(|id| id.index));
-        self.gathered = Some(Gathered { append: request, bytes, due: now + GATHER });
+        self.gathered = Some(Gathered { append: request, bytes, began: now, due: now + GATHER });
         [before, None]
     }
 
@@ -271,6 +278,23 @@ mod tests {
         }
         assert_eq!(began.elapsed(), SPARE_FOR);
         assert_eq!(offer(&mut spare, append(index + 1, 1)), [[index + 1]]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_waits_longer_only_while_the_quorum_commits() {
+        let step = Duration::from_millis(4);
+        // The quorum commits the entries below `stalls_at`.
+        for (stalls_at, waited) in [(4, GATHER), (6, 2 * step + GATHER), (99, GATHER_MAX)] {
+            let (mut spare, began) = (spare(&Spares::default()), Instant::now());
+            for index in 4..20 {
+                let leader_commit = append(index.min(stalls_at), 1).leader_commit;
+                assert!(offer(&mut spare, Append { leader_commit, ..append(index, 1) }).is_empty());
+                if tokio::time::timeout(step, spare.due()).await.is_ok() {
+                    break;
+                }
+            }
+            assert_eq!(began.elapsed(), waited, "{stalls_at}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

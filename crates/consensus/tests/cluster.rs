@@ -397,7 +397,7 @@ async fn put_many(cluster: &Cluster, token: LeaderToken, count: usize) -> (u64, 
 async fn a_follower_outside_the_quorum_gets_every_entry_in_fewer_messages() {
     let (cluster, token) = with_a_spare_follower().await;
     let (last, [prompt, spare]) = put_many(&cluster, token, 100).await;
-    assert!(prompt >= 100 && spare <= 25, "{prompt}, {spare}");
+    assert!(prompt >= 100 && spare <= 12, "{prompt}, {spare}");
     tokio::time::sleep(Duration::from_millis(15)).await;
     assert_eq!(cluster.group(3).applied_position().0.index, last);
 
