@@ -18,6 +18,7 @@
 //! One lock for all of it: an origin timestamp and its place in the queue, the frontier and what is shown, an overlay
 //! and its watermark must not be seen apart.
 
+mod batching;
 mod causes;
 mod folder;
 mod freshness;
@@ -103,6 +104,8 @@ struct Inner {
     changed: watch::Sender<()>,
     /// Something was queued to be written.
     queued: Notify,
+    /// A request has begun to wait for this node's stream.
+    awaited: Notify,
     /// A request has asked for the frontier at once.
     nudges: watch::Sender<()>,
     /// The number of each node's last nudge.
@@ -252,6 +255,7 @@ impl Local {
             state: Mutex::new(state),
             changed: watch::Sender::new(()),
             queued: Notify::new(),
+            awaited: Notify::new(),
             nudges: watch::Sender::new(()),
             nudged: Mutex::default(),
             told: watch::Sender::new(()),

@@ -16,16 +16,16 @@ use latitude_sim::{Cluster, Layout};
 const KEYSPACE: &str = "busy";
 const WRITES: u64 = 400;
 
-/// Makes causal writes at a node, one each millisecond.
-fn write(cluster: &mut Cluster, node: u32, prefix: &'static str) {
+/// Makes causal writes at a node for [`WRITES`] milliseconds.
+fn write(cluster: &mut Cluster, node: u32, prefix: &'static str, per_ms: u64) {
     run_near(cluster, node, move |host| async move {
         let near = &host.client.without_session().keyspace(KEYSPACE).with_level(Level::Causal);
         near.get("route").await?;
         let put = |at| async move {
-            tokio::time::sleep(Duration::from_millis(at)).await;
+            tokio::time::sleep(Duration::from_millis(at / per_ms)).await;
             near.put(format!("{prefix}{at}"), "value").await
         };
-        Ok(try_join_all((0..WRITES).map(put)).await.map(drop)?)
+        Ok(try_join_all((0..WRITES * per_ms).map(put)).await.map(drop)?)
     });
 }
 
@@ -42,14 +42,21 @@ fn folds_name_what_followers_hold_and_carry_what_they_lack() {
     let (origin, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
 
     // One fold in 20 ms to each of two followers. Neither is the origin, so the folds have waited for the stream.
-    write(&mut cluster, leader, "a");
+    write(&mut cluster, leader, "a", 1);
     cluster.run_for(Duration::from_secs(1)).unwrap();
     let restored = Mark::FoldRestored.count();
     assert!((WRITES / 20..WRITES / 8).contains(&restored), "{restored}");
     assert_eq!(Mark::FoldRefused.count(), 0);
 
+    // Under a heavy load one fold in 60 ms. The streams gather longer too, and still arrive first.
+    write(&mut cluster, leader, "heavy", 8);
+    cluster.run_for(Duration::from_secs(1)).unwrap();
+    let restored = Mark::FoldRestored.count() - restored;
+    assert!((WRITES / 60..WRITES / 16).contains(&restored), "{restored}");
+    assert_eq!(Mark::FoldRefused.count(), 0);
+
     cluster.partition(origin, follower);
-    write(&mut cluster, origin, "b");
+    write(&mut cluster, origin, "b", 1);
     cluster.run_for(Duration::from_millis(300)).unwrap();
     let refused = Mark::FoldRefused.count();
     assert!((1..=4).contains(&refused), "{refused}: only the folds that were under way");

@@ -21,6 +21,8 @@ use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::batching::FOLDS;
+use super::naming::STREAMED_WITHIN;
 use super::{Local, State};
 use crate::awake::Visits;
 use crate::proposer::not_leader;
@@ -35,12 +37,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const PROMPT_MAX: usize = 32;
 /// Pause after a proposal that failed: a node that cannot propose learns so at once.
 const PAUSE: Duration = Duration::from_millis(50);
-/// After a fold of at least so many deltas the next ones gather for so long, unless a request waits for them. Most of
-/// the cost of a fold is that of its entry.
-const BUSY: (usize, Duration) = (4, Duration::from_millis(20));
-/// For so long after such a fold, deltas wait until their streams have reached the followers,
-/// so that folds can name them.
-const BUSY_FOR: Duration = Duration::from_millis(100);
+/// For so long after a fold of many deltas, the next ones wait until their streams have reached the followers, so that
+/// folds can name them. It outlasts that wait and a batch.
+const BUSY_FOR: Duration = STREAMED_WITHIN.saturating_add(FOLDS.most());
 /// Deltas of one proposal, about. Two fit into an entry.
 const BYTES_MAX: usize = 500 << 10;
 /// Proposals of one range under way at once.
@@ -65,6 +64,8 @@ struct Folds {
     changing: bool,
     /// The last proposal was large, so more deltas may wait.
     is_behind: bool,
+    /// The number of deltas in the large proposals since the last small one. They count as one batch.
+    batched: usize,
     /// The range is busy: its deltas gather until then.
     gathers_until: Option<Instant>,
     /// When the last fold with many deltas was proposed.
@@ -237,13 +238,16 @@ impl Folds {
             };
             let segments = local.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
             self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
-            let is_busy =
-                segments.iter().map(|segment| segment.deltas.len()).sum::<usize>() >= BUSY.0;
-            if is_busy {
+            self.batched += segments.iter().map(|segment| segment.deltas.len()).sum::<usize>();
+            let batch = FOLDS.after(self.batched);
+            if !self.is_behind {
+                self.batched = 0;
+            }
+            if batch.is_some() {
                 self.was_busy = Some(Instant::now());
             }
-            if is_busy || may_wait {
-                let until = Instant::now() + BUSY.1;
+            if let Some(batch) = batch.or(may_wait.then_some(FOLDS.least())) {
+                let until = Instant::now() + batch;
                 self.gathers_until = Some(until);
                 settling.push(sleep_until(until).map(|()| Settled::Gathered).boxed());
             }

@@ -13,12 +13,14 @@ use latitude_range::NamedEntry;
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 
 use super::Local;
+use super::batching::STRETCHES;
 use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::shared::Shared;
 
-/// The time that a stream takes beside the distance: two syncs, and the sender's gathering.
-const STREAMED_WITHIN: Duration = Duration::from_millis(50);
+/// The time that a stream takes beside the distance: the sender's gathering, and two syncs.
+pub(super) const STREAMED_WITHIN: Duration =
+    STRETCHES.most().saturating_add(Duration::from_millis(40));
 
 impl Local {
     /// Up to where an origin's stream is expected to reach any node before a message that leaves here now. The direct

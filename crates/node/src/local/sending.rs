@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,8 +20,9 @@ use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Column, View, key};
 use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::batching::STRETCHES;
 use super::keys::Owner;
 use super::{Local, State};
 use crate::shared::NO_PANIC;
@@ -29,9 +30,7 @@ use crate::shared::NO_PANIC;
 /// How long a sender waits for something to send before it says how far the stream is: while there are local
 /// writes, and while there are none. A subscriber in need nudges.
 const IDLE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(400));
-/// After a stretch of at least so many deltas the next one gathers for so long: each costs a message and a sync.
-const BUSY: (usize, Duration) = (4, Duration::from_millis(10));
-/// That does not hold for so long after a request has waited for the stream.
+/// For so long after a request has waited for the stream, it gathers only as long as its subscribers ask.
 const AWAITED_FOR: Duration = Duration::from_secs(5);
 /// A stretch is closed at this size; one delta is always in it.
 const STRETCH_BYTES_MAX: usize = 512 << 10;
@@ -46,8 +45,8 @@ pub(super) struct Subscriber {
     sent: Mutex<Timestamp>,
     /// [`State::own_changes`] when all that it wants of this node's own stream was last found kept; 0: never.
     checked: AtomicU64,
-    /// The last stretch had many deltas.
-    is_busy: AtomicBool,
+    /// The number of deltas in the last stretch; 0 if it left a backlog.
+    batched: AtomicUsize,
 }
 
 /// A range as its subscriber knows it. This node may have its keys in several ranges, or in a larger one.
@@ -88,10 +87,8 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
     let mut sent = subscriber.sent.lock().await;
     let gather = Duration::from_millis(pull.gather_ms.into());
     let stretch = if origin == own {
-        let is_awaited = local.state().awaited.is_some_and(|at| at.elapsed() < AWAITED_FOR);
-        let may_wait = subscriber.is_busy.load(Ordering::Relaxed) && !is_awaited;
-        let gather = if may_wait { gather.max(BUSY.1) } else { gather };
-        let (to, nudge) = local.something_after(from, *sent, gather).await;
+        let batch = STRETCHES.after(subscriber.batched.load(Ordering::Relaxed));
+        let (to, nudge) = local.something_after(from, *sent, gather, batch).await;
         local.stretch(own, &subscriber, *sent, to).map(|stretch| {
             let is_whole = stretch.to >= to.0 && stretch.refused.is_empty();
             pb::Stretch { nudge: if is_whole { nudge } else { 0 }, ..stretch }
@@ -118,10 +115,8 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
             }
             // A stretch that was cut off has a backlog behind it.
             let bytes: usize = stretch.deltas.iter().map(|delta| delta.len()).sum();
-            subscriber.is_busy.store(
-                stretch.deltas.len() >= BUSY.0 && bytes < STRETCH_BYTES_MAX,
-                Ordering::Relaxed,
-            );
+            let batched = if bytes < STRETCH_BYTES_MAX { stretch.deltas.len() } else { 0 };
+            subscriber.batched.store(batched, Ordering::Relaxed);
             let stable = local.stable(origin).0;
             pb::Stretch { stable, stopped: local.said_by(origin), ..stretch }
         }
@@ -180,7 +175,7 @@ impl Local {
             wanted,
             by_key: Arc::new(by_key),
             checked: AtomicU64::new(0),
-            is_busy: AtomicBool::new(false),
+            batched: AtomicUsize::new(0),
         });
         subscribers.insert((from, origin), Arc::clone(&new));
         Some(new)
@@ -193,6 +188,7 @@ impl Local {
         from: NodeId,
         sent: Timestamp,
         gather: Duration,
+        batch: Option<Duration>,
     ) -> (Timestamp, u64) {
         let (mut changes, mut nudges) = (self.changes(), self.inner.nudges.subscribe());
         nudges.mark_unchanged();
@@ -200,7 +196,7 @@ impl Local {
         let patience = Instant::now() + idle;
         loop {
             if self.state().frontier_of_writes() > sent {
-                sleep(gather).await;
+                self.gather(gather, batch).await;
                 let nudge = self.answer_nudge(from);
                 return (self.state().frontier.durable(), nudge);
             }
@@ -219,7 +215,20 @@ impl Local {
         }
     }
 
-    /// The same for another origin's stream, as far as it has come here. `None` if it has not, in one of the ranges.
+    /// Waits for `least`, and up to `batch` while no request waits for the stream.
+    async fn gather(&self, least: Duration, batch: Option<Duration>) {
+        let (earliest, awaited) = (Instant::now() + least, self.inner.awaited.notified());
+        let is_awaited = self.state().awaited.is_some_and(|at| at.elapsed() < AWAITED_FOR);
+        if let Some(batch) = batch.filter(|_| !is_awaited) {
+            // The end of the batch is no error.
+            let _ = timeout(batch, awaited).await;
+        }
+        if Instant::now() < earliest {
+            sleep_until(earliest).await;
+        }
+    }
+
+    /// Like [`Self::something_after`] for another origin's stream, as far as it has come here. `None` if it has not, in one of the ranges.
     async fn something_streamed_after(
         &self,
         origin: NodeId,
@@ -334,6 +343,7 @@ impl Local {
     /// A request waits until this node's stream has reached other nodes.
     pub(crate) fn note_awaited(&self) {
         self.state().awaited = Some(Instant::now());
+        self.inner.awaited.notify_waiters();
     }
 
     /// Another node waits for what this one has not said yet.
@@ -440,5 +450,14 @@ mod tests {
         assert_eq!([gathered_ms(9).await, gathered_ms(9).await], [2, 2]);
         sleep(AWAITED_FOR).await;
         assert_eq!(gathered_ms(9).await, 10);
+
+        for (deltas, ms) in [(32, 10), (31, 35), (32, 10)] {
+            assert_eq!(gathered_ms(deltas).await, ms);
+        }
+        let nudge = async {
+            sleep(Duration::from_millis(5)).await;
+            local.nudged(from, 2);
+        };
+        assert_eq!(tokio::join!(gathered_ms(32), nudge).0, 5, "a request ends the batch");
     }
 }
