@@ -69,6 +69,11 @@ impl Single {
         serves.await.with_context(|| self.output().unwrap_or_default())
     }
 
+    /// The node's process, for signals.
+    pub fn process(&mut self) -> &mut Process {
+        &mut self.process
+    }
+
     /// Sends SIGTERM and waits until the node has exited.
     ///
     /// # Errors

@@ -117,9 +117,9 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
 async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()> {
     let dir = Kept::new("returns")?;
     let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
-    let first = start(dir.path(), "n1", at[0], &[])?;
+    let mut first = start(dir.path(), "n1", at[0], &[])?;
     first.serves().await?;
-    let _second = start(dir.path(), "n2", at[1], &at)?;
+    let mut second = start(dir.path(), "n2", at[1], &at)?;
     let third = start(dir.path(), "n3", at[2], &at)?;
     let others = client(&at[..2]);
     is_healthy(&others, 3).await?;
@@ -133,7 +133,17 @@ async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()>
     // No node can take its replicas, so it stays in this state.
     others.admin().set_node(NodeId(leaving), NodeState::Leaving).await?;
 
+    // Otherwise they would tell it first.
+    first.process().pause().await?;
+    second.process().pause().await?;
     let third = start(dir.path(), "n3", Single::free_address()?, &at)?;
+    eventually("it runs alone", async || {
+        ensure!(third.output()?.contains("the node does not answer"), "not yet");
+        Ok(())
+    })
+    .await?;
+    first.process().resume()?;
+    second.process().resume()?;
     let moved = eventually("the address is known", async || node_at(third.address()).await).await?;
     ensure!((moved.node, moved.state()) == (leaving, NodeState::Leaving), "{moved:?}");
     dir.discard();
