@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::wire::NodeState;
+use latitude_client::wire::{CreateKeyspaceRequest, NodeState};
 use latitude_client::{Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
 use latitude_tests::bed::{Kept, PATIENCE};
@@ -137,14 +137,18 @@ async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()>
     first.process().pause().await?;
     second.process().pause().await?;
     let third = start(dir.path(), "n3", Single::free_address()?, &at)?;
-    eventually("it runs alone", async || {
-        ensure!(third.output()?.contains("the node does not answer"), "not yet");
-        Ok(())
-    })
-    .await?;
+    let logs =
+        async |line| eventually(line, async || third.output()?.find(line).context("not yet")).await;
+    logs("the node does not answer").await?;
     first.process().resume()?;
     second.process().resume()?;
-    let moved = eventually("the address is known", async || node_at(third.address()).await).await?;
+    logs("the cluster knows this node's new place").await?;
+    // A later write to the meta range, so that the list has the node's record.
+    others
+        .admin()
+        .create_keyspace(CreateKeyspaceRequest { name: "later".into(), ..Default::default() })
+        .await?;
+    let moved = node_at(third.address()).await?;
     ensure!((moved.node, moved.state()) == (leaving, NodeState::Leaving), "{moved:?}");
     dir.discard();
     Ok(())
