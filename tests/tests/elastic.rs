@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use latitude_client::wire::{CreateKeyspaceRequest, NodeState};
-use latitude_client::{Client, Level, NodeId, RangeId};
+use latitude_client::wire::{CreateKeyspaceRequest, NodeState, NodeStatus};
+use latitude_client::{Admin, Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
 use latitude_tests::bed::{Kept, PATIENCE};
 use latitude_tests::single::Single;
@@ -112,45 +112,86 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     Ok(())
 }
 
-/// The node's own directory does not have the decommission when it announces its address.
+/// Three nodes, of which the third has stopped.
+struct Absent {
+    dir: Kept,
+    at: [SocketAddr; 3],
+    others: [Single; 2],
+    admin: Admin,
+    node: NodeId,
+}
+
+impl Absent {
+    async fn new(name: &str) -> Result<Self> {
+        let dir = Kept::new(name)?;
+        let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
+        let first = start(dir.path(), "n1", at[0], &[])?;
+        first.serves().await?;
+        let second = start(dir.path(), "n2", at[1], &at)?;
+        let third = start(dir.path(), "n3", at[2], &at)?;
+        let client = client(&at[..2]);
+        is_healthy(&client, 3).await?;
+        let nodes = client.admin().nodes().await?;
+        let node = nodes.iter().find(|node| node.address == at[2].to_string());
+        let node = NodeId(node.context("it has joined")?.node);
+        third.stop().await?;
+        Ok(Self { dir, at, others: [first, second], admin: client.admin(), node })
+    }
+
+    /// Starts it while the others are paused, so that it reads its own directory before theirs.
+    async fn returns_at(&mut self, address: SocketAddr) -> Result<Single> {
+        for other in &mut self.others {
+            other.process().pause().await?;
+        }
+        let third = start(self.dir.path(), "n3", address, &self.at)?;
+        logs(&third, "the node does not answer").await?;
+        self.others.iter_mut().try_for_each(|other| other.process().resume())?;
+        Ok(third)
+    }
+
+    /// Its status, once it has announced its place.
+    async fn announced(&self, third: &Single) -> Result<NodeStatus> {
+        logs(third, ANNOUNCED).await?;
+        // A later write to the meta range, so that the list has the node's record.
+        let later = CreateKeyspaceRequest { name: "later".into(), ..Default::default() };
+        self.admin.create_keyspace(later).await?;
+        let nodes = self.admin.nodes().await?;
+        nodes.into_iter().find(|node| node.node == self.node.0).context("it is gone")
+    }
+}
+
+const ANNOUNCED: &str = "the cluster knows this node's new place";
+
+async fn logs(node: &Single, line: &str) -> Result<()> {
+    eventually(line, async || node.output()?.find(line).map(drop).context("not yet")).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()> {
-    let dir = Kept::new("returns")?;
-    let at = [Single::free_address()?, Single::free_address()?, Single::free_address()?];
-    let mut first = start(dir.path(), "n1", at[0], &[])?;
-    first.serves().await?;
-    let mut second = start(dir.path(), "n2", at[1], &at)?;
-    let third = start(dir.path(), "n3", at[2], &at)?;
-    let others = client(&at[..2]);
-    is_healthy(&others, 3).await?;
-    let node_at = async |address: SocketAddr| {
-        let nodes = others.admin().nodes().await?;
-        let found = nodes.iter().find(|node| node.address == address.to_string());
-        found.cloned().with_context(|| format!("{nodes:?}"))
-    };
-    let leaving = node_at(at[2]).await?.node;
-    third.stop().await?;
+    let mut absent = Absent::new("returns").await?;
     // No node can take its replicas, so it stays in this state.
-    others.admin().set_node(NodeId(leaving), NodeState::Leaving).await?;
+    absent.admin.set_node(absent.node, NodeState::Leaving).await?;
+    let third = absent.returns_at(Single::free_address()?).await?;
+    let status = absent.announced(&third).await?;
+    ensure!(status.state() == NodeState::Leaving, "{status:?}");
+    absent.dir.discard();
+    Ok(())
+}
 
-    // Otherwise they would tell it first.
-    first.process().pause().await?;
-    second.process().pause().await?;
-    let third = start(dir.path(), "n3", Single::free_address()?, &at)?;
-    let logs =
-        async |line| eventually(line, async || third.output()?.find(line).context("not yet")).await;
-    logs("the node does not answer").await?;
-    first.process().resume()?;
-    second.process().resume()?;
-    logs("the cluster knows this node's new place").await?;
-    // A later write to the meta range, so that the list has the node's record.
-    others
-        .admin()
-        .create_keyspace(CreateKeyspaceRequest { name: "later".into(), ..Default::default() })
-        .await?;
-    let moved = node_at(third.address()).await?;
-    ensure!((moved.node, moved.state()) == (leaving, NodeState::Leaving), "{moved:?}");
-    dir.discard();
+/// With the wrong flags no peer reaches the node, so its own directory keeps the record from before.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_corrects_its_record_after_a_start_with_wrong_flags() -> Result<()> {
+    let mut absent = Absent::new("corrects").await?;
+    let (join, nowhere) = (absent.at[0].to_string(), Single::free_address()?.to_string());
+    let flags = [&FLAGS[..], &["--join", &join, "--advertise", &nowhere, "--zone", "wrong"]];
+    let store = absent.dir.path().join("n3");
+    let mut wrong = Single::start(&store, Single::free_address()?, &flags.concat())?;
+    logs(&wrong, ANNOUNCED).await?;
+    wrong.process().kill9().await?;
+    let third = absent.returns_at(absent.at[2]).await?;
+    let status = absent.announced(&third).await?;
+    ensure!(status.zone == "a", "{status:?}");
+    absent.dir.discard();
     Ok(())
 }
 

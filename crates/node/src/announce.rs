@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::{NodeRecord, key};
+use latitude_directory::{Directory, NodeRecord, key};
 use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
@@ -20,20 +20,29 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// How long one read waits for a leader of the meta range.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// Ends once the record is right, or the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    shared.stop.run_until_cancelled(announce(&shared)).await;
+/// Keeps the record right for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    shared.stop.run_until_cancelled(keep_right(&shared)).await;
 }
 
-async fn announce(shared: &Arc<Shared>) {
+async fn keep_right(shared: &Arc<Shared>) {
     let Ok(node) = shared.node() else { return };
-    let known = shared.catalog.wait_for(|directory| {
-        // Its own record, from the meta range and not from the founding.
-        (directory.version() > 0).then(|| directory.node(node).cloned()).flatten()
-    });
-    if moved_here(shared, &known.await).is_none() {
-        return;
+    // Its own record, from the meta range and not from the founding.
+    shared.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
+    let is_wrong = |directory: &Arc<Directory>| {
+        directory.node(node).is_some_and(|known| moved_here(shared, known).is_some())
+    };
+    // One look is not enough: the node may not have heard yet of the place that it announced before its last start.
+    let mut directories = shared.catalog.watch();
+    while directories.wait_for(is_wrong).await.is_ok() {
+        announce(shared, node).await;
+        if directories.wait_for(|directory| !is_wrong(directory)).await.is_err() {
+            return;
+        }
     }
+}
+
+async fn announce(shared: &Arc<Shared>, node: NodeId) {
     // A copy of the store must not lead the others away from the original.
     if shared.catalog.current().nodes().count() > 1 {
         shared.lives.are_let_in().await;

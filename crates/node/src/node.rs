@@ -446,7 +446,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(planner::keep(Arc::clone(shared)));
     tokio::spawn(loads::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
-    tokio::spawn(crate::announce::run(Arc::clone(shared)));
+    tokio::spawn(crate::announce::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));
     if shared.net.is_encrypted() {
         tokio::spawn(access::expiry::keep_confirmed(Arc::clone(shared)));
