@@ -503,19 +503,15 @@ impl Local {
     /// The deltas that a causal read of these keys shows: of each origin those whose causes are met here. To be
     /// asked before the read takes its snapshot of the base.
     pub(crate) fn causal_look(&self, range: RangeId, span: &KeySpan) -> Shown {
-        let state = self.state();
-        state.shown(range, span, |origin| state.visible.of(origin))
+        self.state().shown(range, span, |state, origin| state.visible.of(origin))
     }
 
     /// The same for an eventual read: everything that is durable here.
     pub(crate) fn eventual_look(&self, range: RangeId, span: &KeySpan) -> Shown {
-        let state = self.state();
-        let own = self.inner.node;
-        let limit = |origin| match origin == own {
+        self.state().shown(range, span, |state, origin| match origin == self.inner.node {
             true => state.frontier.durable(),
             false => state.marks.of(range, origin).unwrap_or_default(),
-        };
-        state.shown(range, span, limit)
+        })
     }
 
     /// Whether a base that has folded so far, or this node's overlay beside it, shows that none of the session's
@@ -563,14 +559,14 @@ impl Local {
         at: RoutingKey<'_>,
         span: impl FnOnce() -> KeySpan,
     ) -> Option<Timestamp> {
-        let state = self.state();
+        let mut state = self.state();
         let own = self.inner.node;
         let Owner::Range(range) = *state.owner(keyspace, at)? else {
             return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
         };
         // Nearly always there is none.
         state.overlays.get(&range)?.first_of(own)?;
-        let durable = |origin| match origin == own {
+        let durable = |state: &State, origin| match origin == own {
             true => state.frontier.durable(),
             false => Timestamp::ZERO,
         };
@@ -633,8 +629,16 @@ fn folded_of(origins: &[Origin], node: NodeId) -> Timestamp {
 }
 
 impl State {
-    fn shown(&self, range: RangeId, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> Shown {
-        self.overlays.get(&range).map(|overlay| overlay.shown(span, limit)).unwrap_or_default()
+    /// The deltas of these keys, of each origin up to the origin timestamp that `limit` returns.
+    fn shown(
+        &mut self,
+        range: RangeId,
+        span: &KeySpan,
+        limit: impl Fn(&Self, NodeId) -> Timestamp,
+    ) -> Shown {
+        let Some(overlay) = self.overlays.get_mut(&range) else { return Shown::default() };
+        overlay.index();
+        self.overlays[&range].shown(span, |origin| limit(self, origin))
     }
 
     fn is_active(&self) -> bool {

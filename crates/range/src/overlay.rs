@@ -1,17 +1,20 @@
 //! The deltas of one range that a replica holds and its base does not include.
 //!
 //! ```text
+//!   origin ─▶ deltas by position      what the leader folds, in order
 //!   key ──▶ deltas of the key         what a local read merges with the base
-//!   origin ─▶ position ─▶ delta       what the leader folds, in order
 //! ```
+//!
+//! The index by key is the dearest, and only reads need it. So a delta enters it at the next read, and a delta that is
+//! folded before that never does.
 //!
 //! It is in memory: a quota bounds it, and its deltas are durable elsewhere (in the column `Stream`). A
 //! reader first reads the overlay and then takes its snapshot of the base, and a delta is removed here only
 //! after the batch that folds it can be read. So a delta is always in at least one of them, and it is counted
 //! once, because a reader leaves out what its snapshot has folded.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -19,6 +22,9 @@ use latitude_types::{Key, KeySpan, NodeId, OperationId, Timestamp};
 
 use crate::delta::Delta;
 use crate::meta::Origin;
+
+/// So many deltas of an origin wait for the index at most. This bounds the work of a first read.
+const UNINDEXED_MAX: usize = 4096;
 
 /// For each origin the number of deltas, and their highest origin timestamp.
 pub type Unfolded = BTreeMap<NodeId, (usize, Timestamp)>;
@@ -63,11 +69,55 @@ pub(crate) fn is_folded(delta: &Delta, origins: &[Origin]) -> bool {
         .is_none_or(|origin| delta.position <= origin.folded)
 }
 
+/// The deltas of one origin.
+#[derive(Clone, Debug, Default)]
+struct Held {
+    /// By position. Nearly all enter at the back and leave at the front.
+    deltas: VecDeque<Arc<Delta>>,
+    /// So many of the first are in the index by key.
+    indexed: usize,
+}
+
+impl Held {
+    /// The number of deltas up to a position.
+    fn count_up_to(&self, position: Timestamp) -> usize {
+        match self.deltas.back() {
+            Some(last) if last.position <= position => self.deltas.len(),
+            _ => self.deltas.partition_point(|delta| delta.position <= position),
+        }
+    }
+
+    fn unindexed(&self) -> impl Iterator<Item = &Arc<Delta>> {
+        self.deltas.range(self.indexed..)
+    }
+}
+
+/// The deltas of each key.
+#[derive(Clone, Debug, Default)]
+struct ByKey(BTreeMap<Key, BTreeMap<(NodeId, Timestamp), Arc<Delta>>>);
+
+impl ByKey {
+    fn insert(&mut self, delta: &Arc<Delta>) {
+        let of_key = self.0.entry(delta.key.clone()).or_default();
+        of_key.insert((delta.origin, delta.position), Arc::clone(delta));
+    }
+
+    fn remove(&mut self, delta: &Delta) {
+        if let Entry::Occupied(mut of_key) = self.0.entry(delta.key.clone()) {
+            of_key.get_mut().remove(&(delta.origin, delta.position));
+            if of_key.get().is_empty() {
+                of_key.remove();
+            }
+        }
+    }
+}
+
 /// Unfolded deltas of one range.
 #[derive(Clone, Debug, Default)]
 pub struct Overlay {
-    by_key: BTreeMap<Key, BTreeMap<(NodeId, Timestamp), Arc<Delta>>>,
-    by_origin: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
+    by_key: ByKey,
+    /// Only origins with deltas.
+    by_origin: BTreeMap<NodeId, Held>,
     /// The first copy that arrived of each write.
     by_id: BTreeMap<OperationId, Arc<Delta>>,
     /// For each origin, the origin timestamp up to which deltas have been dropped as folded.
@@ -78,25 +128,41 @@ pub struct Overlay {
 impl Overlay {
     /// Adds a delta. Returns `false` if it is there already.
     pub fn insert(&mut self, delta: Arc<Delta>) -> bool {
-        let of_origin = self.by_origin.entry(delta.origin).or_default();
-        let Entry::Vacant(place) = of_origin.entry(delta.position) else { return false };
-        place.insert(Arc::clone(&delta));
+        let held = self.by_origin.entry(delta.origin).or_default();
+        let at = held.count_up_to(delta.position);
+        if at > 0 && held.deltas[at - 1].position == delta.position {
+            return false;
+        }
         self.bytes += delta.size();
         self.by_id.entry(delta.id).or_insert_with(|| Arc::clone(&delta));
-        let of_key = self.by_key.entry(delta.key.clone()).or_default();
-        of_key.insert((delta.origin, delta.position), delta);
+        let is_among_indexed = at < held.indexed;
+        held.deltas.insert(at, delta);
+        if is_among_indexed || held.deltas.len() - held.indexed > UNINDEXED_MAX {
+            self.by_key.insert(&held.deltas[at.min(held.indexed)]);
+            held.indexed += 1;
+        }
         true
+    }
+
+    /// Completes the index by key. That changes no result, but without it each read searches the newest deltas.
+    pub fn index(&mut self) {
+        for held in self.by_origin.values_mut() {
+            held.unindexed().for_each(|delta| self.by_key.insert(delta));
+            held.indexed = held.deltas.len();
+        }
     }
 
     /// Removes and returns the deltas of the keys from `at` on.
     pub fn split_off(&mut self, at: &[u8]) -> Vec<Arc<Delta>> {
+        self.index();
         let moved: Vec<_> =
-            self.by_key.split_off(at).into_values().flat_map(BTreeMap::into_values).collect();
+            self.by_key.0.split_off(at).into_values().flat_map(BTreeMap::into_values).collect();
         self.bytes -= moved.iter().map(|delta| delta.size()).sum::<usize>();
         self.by_id.retain(|_, delta| delta.key.as_bytes() < at);
         self.by_origin.retain(|_, held| {
-            held.retain(|_, delta| delta.key.as_bytes() < at);
-            !held.is_empty()
+            held.deltas.retain(|delta| delta.key.as_bytes() < at);
+            held.indexed = held.deltas.len();
+            !held.deltas.is_empty()
         });
         moved
     }
@@ -110,9 +176,8 @@ impl Overlay {
 
     /// Removes the deltas of an origin that the range's log no longer names: the base has all of them.
     pub fn remove_origin(&mut self, node: NodeId) {
-        let held = self.by_origin.get(&node).and_then(|held| held.last_key_value());
-        if let Some((last, _)) = held {
-            self.drop_up_to(node, *last);
+        if let Some(last) = self.by_origin.get(&node).and_then(|held| held.deltas.back()) {
+            self.drop_up_to(node, last.position);
         }
     }
 
@@ -120,22 +185,19 @@ impl Overlay {
         let dropped = self.dropped.entry(node).or_default();
         *dropped = up_to.max(*dropped);
         let Some(held) = self.by_origin.get_mut(&node) else { return };
-        let rest = held.split_off(&up_to.next());
-        for delta in std::mem::replace(held, rest).into_values() {
+        for delta in held.deltas.drain(..held.count_up_to(up_to)) {
             self.bytes -= delta.size();
             if let Entry::Occupied(first) = self.by_id.entry(delta.id)
                 && Arc::ptr_eq(first.get(), &delta)
             {
                 first.remove();
             }
-            if let Entry::Occupied(mut of_key) = self.by_key.entry(delta.key.clone()) {
-                of_key.get_mut().remove(&(delta.origin, delta.position));
-                if of_key.get().is_empty() {
-                    of_key.remove();
-                }
+            if held.indexed > 0 {
+                held.indexed -= 1;
+                self.by_key.remove(&delta);
             }
         }
-        if held.is_empty() {
+        if held.deltas.is_empty() {
             self.by_origin.remove(&node);
         }
     }
@@ -147,14 +209,14 @@ impl Overlay {
 
     /// The origin timestamp of the first delta of an origin.
     pub fn first_of(&self, origin: NodeId) -> Option<Timestamp> {
-        Some(*self.by_origin.get(&origin)?.first_key_value()?.0)
+        Some(self.by_origin.get(&origin)?.deltas.front()?.position)
     }
 
     /// The deltas that a read of these keys may show: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn shown(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> Shown {
         // Most reads have one key.
-        let keys = self.by_key.range::<[u8], _>((
+        let keys = self.by_key.0.range::<[u8], _>((
             Bound::Included(span.start()),
             span.end().map_or(Bound::Unbounded, Bound::Excluded),
         ));
@@ -167,6 +229,15 @@ impl Overlay {
                 .collect();
             if !deltas.is_empty() {
                 shown.insert(key.clone(), deltas);
+            }
+        }
+        for (origin, held) in &self.by_origin {
+            for delta in held.unindexed().filter(|delta| span.contains(delta.key.as_bytes())) {
+                if delta.position <= limit(*origin) {
+                    let of_key: &mut Vec<_> = shown.entry(delta.key.clone()).or_default();
+                    let at = of_key.partition_point(|other| other.origin <= *origin);
+                    of_key.insert(at, Arc::clone(delta));
+                }
             }
         }
         Shown(shown)
@@ -186,22 +257,20 @@ impl Overlay {
         from: Timestamp,
         to: Timestamp,
     ) -> impl Iterator<Item = &Arc<Delta>> {
-        let span = (Bound::Excluded(from), Bound::Included(to.max(from)));
-        // A map does not accept an empty range.
-        let held = self.by_origin.get(&origin).filter(|_| from < to);
-        held.into_iter().flat_map(move |held| held.range(span)).map(|(_, delta)| delta)
+        let held = self.by_origin.get(&origin).filter(|_| from < to).into_iter();
+        held.flat_map(move |held| held.deltas.range(held.count_up_to(from)..held.count_up_to(to)))
     }
 
     /// Each origin with deltas: their number, and the first origin timestamp.
     pub fn origins(&self) -> impl Iterator<Item = (NodeId, usize, Timestamp)> {
-        self.by_origin
-            .iter()
-            .filter_map(|(origin, held)| Some((*origin, held.len(), *held.first_key_value()?.0)))
+        self.by_origin.iter().filter_map(|(origin, Held { deltas, .. })| {
+            Some((*origin, deltas.len(), deltas.front()?.position))
+        })
     }
 
     /// The number of deltas.
     pub fn len(&self) -> usize {
-        self.by_origin.values().map(BTreeMap::len).sum()
+        self.by_origin.values().map(|held| held.deltas.len()).sum()
     }
 
     /// Whether there are no deltas.
@@ -212,5 +281,93 @@ impl Overlay {
     /// The approximate memory of the deltas, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_crdt::Op;
+    use latitude_types::{
+        ClientId, CommitTimestamp, Dependencies, KeyspaceId, Level, OperationKind, RangeId,
+    };
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn delta(origin: u32, position: u64, key: u8) -> Arc<Delta> {
+        let position = Timestamp(position);
+        let (client, kind) = (ClientId([1; 16]), OperationKind::Local);
+        Arc::new(Delta {
+            origin: NodeId(origin),
+            position,
+            range: RangeId(4),
+            admitted: CommitTimestamp::ZERO,
+            keyspace: KeyspaceId(16),
+            key: Key::new(&[key]).unwrap(),
+            op: Op::Delete,
+            id: OperationId { birth: position, client, sequence: origin.into(), kind },
+            level: Level::Causal,
+            named: vec![],
+            extensions: vec![],
+            past: Dependencies::default(),
+        })
+    }
+
+    #[test]
+    fn without_reads_only_the_oldest_of_very_many_deltas_enter_the_index() {
+        let mut overlay = Overlay::default();
+        let indexed = |overlay: &Overlay| overlay.by_key.0.values().flatten().count();
+        let count = UNINDEXED_MAX + 3;
+        (1..=count).for_each(|at| assert!(overlay.insert(delta(1, at as u64, 0))));
+        assert_eq!(indexed(&overlay), 3);
+        let shown = overlay.shown(&KeySpan::all(), |_| Timestamp::MAX);
+        assert!(shown.0.values().flatten().map(|delta| delta.position.0).eq(1..=count as u64));
+        overlay.drop_up_to(NodeId(1), Timestamp(5));
+        assert_eq!(indexed(&overlay), 0);
+        overlay.index();
+        assert_eq!(indexed(&overlay), count - 5);
+    }
+
+    proptest! {
+        #[test]
+        fn it_shows_the_same_as_a_plain_map_whenever_it_is_indexed(
+            steps in prop::collection::vec((0u8..12, 1u32..4, 1u64..20, 0u8..4), 0..80),
+        ) {
+            let (mut overlay, mut map) = (Overlay::default(), BTreeMap::new());
+            for (step, origin, position, key) in steps {
+                let (node, at) = (NodeId(origin), Timestamp(position));
+                match step {
+                    0 | 1 => overlay.index(),
+                    2 => {
+                        overlay.drop_up_to(node, at);
+                        map.retain(|(of, position), _| *of != node || *position > at);
+                    }
+                    3 => {
+                        let before = map.len();
+                        map.retain(|_, delta: &mut Arc<Delta>| delta.key.as_bytes() < &[key][..]);
+                        prop_assert_eq!(overlay.split_off(&[key]).len(), before - map.len());
+                    }
+                    _ => {
+                        let delta = delta(origin, position, key);
+                        let is_new = !map.contains_key(&(node, at));
+                        prop_assert_eq!(overlay.insert(Arc::clone(&delta)), is_new);
+                        map.entry((node, at)).or_insert(delta);
+                    }
+                }
+                for span in [KeySpan::all(), KeySpan::of_key(&Key::new(&[key]).unwrap())] {
+                    let mut expected: BTreeMap<_, Vec<_>> = BTreeMap::new();
+                    for delta in map.values().filter(|delta| delta.position <= at) {
+                        expected.entry(delta.key.clone()).or_default().push(Arc::clone(delta));
+                    }
+                    expected.retain(|key, _| span.contains(key.as_bytes()));
+                    prop_assert_eq!(overlay.shown(&span, |_| at).0, expected);
+                }
+                let later = map.range((node, at.next())..(node, Timestamp::MAX));
+                let later = later.map(|(_, delta)| delta);
+                prop_assert!(overlay.of_origin(node, at, Timestamp::MAX).eq(later));
+                prop_assert_eq!(overlay.len(), map.len());
+                prop_assert_eq!(overlay.bytes(), map.values().map(|it| it.size()).sum::<usize>());
+            }
+        }
     }
 }

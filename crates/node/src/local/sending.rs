@@ -228,7 +228,8 @@ impl Local {
         }
     }
 
-    /// Like [`Self::something_after`] for another origin's stream, as far as it has come here. `None` if it has not, in one of the ranges.
+    /// Like [`Self::something_after`] for another origin's stream, as far as it has come here. `None` if it has not, in
+    /// one of the ranges.
     async fn something_streamed_after(
         &self,
         origin: NodeId,
