@@ -32,6 +32,7 @@ mod audit;
 mod base;
 mod bases;
 mod child;
+mod commit_steps;
 mod committer;
 #[cfg(test)]
 mod conformance;

@@ -8,6 +8,9 @@
 //! The stream needs no knowledge of the configuration. A follower is spare while its answers arrive after their entries
 //! were committed. If the quorum loses a member, the commit index stands still. Then the gathered entries leave early,
 //! their answer commits them, and the follower is no longer spare. To Raft a gathered append is a delayed message.
+//!
+//! A follower in the quorum gets every entry at once, but its commit index in [steps](crate::commit_steps). Its commit
+//! notices wait here for the next entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +21,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::commit_steps::CommitSteps;
 use crate::log::{REQUEST_BYTES_MAX, payload_len};
 use crate::types::TypeConfig;
 
@@ -94,6 +98,7 @@ pub(crate) struct Spare {
     /// Since when the follower is spare.
     since: Option<Instant>,
     gathered: Option<Gathered>,
+    steps: CommitSteps,
 }
 
 impl Spare {
@@ -107,6 +112,7 @@ impl Spare {
             late: 0,
             since: None,
             gathered: None,
+            steps: CommitSteps::default(),
         }
     }
 
@@ -125,15 +131,32 @@ impl Spare {
         let is_busy = self.offered.is_some_and(|at| now <= at + GATHER);
         if !request.entries.is_empty() {
             self.offered = Some(now);
+            self.steps.count(is_busy);
         }
         if !is_busy || self.since.is_some_and(|since| since + SPARE_FOR <= now) {
             self.late = 0;
         }
-        if self.late < LATE_MIN || self.is_awaited(now) {
-            self.since = None;
+        let may_wait = is_busy && !self.is_awaited(now);
+        if may_wait && self.late >= LATE_MIN {
+            self.since.get_or_insert(now);
+            return [self.gather(request, now), None];
+        }
+        self.since = None;
+        let entries_wait = self.gathered.as_ref().is_some_and(|it| !it.append.entries.is_empty());
+        if !may_wait || !self.steps.have_begun() || entries_wait {
             return [self.release(), Some(request)];
         }
-        self.since.get_or_insert(now);
+        if request.entries.is_empty() {
+            return [self.gather(request, now), None];
+        }
+        // The request replaces a notice that waits.
+        self.release();
+        self.steps.hold_back(&mut request, now);
+        [None, Some(request)]
+    }
+
+    /// Lets a request wait. Returns the append that waited, if the request cannot join it.
+    fn gather(&mut self, mut request: Append, now: Instant) -> Option<Append> {
         let bytes = request.entries.iter().map(payload_len).sum();
         if let Some(gathered) = &mut self.gathered
             && continues(&gathered.append, &request)
@@ -148,12 +171,12 @@ impl Spare {
             gathered.append.entries.append(&mut request.entries);
             gathered.append.leader_commit = request.leader_commit;
             gathered.bytes += bytes;
-            return [None, None];
+            return None;
         }
         let before = self.release();
         self.spares.note(self.follower, request.prev_log_id.map(|id| id.index));
         self.gathered = Some(Gathered { append: request, bytes, began: now, due: now + GATHER });
-        [before, None]
+        before
     }
 
     /// Whether an append waits.
@@ -229,6 +252,65 @@ mod tests {
         (1..=3).for_each(|index| assert_eq!(offer(&mut spare, append(index, 1)), [[index]]));
         (1..=2).for_each(|index| spare.answered(&append(index, 1)));
         spare
+    }
+
+    /// The commit index of each request that leaves.
+    fn told(spare: &mut Spare, request: Append) -> Vec<u64> {
+        let sent = spare.offer(request, Instant::now()).into_iter().flatten();
+        sent.map(|sent| sent.leader_commit.unwrap().index).collect()
+    }
+
+    /// The notice that this entry is committed.
+    fn notice(index: u64) -> Append {
+        Append { entries: Vec::new(), ..append(index + 1, 1) }
+    }
+
+    /// The stream of a follower in the quorum, which has got the entries 1 to 20 at once.
+    fn in_steps(spares: &Spares) -> Spare {
+        let mut spare = Spare::new(spares, FOLLOWER);
+        for index in 1..=20 {
+            assert_eq!(told(&mut spare, append(index, 1)), [4.min(index - 1)]);
+        }
+        spare
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_quorum_of_a_busy_range_gets_each_entry_and_the_commit_index_in_steps() {
+        let mut spare = in_steps(&Spares::default());
+        let mut steps = Vec::new();
+        for index in 21..=32 {
+            tokio::time::advance(Duration::from_millis(5)).await;
+            assert!(told(&mut spare, notice(index - 1)).is_empty());
+            steps.extend(told(&mut spare, append(index, 1)));
+        }
+        assert_eq!(steps, [4, 4, 4, 4, 4, 25, 25, 25, 25, 25, 25, 31]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_commit_index_is_always_told() {
+        let spares = Spares::default();
+        let (mut spare, began) = (in_steps(&spares), Instant::now());
+        let committed = Append { leader_commit: notice(21).leader_commit, ..append(21, 1) };
+        assert_eq!(told(&mut spare, committed), [21], "no notice would follow");
+
+        told(&mut spare, append(22, 1));
+        assert!(told(&mut spare, notice(22)).is_empty());
+        let sent = spare.due().await.unwrap();
+        assert_eq!((sent.leader_commit.unwrap().index, began.elapsed()), (22, GATHER));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_the_steps_and_so_does_a_request_that_waits() {
+        let spares = Spares::default();
+        let mut paused = in_steps(&spares);
+        tokio::time::advance(2 * GATHER).await;
+        assert_eq!(told(&mut paused, append(21, 1)), [20]);
+        assert_eq!(told(&mut paused, notice(21)), [21]);
+
+        let mut awaited = in_steps(&spares);
+        spares.hurry();
+        assert_eq!(told(&mut awaited, append(21, 1)), [20]);
+        assert_eq!(told(&mut awaited, notice(21)), [21]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -408,6 +408,27 @@ async fn a_follower_outside_the_quorum_gets_every_entry_in_fewer_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_follower_in_the_quorum_applies_in_batches_unless_a_request_waits() {
+    let (cluster, token) = with_a_spare_follower().await;
+    let applied = || cluster.group(2).applied_position().0.index;
+    let batches_of_100 = async || {
+        let (mut positions, mut last) = (Vec::new(), 0);
+        for _ in 0..100 {
+            (last, _) = put_many(&cluster, token, 1).await;
+            positions.push(applied());
+        }
+        positions.dedup();
+        tokio::time::sleep(Duration::from_millis(15)).await;
+        assert_eq!(applied(), last);
+        positions.len()
+    };
+    let batches = batches_of_100().await;
+    assert!((5..=12).contains(&batches), "{batches}");
+    cluster.group(1).hurry();
+    assert_eq!(batches_of_100().await, 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_spare_follower_takes_the_place_of_one_that_fails() {
     let (cluster, token) = with_a_spare_follower().await;
     cluster.net.isolate(2);

@@ -298,8 +298,11 @@ async fn run(
             continue;
         }
         let Batch { body, answers } = gather(first, &mut held, &mut waiting);
-        if let Body::Write(write) = &body {
-            metrics.observe_entry(write.operations.len());
+        match &body {
+            Body::Write(write) => metrics.observe_entry(write.operations.len()),
+            Body::Sweep(_) => {}
+            // Requests wait until followers apply these. The child of a split has no quorum before.
+            _ => stamper.group.hurry(),
         }
         match stamper.append(body).await {
             Ok((stamp, done)) => {

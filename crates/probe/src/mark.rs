@@ -40,6 +40,8 @@ marks! {
     BatchApplied = "batch-applied",
     /// A leader joins two appends for a follower that its quorum does not need.
     AppendsGathered = "appends-gathered",
+    /// A leader tells a follower an older commit index, so that it applies larger batches.
+    CommitHeldBack = "commit-held-back",
     /// A former leader's uncommitted entries are truncated.
     LogTruncated = "log-truncated",
     /// A leader that has not heard from a quorum lately takes no entry.

@@ -413,3 +413,34 @@ fn a_split_delays_a_write_by_at_most_three_round_trips() {
     println!("usually {usual:?}, at most {longest:?}");
     assert!(longest - usual <= 3 * usual, "{took:?}");
 }
+
+/// In simulated time. Followers of a busy range apply in steps, and the child needs one of them for its election.
+/// A write takes 4 ms, and one that waits for a step of 30 ms exceeds the bound.
+#[test]
+fn followers_of_a_busy_range_apply_its_split_at_once() {
+    let tick = Duration::from_millis(1);
+    let mut bed = Bed::new(Layout { near: (tick, tick), ..Layout::small(5) });
+    let longest = run_near(&mut bed.cluster, bed.nodes[0], |host| async move {
+        let keyspace = things(&host, Level::Strict).without_session();
+        let (admin, mut longest) = (host.client.admin(), Vec::new());
+        for (phase, at) in (0..).zip(["c", "f", "i", "l"]) {
+            let split = async {
+                sleep((600 + 8 * phase) * tick).await;
+                admin.split_range(THINGS, at).await
+            };
+            let write = async {
+                let (end, mut longest) = (host.now() + SECOND, Duration::ZERO);
+                while host.now() < end {
+                    let began = host.now();
+                    keyspace.put("x", "new").await?;
+                    longest = longest.max(host.now() - began);
+                }
+                Ok(longest)
+            };
+            longest.push(tokio::try_join!(biased; split, write)?.1);
+        }
+        Ok(longest)
+    });
+    println!("at most {longest:?}");
+    assert!(longest.iter().all(|longest| *longest <= 28 * tick), "{longest:?}");
+}
