@@ -1,44 +1,64 @@
 //! Reads one register without a snapshot of the store.
 //!
 //! ```text
-//!   state machine:  withdraw ─▶ write the base ─▶ publish metadata and applied position
+//!   state machine:  announce a change ─▶ write the base ─▶ publish metadata and applied position
 //!   reader:         take what is published ─▶ read the row ─▶ still published? ─ no ─▶ snapshot
 //! ```
 //!
-//! While something is published the range's base does not change. So a row that was read in that time and the
-//! published metadata are what a snapshot would have shown.
+//! Between a publication and the next announcement the range's base does not change. So a row that was read in that
+//! time and the published metadata are what a snapshot would have shown.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use latitude_range::{ApplyError, RangeMeta, Reader, ValueType};
 use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, View, key};
-use latitude_types::{Key, RangeId};
+use latitude_types::{Key, RangeId, Timestamp};
+
+/// What a replica knows of its base without a read of the store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Summary {
+    /// The range's metadata.
+    pub meta: Arc<RangeMeta>,
+    /// No folded delta has a higher origin timestamp, even of an origin that has been removed.
+    pub folded_up_to: Timestamp,
+}
 
 /// A range's own rows between two changes of its base.
 struct Head {
-    meta: Arc<RangeMeta>,
+    summary: Summary,
     applied_row: Bytes,
+}
+
+#[derive(Default)]
+struct State {
+    head: Option<Arc<Head>>,
+    is_changing: bool,
 }
 
 /// What a state machine publishes for readers. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Published(Arc<Mutex<Option<Arc<Head>>>>);
+pub(crate) struct Published(Arc<Mutex<State>>);
 
 impl Published {
-    /// The base has these rows, and does not change before [`Published::withdraw`].
-    pub(crate) fn publish(&self, meta: RangeMeta, applied_row: Bytes) {
-        let head = Arc::new(Head { meta: Arc::new(meta), applied_row });
-        *self.head() = Some(head);
+    /// The base has these rows, and does not change before [`Self::announce_change`] or [`Self::withdraw`].
+    pub(crate) fn publish(&self, summary: Summary, applied_row: Bytes) {
+        let head = Some(Arc::new(Head { summary, applied_row }));
+        *self.state() = State { head, is_changing: false };
     }
 
-    /// Must be called before any row of the range's base changes.
+    /// Must be called before entries change any row of the range's base. The summary stays.
+    pub(crate) fn announce_change(&self) {
+        self.state().is_changing = true;
+    }
+
+    /// Must be called before the base is replaced or deleted.
     pub(crate) fn withdraw(&self) {
-        *self.head() = None;
+        self.state().head = None;
     }
 
-    pub(crate) fn meta(&self) -> Option<Arc<RangeMeta>> {
-        self.head().as_ref().map(|head| Arc::clone(&head.meta))
+    pub(crate) fn summary(&self) -> Option<Summary> {
+        self.state().head.as_ref().map(|head| head.summary.clone())
     }
 
     pub(crate) fn base<'a>(
@@ -55,15 +75,20 @@ impl Published {
 
     /// `None` if a snapshot is needed. Values of other types have rows of ids beside them.
     fn register(&self, store: &dyn View, key: &Key) -> Option<Register> {
-        let head =
-            self.head().clone().filter(|head| head.meta.value_type == ValueType::Register)?;
-        let row_key = key::base::value_key(head.meta.keyspace, key);
+        let head = self.head().filter(|it| it.summary.meta.value_type == ValueType::Register)?;
+        let row_key = key::base::value_key(head.summary.meta.keyspace, key);
         let row = store.get(Column::Base, &row_key);
-        let is_unchanged = self.head().as_ref().is_some_and(|now| Arc::ptr_eq(now, &head));
+        let is_unchanged = self.head().is_some_and(|now| Arc::ptr_eq(&now, &head));
         is_unchanged.then_some(Register { head, row_key, row })
     }
 
-    fn head(&self) -> MutexGuard<'_, Option<Arc<Head>>> {
+    /// `None` while the base changes.
+    fn head(&self) -> Option<Arc<Head>> {
+        let state = self.state();
+        state.head.clone().filter(|_| !state.is_changing)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nothing panics while it holds this")
     }
 }
@@ -84,7 +109,7 @@ impl Base<'_> {
     pub fn reader(&self) -> Result<Reader<'_>, ApplyError> {
         match &self.0 {
             Source::Register(register) => {
-                Ok(Reader::with_meta(Arc::clone(&register.head.meta), register))
+                Ok(Reader::with_meta(Arc::clone(&register.head.summary.meta), register))
             }
             Source::Snapshot(range, snapshot) => Reader::new(*range, &**snapshot),
         }
@@ -102,7 +127,7 @@ impl View for Register {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match column {
             Column::Base if key == self.row_key => self.row.clone(),
-            Column::Base if key == key::local::applied(self.head.meta.id) => {
+            Column::Base if key == key::local::applied(self.head.summary.meta.id) => {
                 Ok(Some(self.head.applied_row.clone()))
             }
             _ => Err(not_read()),
@@ -142,14 +167,20 @@ mod tests {
     fn a_row_counts_only_if_the_base_did_not_change_while_it_was_read() {
         let (published, key) = (Published::default(), Key::new(b"k").unwrap());
         let meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
-        let publish = || published.publish(meta.clone(), Bytes::new());
+        let summary = |meta| Summary { meta: Arc::new(meta), folded_up_to: Timestamp::ZERO };
+        let publish = || published.publish(summary(meta.clone()), Bytes::new());
         publish();
         let register = published.register(&During(|| ()), &key).unwrap();
         assert!(register.get(Column::Base, b"another").is_err(), "it must not seem to be missing");
         assert!(published.register(&During(publish), &key).is_none(), "a whole change");
         assert!(published.register(&During(|| published.withdraw()), &key).is_none(), "its start");
         assert!(published.register(&During(publish), &key).is_none(), "its end");
-        published.publish(RangeMeta { value_type: ValueType::Set, ..meta }, Bytes::new());
+        let announce = || published.announce_change();
+        publish();
+        assert!(published.register(&During(announce), &key).is_none(), "the start of an apply");
+        assert!(published.summary().is_some(), "local writes do not wait for an apply");
+        assert!(published.register(&During(publish), &key).is_none(), "its end");
+        published.publish(summary(RangeMeta { value_type: ValueType::Set, ..meta }), Bytes::new());
         assert!(published.register(&During(|| ()), &key).is_none(), "a set has more rows");
     }
 }

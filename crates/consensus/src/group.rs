@@ -24,7 +24,7 @@ use tokio::time::Instant as TokioInstant;
 
 use crate::acks::Acks;
 use crate::audit::{AuditOutcome, Audits};
-use crate::base::{Base, Published};
+use crate::base::{Base, Published, Summary};
 use crate::committer::Committer;
 use crate::known_logs::KnownLogs;
 use crate::log::RangeLog;
@@ -567,9 +567,10 @@ impl Group {
         self.published.base(&*self.network.place.engine, self.range, key)
     }
 
-    /// The metadata that the base has now, without a read of the store. `None` while the base changes.
-    pub fn meta(&self) -> Option<Arc<RangeMeta>> {
-        self.published.meta()
+    /// The summary of the base, without the batch that is being applied. It is never older than [`Self::origins`].
+    /// `None` while a snapshot is installed.
+    pub fn summary(&self) -> Option<Summary> {
+        self.published.summary()
     }
 
     /// The last entry whose effects `view` shows. Other rows read from `view` are from exactly this place in

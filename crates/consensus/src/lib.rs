@@ -64,7 +64,7 @@ mod types;
 mod wire;
 
 pub use audit::AuditOutcome;
-pub use base::Base;
+pub use base::{Base, Summary};
 pub use bases::Bases;
 pub use child::CHILD_GENERATION;
 pub use committer::{CommitStats, Committer, Flush, FlushInline};

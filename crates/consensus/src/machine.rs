@@ -25,7 +25,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::watch;
 
 use crate::audit::Audits;
-use crate::base::Published;
+use crate::base::{Published, Summary};
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
@@ -70,6 +70,8 @@ pub(crate) struct StateMachine {
     log: RangeLog,
     range: Range,
     recent: Recent,
+    /// See [`Summary`]. Of a base that was read from the store, only the last commit timestamp is known to bound it.
+    folded_up_to: Timestamp,
     id: RangeId,
     replica: ReplicaId,
     applied: Option<LogId>,
@@ -125,6 +127,7 @@ impl StateMachine {
         let machine = Self {
             engine,
             recent: Recent::new(&place.snapshots.recent),
+            folded_up_to: range.last_stamp().time,
             place,
             log,
             range,
@@ -148,7 +151,8 @@ impl StateMachine {
     }
 
     fn publish(&self, applied_row: Bytes) {
-        self.published.publish(self.range.meta().clone(), applied_row);
+        let meta = Arc::new(self.range.meta().clone());
+        self.published.publish(Summary { meta, folded_up_to: self.folded_up_to }, applied_row);
     }
 
     /// Publishes the position of the state machine, once it can be read in the base.
@@ -218,6 +222,9 @@ impl StateMachine {
                 }
             };
             self.applied = Some(entry.log_id);
+            // After each entry: the next may remove an origin.
+            let folded = self.range.meta().origins.iter().map(|origin| origin.folded);
+            self.folded_up_to = folded.fold(self.folded_up_to, Timestamp::max);
             child = applied.child.take();
             answers.extend(responder.map(|responder| (responder, applied)));
         }
@@ -231,7 +238,7 @@ impl StateMachine {
         if let Some(child) = child {
             self.stage_child(*child, &mut batch);
         }
-        self.published.withdraw();
+        self.published.announce_change();
         self.engine.write(batch).map_err(io::Error::other)?;
         self.publish(row);
         if let (Some(audit), Some(at)) = (audit, &self.applied) {
@@ -385,6 +392,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         install::install(&self.place, &header, set).await?;
         self.log.note_purged(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
+        self.folded_up_to = self.range.last_stamp().time;
         self.publish(self.applied_row());
         self.log.raise_stamp_max(self.range.last_stamp());
         tracing::debug!(range = %self.id, upto = header.last.index, "a snapshot is installed");

@@ -462,3 +462,19 @@ async fn a_spare_follower_lets_the_one_with_the_longer_log_succeed_a_lost_leader
     assert_eq!(cluster.leader_other_than(1).await.0, 2);
     assert!(began.elapsed() < cluster.settings.election_timeout_min, "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn log_writes_count_as_folds_only_after_a_restart() {
+    let (mut cluster, token) = Cluster::led().await;
+    let before = cluster.group(2).summary().expect("it runs").folded_up_to;
+    let (last, _) = put_many(&cluster, token, 2).await;
+    cluster.applied_everywhere(last).await;
+    let summary = cluster.group(2).summary().expect("it runs");
+    assert!(summary.folded_up_to == before && before < summary.meta.last_stamp.time);
+
+    // The base does not say what origins that have been removed had folded.
+    cluster.shut_down(2).await;
+    cluster.start(2).await.expect("its store is whole");
+    let summary = cluster.group(2).summary().expect("it runs");
+    assert!(summary.folded_up_to == summary.meta.last_stamp.time && before < summary.folded_up_to);
+}

@@ -258,7 +258,7 @@ async fn a_register_is_read_as_it_is_stored_before_during_and_after_an_installat
         (cluster.group(3).status().applied_index >= last).then_some(())
     };
     cluster.wait("it has caught up", caught_up).await;
-    assert!(cluster.group(3).meta().is_some(), "reads need no snapshot");
+    assert!(cluster.group(3).summary().is_some(), "reads need no snapshot");
     cluster.group(3).stop().await;
-    assert_eq!(cluster.group(3).meta(), None, "its rows may be deleted now");
+    assert_eq!(cluster.group(3).summary(), None, "its rows may be deleted now");
 }

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use latitude_consensus::Summary;
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{Done, Op, Origin, OriginState, RangeMeta, ValueType};
+use latitude_range::{Done, Op, Origin, OriginState, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
@@ -37,11 +38,12 @@ struct Found {
 }
 
 impl Found {
-    /// A write of a register ends nothing and always has room. If it was born after the last commit timestamp, no copy
-    /// of it is folded: a fold is stamped above the origin timestamps of its writes, and these are above their births.
-    fn without_reading(meta: &RangeMeta, key: &Key, birth: Timestamp) -> Option<Self> {
+    /// A write of a register ends nothing and always has room. If it was born after all folded origin timestamps, no
+    /// copy of it is folded: the origin timestamp of a write is above its birth.
+    fn without_reading(base: &Summary, key: &Key, birth: Timestamp) -> Option<Self> {
+        let Summary { meta, folded_up_to } = base;
         let is_new = meta.value_type == ValueType::Register
-            && birth > meta.last_stamp.time
+            && birth > *folded_up_to
             && meta.span.contains(key.as_bytes());
         is_new.then(|| Self {
             epoch: meta.epoch,
@@ -176,8 +178,8 @@ impl Serving<'_> {
         let Self { shared, handle, request, .. } = *self;
         // Only a full receipt tells whether another write wins.
         if !self.is_full()
-            && let Some(meta) = handle.group.meta()
-            && let Some(found) = Found::without_reading(&meta, key, id.birth)
+            && let Some(base) = handle.group.summary()
+            && let Some(found) = Found::without_reading(&base, key, id.birth)
         {
             return Ok(found);
         }
@@ -318,6 +320,7 @@ pub(super) fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result
 
 #[cfg(test)]
 mod tests {
+    use latitude_range::RangeMeta;
     use latitude_types::KeyspaceId;
 
     use super::*;
@@ -326,9 +329,10 @@ mod tests {
     fn only_a_write_of_a_register_that_cannot_be_folded_yet_reads_nothing() {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
-        meta.last_stamp.time = Timestamp::from_ms(9);
+        meta.last_stamp.time = Timestamp::from_ms(20);
         let reads = |meta: &RangeMeta, key: &[u8], birth| {
-            Found::without_reading(meta, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
+            let base = Summary { meta: meta.clone().into(), folded_up_to: Timestamp::from_ms(9) };
+            Found::without_reading(&base, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
                 .is_none()
         };
         assert!(!reads(&meta, b"k", 10));

@@ -7,6 +7,7 @@ use latitude_client::wire::command::Operation;
 use latitude_client::{Level, NodeId, RangeId, wire};
 use latitude_consistency::Token;
 use latitude_sim::cluster::Crash;
+use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::run_near;
@@ -89,6 +90,30 @@ fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() 
         ensure!(again.own() == token.own(), "{again:?}, {token:?}");
         ensure!(admitted(&token).is_some(), "{token:?}");
         ensure!(admitted(&again) >= admitted(&token), "{again:?}, {token:?}");
+        Ok(())
+    });
+}
+
+/// With a short receipt a new put reads nothing. A retry of a folded one must still find it in the base.
+#[test]
+fn the_retry_of_a_folded_put_takes_no_delta_at_any_node() {
+    let mut cluster = cluster_of(Layout::three_regions(97));
+    run_near(&mut cluster, 1, |host| async move {
+        let put = wire::Put { key: "k".into(), value: "v".into(), ..wire::Put::default() };
+        let put = wire::Command {
+            id: Some(new_id(&host, 1)),
+            receipt: wire::ReceiptDetail::default() as i32,
+            ..command(KEYSPACE, Level::Causal, Operation::Put(put))
+        };
+        let takes_delta = async |node| -> Result<bool> {
+            let reply = host.send(node, put.clone()).await?;
+            Ok(Token::decode(&reply.token)?.own().highest().0 > 0)
+        };
+        ensure!(takes_delta(1).await?);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        for node in 1..=3 {
+            ensure!(!takes_delta(node).await?, "node {node} has taken it again");
+        }
         Ok(())
     });
 }
