@@ -237,6 +237,26 @@ async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
     Ok(())
 }
 
+/// Regression test: it waited 10 s for an heir.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_of_a_cluster_stops_without_a_hand_over() -> Result<()> {
+    let bed = Bed::start("stopping-last", |builder| builder.nodes_in(&["eu"; 3]).without_wan());
+    let bed = bed.await?;
+    let (leader, mut last) = (bed.ranges("default").await?[0].leader, 0);
+    while bed.number(last).await? != leader {
+        last += 1;
+    }
+    for other in (0..3).filter(|other| *other != last) {
+        bed.cluster().node(other).kill9().await?;
+    }
+    let node = bed.cluster().node(last);
+    node.terminate(PATIENCE).await?;
+    let log = std::fs::read_to_string(node.log())?;
+    ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
+    bed.passed();
+    Ok(())
+}
+
 /// Regression test: the node waited for a voter with every entry, and under load over a distance there is none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<()> {

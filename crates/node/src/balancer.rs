@@ -150,7 +150,7 @@ pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     loop {
         let mut led = shared.all_ranges();
-        led.retain(|handle| handle.leads() && handle.group.voters().len() > 1);
+        led.retain(|handle| handle.leads() && another_voter_runs(shared, handle));
         if led.is_empty() || Instant::now() >= deadline {
             return led.is_empty();
         }
@@ -165,6 +165,12 @@ pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
         stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
+fn another_voter_runs(shared: &Shared, handle: &RangeHandle) -> bool {
+    let runs = |voter: &ReplicaId| !shared.peers().state(voter.node).has_ended();
+    handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
 /// The voter with the longest log among those that can take a range over.

@@ -79,6 +79,11 @@ impl PeerState {
     pub(crate) fn seen(&self) -> Option<Instant> {
         self.heard.max(self.spoke).filter(|_| !self.is_refused)
     }
+
+    /// Whether its process is known to have ended: nothing listens at its address.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_refused
+    }
 }
 
 /// Where a node has said that it is reached. Its record in the directory follows, once the meta range can be written.
