@@ -73,6 +73,9 @@ pub enum ChangeError {
         "a node of the cluster runs a version that cannot read it (feature level {0}): upgrade that node first"
     )]
     OldNode(u32),
+    /// The feature level of a node is not known.
+    #[error("a node of the cluster has not been heard yet: its version must be known")]
+    UnheardNode,
     /// One change of the replicas at a time.
     #[error("a change of the range's replicas is under way: let it end, or cancel it")]
     UnderWay,
@@ -106,7 +109,11 @@ pub enum ChangeError {
 }
 
 fn check_level(level: u32, needed: u32) -> Result<(), ChangeError> {
-    if level < needed { Err(ChangeError::OldNode(level)) } else { Ok(()) }
+    match level {
+        0 => Err(ChangeError::UnheardNode),
+        _ if level < needed => Err(ChangeError::OldNode(level)),
+        _ => Ok(()),
+    }
 }
 
 impl RangeRecord {

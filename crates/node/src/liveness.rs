@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_types::{NodeId, ReplicaId};
+use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -92,6 +92,12 @@ pub(crate) fn is_live(shared: &Shared, node: NodeId) -> bool {
 pub(crate) fn is_mute(shared: &Shared, node: NodeId) -> bool {
     let own = shared.node().unwrap_or_default();
     shared.peers().silences().reports(own, node)
+}
+
+/// The refusal of a change for which the version of every node must be known.
+pub(crate) fn unheard(node: NodeId) -> Error {
+    let message = format!("{node} has not been heard yet: its version must be known");
+    Error::new(Reason::Unreachable, message)
 }
 
 /// Whether every other node has answered lately.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::admin::others::{ask_all, passed_on};
 use crate::catalog;
 use crate::journal::{self, Why};
-use crate::liveness::is_live;
+use crate::liveness::{is_live, unheard};
 use crate::loads::Loads;
 use crate::planner::name_of_keyspace;
 use crate::router;
@@ -165,8 +165,7 @@ pub(crate) async fn move_replica(
         let next = replaced(&record, from, to).map_err(invalid)?;
         let (level, oldest) = shared.peers().lowest_level(own);
         if level == 0 {
-            let message = format!("{oldest} has not been heard yet: its version must be known");
-            return Err(Error::new(Reason::Unreachable, message));
+            return Err(unheard(oldest));
         }
         let changed = record.begin(next, &directory, level);
         let changed = changed.map_err(|error| invalid(error.to_string()))?;

@@ -106,6 +106,7 @@ async fn follow_nodes(
         moves::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
     }
     journal::keep(shared, directory).await?;
+    departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
     for node in directory.nodes() {
         let changed = if node.state.is_leaving() {
             match node.retire(directory) {

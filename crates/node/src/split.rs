@@ -118,10 +118,7 @@ fn check(shared: &Shared, handle: &RangeHandle, at: Key) -> Result<Split, Error>
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
     match shared.peers().lowest_level(shared.node()?) {
-        (0, node) => {
-            let message = format!("{node} has not been heard yet: its version must be known");
-            return Err(Error::new(Reason::Unreachable, message));
-        }
+        (0, node) => return Err(liveness::unheard(node)),
         (..SPLIT_LEVEL, node) => {
             return invalid(format!("{node} runs a version without splits: upgrade it first"));
         }

@@ -172,6 +172,12 @@ fn the_first_record_of_version_4_waits_for_the_last_old_node() {
     assert_eq!(node(1).forget(old), Err(ChangeError::OldNode(old)));
 }
 
+#[test]
+fn a_node_that_was_not_heard_is_not_called_old() {
+    assert_eq!(node(1).leave(0), Err(ChangeError::UnheardNode));
+    assert_eq!(node(1).forget(0), Err(ChangeError::UnheardNode));
+}
+
 /// A node that looks for the meta range where it was founded would not find it any more.
 #[test]
 fn the_meta_range_changes_once_every_node_reads_its_record() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use latitude_directory::{KeyspaceRecord, key as directory_key};
+use latitude_directory::{ChangeError, KeyspaceRecord, key as directory_key};
 use latitude_placement::{Policy, place};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{done_but, from_wire, node_status, nodes_with_load, per_region, prefer, value_len_max};
 use crate::condition;
-use crate::liveness::is_live;
+use crate::liveness::{is_live, unheard};
 use crate::moves;
 use crate::shared::Shared;
 
@@ -28,7 +28,7 @@ pub(crate) async fn set_node(
     let id = NodeId(request.node);
     let directory = moves::newest(shared, Instant::now()).await?;
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
-    let (level, _) = shared.peers().lowest_level(own);
+    let (level, oldest) = shared.peers().lowest_level(own);
     let changed = match request.wanted() {
         v1::NodeState::Unspecified => return Err(invalid("say what the node is to do".into())),
         v1::NodeState::Leaving => record.leave(level),
@@ -50,7 +50,10 @@ pub(crate) async fn set_node(
             }
         },
     };
-    let changed = changed.map_err(|error| invalid(error.to_string()))?;
+    let changed = changed.map_err(|error| match error {
+        ChangeError::UnheardNode => unheard(oldest),
+        error => invalid(error.to_string()),
+    })?;
     if changed != *record {
         moves::write_node(shared, record, &changed).await?;
         tracing::info!(node = %id, state = ?changed.state, "an operator has changed a node's state");

@@ -20,6 +20,11 @@ const ASKED_MAX: u32 = 6;
 pub(super) struct Departures(BTreeMap<NodeId, u32>);
 
 impl Departures {
+    /// Forgets the nodes that stay after all: their next departure is waited for as long as the first.
+    pub(super) fn retain(&mut self, is_leaving: impl Fn(NodeId) -> bool) {
+        self.0.retain(|node, _| is_leaving(*node));
+    }
+
     /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
     pub(super) async fn is_due(&mut self, shared: &Shared, node: NodeId) -> bool {
         let report = if shared.node().is_ok_and(|own| own == node) {
@@ -64,5 +69,10 @@ mod tests {
         assert!(!departures.note(NodeId(2), None));
         assert!(departures.note(NodeId(2), Some(&report(0))));
         assert!(departures.note(NodeId(1), Some(&report(7))));
+
+        for _ in 0..2 {
+            assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
+            departures.retain(|_| false);
+        }
     }
 }
