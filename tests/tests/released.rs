@@ -202,3 +202,16 @@ async fn command_lines_of_the_first_release_work() -> Result<()> {
     dir.discard();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drop_of_the_default_keyspace_is_refused_without_a_question() -> Result<()> {
+    let dir = Kept::new("released-default")?;
+    let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
+    node.serves().await?;
+    let done = latitude(dir.path(), &node, "admin keyspace drop default")?;
+    let said = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.code() == Some(2) && said.contains("always exists"), "{done:?}");
+    node.stop().await?;
+    dir.discard();
+    Ok(())
+}

@@ -295,7 +295,8 @@ async fn run_keyspace(
             print_all(&keyspaces, render::keyspaces, render::keyspace_json, output)
         }
         KeyspaceCommand::Drop { name, yes } => {
-            if !yes {
+            // The node refuses to drop this one, so there is nothing to confirm.
+            if !yes && name != "default" {
                 let mut stdin = std::io::stdin().lock();
                 let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
                 let person = person.then_some(&mut stdin as &mut dyn BufRead);
