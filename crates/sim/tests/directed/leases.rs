@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use latitude_client::{Level, Proof};
+use latitude_client::{Level, Proof, wire};
 use latitude_node::ReadMode;
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
@@ -67,4 +67,66 @@ fn a_wall_clock_that_is_set_ends_a_lease_until_a_quorum_has_answered_again() {
     assert_eq!(proof(&mut cluster), Proof::ReadIndex);
     cluster.run_for(Duration::from_secs(1)).expect("nothing breaks");
     assert_eq!(proof(&mut cluster), Proof::Lease);
+}
+
+/// A strict command that only the node that receives it may serve.
+fn strict(operation: wire::command::Operation) -> wire::Command {
+    wire::Command {
+        level: wire::Level::Strict as i32,
+        timeout_ms: 300,
+        receipt: wire::ReceiptDetail::Full as i32,
+        no_forward: true,
+        operation: Some(operation),
+        ..wire::Command::default()
+    }
+}
+
+fn get() -> wire::Command {
+    strict(wire::command::Operation::Get(wire::Get { key: "k".into() }))
+}
+
+fn put(value: &'static str) -> wire::Command {
+    let put = wire::Put { key: "k".into(), value: value.into(), ..wire::Put::default() };
+    strict(wire::command::Operation::Put(put))
+}
+
+/// The receipt of a command, if the node serves it.
+fn receipt_at(cluster: &mut Cluster, node: u32, command: wire::Command) -> Option<wire::Receipt> {
+    let reply = cluster.run_client(WITHIN, |host| async move { host.send(node, command).await });
+    reply.expect("it ends").ok()?.receipt
+}
+
+/// Pitfall 33: the leader does not learn that a voter has restarted without leases, and keeps its lease with the other
+/// voter. If the log of the restarted voter is shorter, it would ask that other voter to campaign.
+#[test]
+fn p33_an_early_election_bypasses_no_lease() {
+    for log_is_shorter in [false, true] {
+        // Timeouts are planned for two regions, but all nodes are near: a lease outlasts the detection of a lost leader.
+        let far = Duration::from_millis(125);
+        let layout = Layout { regions: vec!["eu".into(); 2], far: (far, far), ..Layout::small(3) };
+        let mut cluster = founded(layout.with_leases());
+        let leader = (1..=3).find(|node| receipt_at(&mut cluster, *node, get()).is_some());
+        let leader = leader.expect("the range has a leader");
+        let (restarted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+
+        cluster.partition(leader, restarted);
+        restart(&mut cluster, restarted, ReadMode::ReadIndex);
+        if log_is_shorter {
+            receipt_at(&mut cluster, leader, put("old")).expect("two voters are a quorum");
+        }
+        let read = receipt_at(&mut cluster, leader, get()).expect("it still leads");
+        assert_eq!(read.proof(), wire::Proof::Lease);
+
+        cluster.partition(leader, other);
+        let read = cluster.run_client(WITHIN, |host| async move {
+            for node in [restarted, other].into_iter().cycle() {
+                if host.send(node, put("new")).await.is_ok() {
+                    break;
+                }
+            }
+            host.send(leader, get()).await
+        });
+        let read = read.expect("the two voters elect a leader");
+        assert!(read.is_err(), "the former leader answered after a newer write: {read:?}");
+    }
 }

@@ -11,6 +11,7 @@ mod healing;
 mod held_back;
 mod laggards;
 mod limits;
+mod no_quorum;
 mod origins;
 mod plain;
 mod prompt;
