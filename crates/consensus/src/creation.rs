@@ -11,9 +11,9 @@
 use std::io;
 use std::sync::Arc;
 
-use latitude_range::RangeMeta;
+use latitude_range::{RangeMeta, Reader};
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{RangeId, ReplicaId};
+use latitude_types::{Generation, RangeId, ReplicaId};
 use tokio::sync::Mutex;
 
 use crate::bases;
@@ -28,6 +28,7 @@ use crate::wire::{self, Request, Response};
 #[derive(Clone)]
 pub struct Creation {
     inner: Arc<Inner>,
+    replaces: Option<Generation>,
 }
 
 struct Inner {
@@ -77,7 +78,18 @@ impl Creation {
             made: Box::new(made),
             state: Mutex::new(State::Expected),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: Arc::new(inner), replaces: None }
+    }
+
+    /// Lets the snapshot replace the store's replica of the range, which has generation `old` and must not be open.
+    /// The old replica is deleted only when the whole snapshot is durable.
+    pub fn replacing(self, old: Generation) -> Self {
+        Self { replaces: Some(old), ..self }
+    }
+
+    /// The generation of the replica that the snapshot replaces, if any.
+    pub fn replaces(&self) -> Option<Generation> {
+        self.replaces
     }
 
     /// The range.
@@ -125,6 +137,7 @@ impl Creation {
     /// Refuses a snapshot whose keys another base of the store still has (INV-10). The sender tries again.
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
         match bases::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
+            Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
             Some(other) => {
                 Err(io::Error::other(format!("the replica of {other} here still has its keys")))
             }
@@ -149,6 +162,9 @@ impl Creation {
         let _changing = place.snapshots.bases().lock().await;
         self.check_keys(header)?;
         let mut batch = Batch::new();
+        if let Some(old) = self.replaces {
+            stage_removal(place, old, &header.meta, &mut batch);
+        }
         note(&mut batch);
         bases::stage_filled(&*place.engine, &header.meta, &mut batch)?;
         // In term 0 a child has had no leader yet.
@@ -162,4 +178,15 @@ impl Creation {
         made();
         Ok(())
     }
+}
+
+/// Deletes the log and the metadata of a replaced replica. The installation replaces its data rows, and keys that the
+/// range has split off in the meantime become a gap.
+fn stage_removal(place: &Place, old: Generation, new: &RangeMeta, batch: &mut Batch) {
+    if let Ok(base) = Reader::new(place.range, &*place.engine) {
+        bases::stage_gaps(base.meta(), &new.span, batch);
+    }
+    let (own, log) = (key::local::span_of(place.range), key::log::span_of(place.range, old));
+    batch.delete_range(Column::Base, own.start, own.end);
+    batch.delete_range(Column::Log, log.start, log.end);
 }

@@ -189,7 +189,12 @@ impl Invariants {
         let inner = &mut *inner;
         inner.bounds.writes(host, batch);
         inner.committed.writes(host, batch);
-        let may_go = inner.may_go(host);
+        let mut may_go = inner.may_go(host);
+        // The batch that creates a replica deletes the damaged one that it replaces.
+        may_go.extend(batch.iter().filter_map(|write| match write {
+            Write::Put { column: Column::Node, key: row, .. } => key::node::decode_replica(row),
+            _ => None,
+        }));
         let mut found = inner.logs.writes(host, batch, &inner.entries, &may_go);
         for event in inner.deltas.writes(host, batch) {
             found.extend(match event {
