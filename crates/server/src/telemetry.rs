@@ -1,6 +1,7 @@
 //! What the process says of itself while it runs: log lines on stderr, as text for people or as JSON
 //! for machines.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::io::{self, IsTerminal};
 use std::str::FromStr;
@@ -130,9 +131,46 @@ pub fn flush() {
     }
 }
 
+/// From here on, a panic on any thread is logged and kills the process. Otherwise tokio would end only the task, and
+/// the node would run on without it. The store recovers as after any crash.
+pub fn abort_on_panic() {
+    std::panic::set_hook(Box::new(|panic| {
+        let reason = panic.payload_as_str().unwrap_or("no message");
+        let at = panic.location().map(ToString::to_string);
+        let backtrace = Backtrace::capture();
+        let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
+        let backtrace = backtrace.map(tracing::field::display);
+        tracing::error!(reason, at, backtrace, "the node stops: a task panicked, which is a bug");
+        flush();
+        std::process::abort();
+    }));
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
+
     use super::*;
+
+    /// The test runs itself in a second process, which panics.
+    #[tokio::test]
+    async fn a_background_task_that_panics_kills_the_process_with_its_reason() {
+        const IS_CHILD: &str = "LATITUDE_TEST_PANICS";
+        if std::env::var_os(IS_CHILD).is_some() {
+            init(LogFormat::Text, &LogFilter::default()).unwrap();
+            abort_on_panic();
+            let _ = tokio::spawn(async { panic!("the planner gave up") }).await;
+            return;
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.arg("a_background_task_that_panics").env(IS_CHILD, "1").current_dir(&dir);
+        let ended = child.output().unwrap();
+        let log = String::from_utf8_lossy(&ended.stderr);
+        assert_eq!(ended.status.signal(), Some(rustix::process::Signal::ABORT.as_raw()), "{log}");
+        assert!(log.contains("the planner gave up") && log.contains("telemetry.rs"), "{log}");
+    }
 
     #[test]
     fn levels_and_levels_by_part_are_filters() {
