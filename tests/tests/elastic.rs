@@ -33,7 +33,7 @@ async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
     eventually("the cluster is healthy", async || {
         let health = client.admin().status().await?.health.context("no cluster")?;
         ensure!(health.nodes == nodes, "{health:?}");
-        ensure!(health.silent_nodes.is_empty() && health.under_replicated.is_empty(), "{health:?}");
+        ensure!(health.healthy(), "{health:?}");
         Ok(())
     })
     .await

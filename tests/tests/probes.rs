@@ -8,6 +8,7 @@ use latitude_tests::bed::Kept;
 use latitude_tests::eventually;
 use latitude_tests::raw::{self, Raw, http};
 use latitude_tests::single::Single;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -44,7 +45,7 @@ async fn a_node_says_whether_it_lives_and_is_ready_and_counts_what_dashboards_as
     };
     let unused = Single::free_address()?.to_string();
     let outside = start("outside", &["--join", &unused])?;
-    let node = start("store", &[])?;
+    let mut node = start("store", &[])?;
     node.serves().await?;
     it_is_ready(&node).await?;
     nothing_else_is_there(&node).await?;
@@ -52,21 +53,68 @@ async fn a_node_says_whether_it_lives_and_is_ready_and_counts_what_dashboards_as
     outside.stop().await?;
     let peer = start("peer", &["--join", &node.address().to_string()])?;
     what_is_named_is_counted(&node).await?;
+    metrics_come_in_the_accepted_format(&node).await?;
     peer.stop().await?;
-    node.stop().await?;
+    it_is_ready_in_a_cluster_that_is_not_healthy(&node).await?;
+    it_stops_serving_at_sigterm(&mut node).await?;
     dir.discard();
+    Ok(())
+}
+
+/// Sends a request by HTTP/1.1, and returns the whole response.
+async fn http_1_1(node: &Single, request: &str, header: &str) -> Result<String> {
+    let mut stream = tokio::net::TcpStream::connect(node.address()).await?;
+    let head = format!("{request} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
+}
+
+async fn metrics_come_in_the_accepted_format(node: &Single) -> Result<()> {
+    let text = http_1_1(node, "GET /metrics", "accept: text/plain").await?;
+    ensure!(text.contains("content-type: text/plain; version=0.0.4"), "{text}");
+    ensure!(
+        text.contains("# TYPE latitude_syncs_total counter") && !text.contains("# EOF"),
+        "{text}"
+    );
+    Ok(())
+}
+
+async fn it_is_ready_in_a_cluster_that_is_not_healthy(node: &Single) -> Result<()> {
+    let (at, raw) = (node.address(), Raw::to(node.address())?);
+    eventually("the probe of the cluster fails", async || {
+        let (status, body) = http(at, "/readyz?scope=cluster").await?;
+        ensure!(status == 503 && body.contains("n2 does not answer"), "{status}, {body}");
+        Ok(())
+    })
+    .await?;
+    ensure!(health(&raw, "cluster").await == Ok(ServingStatus::NotServing));
+    ensure!(http(at, "/metrics").await?.1.contains("\nlatitude_healthy 0\n"));
+    ensure!(http(at, "/readyz").await?.0 == 200);
+    Ok(())
+}
+
+async fn it_stops_serving_at_sigterm(node: &mut Single) -> Result<()> {
+    let mut client = HealthClient::new(Raw::to(node.address())?.channel());
+    let mut changes = client.watch(HealthCheckRequest::default()).await?.into_inner();
+    let mut next = async || anyhow::Ok(changes.message().await?.map(|change| change.status()));
+    ensure!(next().await? == Some(ServingStatus::Serving));
+    node.process().terminate()?;
+    ensure!(next().await? == Some(ServingStatus::NotServing));
+    ensure!(node.process().wait().await?.success());
     Ok(())
 }
 
 async fn it_is_ready(node: &Single) -> Result<()> {
     let (at, raw) = (node.address(), Raw::to(node.address())?);
-    for path in ["/healthz", "/readyz", "/readyz?level=causal"] {
+    for path in ["/healthz", "/readyz", "/readyz?level=causal", "/readyz?scope=cluster"] {
         let (status, body) = http(at, path).await?;
         ensure!(status == 200, "{path}: {status}, {body}");
     }
     let (status, body) = http(at, "/readyz?level=absolute").await?;
     ensure!(status == 400 && body.contains("eventual"), "{status}, {body}");
-    for service in ["", "latitude.v1.Latitude"] {
+    for service in ["", "latitude.v1.Latitude", "cluster"] {
         let health = health(&raw, service).await;
         ensure!(health == Ok(ServingStatus::Serving), "{service:?}: {health:?}");
     }
@@ -80,6 +128,9 @@ async fn nothing_else_is_there(node: &Single) -> Result<()> {
         let (status, body) = http(node.address(), path).await?;
         ensure!(status == 404 && body.contains("/readyz"), "{path}: {status}, {body}");
     }
+    let call = "POST /latitude.v1.Admin/Status";
+    let response = http_1_1(node, call, "content-type: application/grpc").await?;
+    ensure!(response.starts_with("HTTP/1.1 505"), "{response}");
     let mut grpc = tonic::client::Grpc::new(Raw::to(node.address())?.channel());
     grpc.ready().await?;
     let path = "/latitude.v1.Longitude/Execute".parse()?;
@@ -127,7 +178,8 @@ async fn what_is_named_is_counted(node: &Single) -> Result<()> {
         .collect();
     let missing = |names: &str| -> Vec<String> {
         let names = names.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let names = names.filter(|name| name.starts_with("latitude_"));
+        let names =
+            names.filter(|name| name.starts_with("latitude_") || name.starts_with("process_"));
         names.filter(|name| !series.contains(name)).map(str::to_owned).collect()
     };
     for (file, text) in NAMING.into_iter().chain([("a released version", RELEASED)]) {

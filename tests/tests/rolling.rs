@@ -1,14 +1,17 @@
-//! Planned operations must not cause client errors: rolling restarts, an upgrade, leadership transfers.
+//! Planned operations must not cause client errors: rolling restarts, an upgrade, the replacement of disks, leadership
+//! transfers. The steps are those of docs/operating.md.
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{NodeId, RangeId};
-use latitude_tests::Bed;
+use latitude_testbed::Node;
 use latitude_tests::bed::{Kept, PATIENCE, binary};
 use latitude_tests::steady::Steady;
+use latitude_tests::{Bed, eventually};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -38,7 +41,7 @@ async fn under_load(bed: Bed) -> Result<(Bed, Steady)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
     let (bed, mut load) = loaded("rolling").await?;
-    restart_in_turn(&bed, &mut load).await?;
+    restart_in_turn(&bed, &mut load, true).await?;
     load.finish().await?;
     bed.passed();
     Ok(())
@@ -58,9 +61,9 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     let (bed, mut load) = under_load(bed.await?).await?;
     fs::remove_file(&program)?;
     symlink(binary()?, &program)?;
-    restart_in_turn(&bed, &mut load).await?;
+    restart_in_turn(&bed, &mut load, false).await?;
     // Restart again, now that every node is new, with stores that the new version has written.
-    restart_in_turn(&bed, &mut load).await?;
+    restart_in_turn(&bed, &mut load, true).await?;
     load.finish().await?;
     bed.target().replicas_equal(KEYSPACE, PATIENCE).await?;
     bed.passed();
@@ -68,15 +71,64 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     Ok(())
 }
 
-async fn restart_in_turn(bed: &Bed, load: &mut Steady) -> Result<()> {
-    for node in bed.cluster().nodes() {
+/// Runs `latitude admin` against a node, and checks the exit code.
+fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
+    let mut command = Command::new(binary()?);
+    command.arg("admin").args(line.split(' ')).args(["--to", &at.address().to_string()]);
+    let ended = tokio::task::block_in_place(|| command.output())?;
+    let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    ensure!(ended.status.code() == Some(code), "admin {line}: {}: {text}", ended.status);
+    Ok(text)
+}
+
+/// `is_upgraded`: whether the first node can answer `can-stop` before its restart.
+async fn restart_in_turn(bed: &Bed, load: &mut Steady, is_upgraded: bool) -> Result<()> {
+    let nodes = bed.cluster().nodes();
+    for (index, node) in nodes.iter().enumerate() {
+        if is_upgraded || index > 0 {
+            admin(&nodes[0], &format!("node can-stop {} --wait 2m", bed.number(index).await?), 0)?;
+        }
+        let next = (index + 1) % nodes.len();
+        let can_stop_next = format!("node can-stop {}", bed.number(next).await?);
         let status = node.terminate(PATIENCE).await?;
         ensure!(status.success(), "{} ended with {status}", node.name());
+        if is_upgraded {
+            admin(&nodes[next], &can_stop_next, 1)?;
+            admin(&nodes[next], "status", 1)?;
+        }
         load.advance(100).await.with_context(|| format!("while {} is down", node.name()))?;
-        node.restart(PATIENCE).await?;
-        bed.live().await?;
+        node.start().await?;
+        admin(node, "status --wait 2m", 0)?;
         load.advance(100).await.with_context(|| format!("after {} came back", node.name()))?;
     }
+    Ok(())
+}
+
+/// Two of three disks are replaced. A status that is healthy too early would cost every range its quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_replaced_one_by_one_let_no_error_reach_a_caller() -> Result<()> {
+    let bed =
+        Bed::start("disks", |cluster| cluster.without_wan().flags(["--round-trip-max", "20ms"]));
+    let bed = bed.await?;
+    bed.keyspace(KEYSPACE, 2).await?;
+    let mut load = Steady::start(&bed, KEYSPACE);
+    load.advance(100).await?;
+    for index in [2, 1] {
+        let (node, other) = (bed.cluster().node(index), bed.cluster().node(0));
+        let number = bed.number(index).await?;
+        admin(other, &format!("node can-stop {number} --wait 2m"), 0)?;
+        node.terminate(PATIENCE).await?;
+        fs::remove_dir_all(node.store())?;
+        node.restart(PATIENCE).await?;
+        let status = admin(node, "status", 1)?;
+        ensure!(status.starts_with("NOT HEALTHY"), "{status}");
+        let forget = format!("node forget {number} --yes");
+        eventually("the old node is forgotten", async || admin(other, &forget, 0)).await?;
+        admin(node, "status --wait 2m", 0)?;
+        load.advance(100).await?;
+    }
+    load.finish().await?;
+    bed.passed();
     Ok(())
 }
 

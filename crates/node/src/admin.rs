@@ -415,8 +415,7 @@ fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStat
     }
 }
 
-/// Places replicas on live nodes. A node that has just joined has not been heard yet: if the policy needs it, it is
-/// waited for.
+/// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
 async fn place_on_live(
     shared: &Shared,
     policy: &Policy,
@@ -426,16 +425,30 @@ async fn place_on_live(
     let heard_by = Instant::now() + liveness::patience(shared);
     loop {
         let nodes = nodes_with_load(shared);
-        let placed = place(&nodes, policy, learners, ranges);
-        let all: Vec<_> = nodes.into_iter().map(|node| NodeInfo { live: true, ..node }).collect();
-        let waits = placed.is_err()
-            && Instant::now() < heard_by
-            && place(&all, policy, learners, ranges).is_ok();
-        if !waits {
-            return Ok(placed?);
+        let refusal = match place(&nodes, policy, learners, ranges) {
+            Ok(placed) => return Ok(placed),
+            Err(refusal) => refusal,
+        };
+        let is_up = |id: &&NodeId| nodes.iter().any(|node| node.id == **id && node.live);
+        let has_quorum =
+            |set: &ReplicaSet| set.voters.iter().filter(is_up).count() * 2 > set.voters.len();
+        let all: Vec<_> = nodes.iter().cloned().map(as_last_resort).collect();
+        let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
+        // A node that has just joined may be live, and not heard yet.
+        let may_be_live = |node: &NodeInfo| {
+            !node.live && shared.peers().state(node.id).heard.is_none() && Instant::now() < heard_by
+        };
+        if !nodes.iter().any(may_be_live) {
+            return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };
         }
         sleep(LOOK_AGAIN).await;
     }
+}
+
+/// Makes a node that is not live eligible, but so loaded that placement prefers any live node of its zone.
+fn as_last_resort(node: NodeInfo) -> NodeInfo {
+    const LOAD: usize = u32::MAX as usize;
+    if node.live { node } else { NodeInfo { live: true, replicas: LOAD, leaders: LOAD, ..node } }
 }
 
 /// The nodes that may get replicas, with what the directory puts on them.
@@ -508,7 +521,8 @@ fn place_of(shared: &Shared, record: &NodeRecord) -> latitude_directory::Address
     }
 }
 
-pub(crate) fn status(shared: &Shared) -> v1::StatusReply {
+pub(crate) async fn status(shared: &Shared) -> v1::StatusReply {
+    let health = condition::of_cluster(shared, Duration::ZERO).await;
     let membership = shared.membership();
     let ranges = shared.all_ranges();
     let identity = shared.identity.lock().expect(NO_PANIC).clone();
@@ -538,7 +552,7 @@ pub(crate) fn status(shared: &Shared) -> v1::StatusReply {
         snapshots_sent: shared.snapshots.stats().sent(),
         snapshots_installed: shared.snapshots.stats().installed(),
         not_serving: shared.not_serving().unwrap_or_default(),
-        health: condition::of_cluster(shared),
+        health,
         warnings: shared.warnings(),
     }
 }
@@ -565,6 +579,8 @@ pub(crate) async fn locate(
     let limit = if request.limit == 0 { 1000 } else { request.limit as usize };
     let ranges = directory.ranges_in(keyspace.id, &span).take(limit).map(|range| {
         let leader = shared.range(range.id).and_then(|handle| handle.group.leadership().leader);
+        // A client would wait for an unreachable leader before it tries this node.
+        let leader = leader.filter(|leader| !liveness::is_mute(shared, leader.node));
         v1::RangeLocation {
             range_id: range.id.0,
             epoch: range.epoch.0,

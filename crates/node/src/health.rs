@@ -14,12 +14,16 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::condition;
 use crate::liveness::is_live;
 use crate::range_handle::RangeHandle;
 use crate::shared::{HAS_LEFT, Shared};
 
 /// How often it is looked for who watches.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// The service that stands for the whole cluster in gRPC health checks.
+const CLUSTER: &str = "cluster";
 
 /// Why the node does not live any more, if it does not.
 pub(crate) fn ails(shared: &Shared) -> Option<String> {
@@ -29,7 +33,7 @@ pub(crate) fn ails(shared: &Shared) -> Option<String> {
 /// What keeps the node from serving requests of a level; nothing: it is ready.
 pub(crate) fn obstacles(shared: &Shared, level: Level) -> Vec<String> {
     let mut found: Vec<String> = ails(shared).into_iter().collect();
-    if *shared.draining.borrow() {
+    if shared.stopping.is_cancelled() {
         found.push("the node is stopping".into());
     }
     if let Some(why) = shared.quarantine() {
@@ -50,6 +54,14 @@ pub(crate) fn obstacles(shared: &Shared, level: Level) -> Vec<String> {
         found.extend(unled(shared, level));
     }
     found
+}
+
+/// The problems of the cluster, as `admin status` lists them. Empty: it is healthy.
+pub(crate) async fn cluster_problems(shared: &Shared) -> Vec<String> {
+    match condition::of_cluster(shared, condition::FOR_PROBES).await {
+        Some(health) => health.problems,
+        None => vec![shared.not_serving().unwrap_or_else(|| shared.not_joined().message)],
+    }
 }
 
 /// Why no range can be served here, if none can. One that has no leader for a moment is no reason: the node is as
@@ -101,18 +113,14 @@ struct Checks {
     shared: Arc<Shared>,
 }
 
-impl Checks {
-    /// The node as a whole (no name) and its data are one.
-    fn knows(service: &str) -> bool {
-        service.is_empty() || service == SERVICE_NAME
-    }
-}
-
-fn serving(shared: &Shared) -> ServingStatus {
-    match obstacles(shared, Level::Strict).is_empty() {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
-    }
+/// The status of a service. The node as a whole (no name) and its data service have the same one.
+async fn serving(shared: &Shared, service: &str) -> ServingStatus {
+    let problems = match service {
+        "" | SERVICE_NAME => obstacles(shared, Level::Strict),
+        CLUSTER => cluster_problems(shared).await,
+        _ => return ServingStatus::ServiceUnknown,
+    };
+    if problems.is_empty() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
@@ -126,10 +134,12 @@ impl Health for Checks {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         let service = request.into_inner().service;
-        if !Self::knows(&service) {
-            return Err(Status::not_found(format!("there is no service {service:?} here")));
+        match serving(&self.shared, &service).await {
+            ServingStatus::ServiceUnknown => {
+                Err(Status::not_found(format!("there is no service {service:?} here")))
+            }
+            status => Ok(Response::new(response(status))),
         }
-        Ok(Response::new(response(serving(&self.shared))))
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
@@ -139,16 +149,17 @@ impl Health for Checks {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let known = Self::knows(&request.into_inner().service);
-        let shared = Arc::clone(&self.shared);
-        let changes = stream::unfold((shared, None), move |(shared, told)| async move {
+        let start = (Arc::clone(&self.shared), request.into_inner().service, None);
+        let changes = stream::unfold(start, |(shared, service, told)| async move {
             loop {
-                let now = if known { serving(&shared) } else { ServingStatus::ServiceUnknown };
+                let was_stopping = shared.stopping.is_cancelled();
+                let now = serving(&shared, &service).await;
                 if told != Some(now) {
-                    return Some((Ok(response(now)), (shared, Some(now))));
+                    return Some((Ok(response(now)), (shared, service, Some(now))));
                 }
                 tokio::select! {
                     biased;
+                    () = shared.stopping.cancelled(), if !was_stopping => {}
                     () = shared.stop.cancelled() => return None,
                     () = sleep(LOOK_EVERY) => {}
                 }

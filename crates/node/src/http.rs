@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, Uri, Version};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use latitude_rpc::status_from_error;
-use latitude_types::{Error, Kind, Level, Reason};
+use latitude_types::{Error, Kind, Reason};
 use tokio::time::timeout;
 
-use crate::access::Asker;
-use crate::health;
+use crate::probes;
 use crate::service::parse_timeout;
 use crate::shared::Shared;
 
@@ -24,50 +24,12 @@ const AHEAD: Duration = Duration::from_millis(2);
 
 /// Adds the paths to those of gRPC.
 pub(crate) fn routes(grpc: axum::Router, shared: &Arc<Shared>) -> axum::Router {
-    let at = |answer: fn(&Shared, &Request) -> Response| {
-        let shared = Arc::clone(shared);
-        get(move |request: Request| {
-            let answer = answer(&shared, &request);
-            async move { answer }
-        })
-    };
+    let (alive, ready, counted) = (Arc::clone(shared), Arc::clone(shared), Arc::clone(shared));
     grpc.layer(from_fn(in_time))
-        .route("/healthz", at(healthz))
-        .route("/readyz", at(readyz))
-        .route("/metrics", at(metrics))
+        .route("/healthz", get(move || std::future::ready(probes::healthz(&alive))))
+        .route("/readyz", get(move |uri: Uri| probes::readyz(Arc::clone(&ready), uri)))
+        .route("/metrics", get(move |head: Parts| probes::metrics(Arc::clone(&counted), head)))
         .layer(from_fn(known))
-}
-
-fn healthz(shared: &Shared, _: &Request) -> Response {
-    match health::ails(shared) {
-        None => "alive\n".into_response(),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
-    }
-}
-
-/// Ready for strict requests, unless `?level=` names another level.
-fn readyz(shared: &Shared, request: &Request) -> Response {
-    let level = match request.uri().query().and_then(|query| query.strip_prefix("level=")) {
-        None => Some(Level::Strict),
-        Some(name) => Level::ALL.into_iter().find(|level| level.to_string() == name),
-    };
-    let Some(level) = level else {
-        let levels = Level::ALL.map(|level| level.to_string()).join(", ");
-        return (StatusCode::BAD_REQUEST, format!("the levels are {levels}\n")).into_response();
-    };
-    match &health::obstacles(shared, level)[..] {
-        [] => "ready\n".into_response(),
-        why => {
-            let why = why.join("\n");
-            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
-        }
-    }
-}
-
-fn metrics(shared: &Shared, request: &Request) -> Response {
-    let format = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    let asker = request.extensions().get::<Asker>();
-    ([(CONTENT_TYPE, format)], shared.metrics.render(shared, asker)).into_response()
 }
 
 /// The answer to a request that may not be made: a status for gRPC, else a line of text.
@@ -81,7 +43,13 @@ pub(crate) fn refusal(request: &Request, error: Error) -> Response {
         Kind::Exhausted => StatusCode::TOO_MANY_REQUESTS,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    (code, format!("{}\n", error.message)).into_response()
+    let mut response = (code, format!("{}\n", error.message)).into_response();
+    if code == StatusCode::UNAUTHORIZED {
+        let schemes =
+            HeaderValue::from_static(r#"Basic realm="latitude", Bearer realm="latitude""#);
+        response.headers_mut().insert(WWW_AUTHENTICATE, schemes);
+    }
+    response
 }
 
 fn is_grpc(request: &Request) -> bool {
@@ -92,8 +60,12 @@ fn is_grpc(request: &Request) -> bool {
 /// Refuses what is neither gRPC nor one of the paths: the gRPC library would answer it with 200.
 async fn known(request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    if is_grpc(&request) || PATHS.contains(&path) {
+    if PATHS.contains(&path) || is_grpc(&request) && request.version() == Version::HTTP_2 {
         return next.run(request).await;
+    }
+    if is_grpc(&request) {
+        // Browsers speak HTTP/1.1 without TLS, so a web page could reach the node by DNS rebinding.
+        return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
     }
     let message = format!("there is no {path} here: ask for {}\n", PATHS.join(", "));
     (StatusCode::NOT_FOUND, message).into_response()

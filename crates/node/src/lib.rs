@@ -57,6 +57,7 @@ mod origins;
 mod peers;
 mod planner;
 mod ports;
+mod probes;
 mod proposer;
 mod questions;
 mod quota;

@@ -46,7 +46,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 /// The timing is a constant of the cluster, because the longest election timeout is the leader's lease, so
 /// no node may change its own by what it measures.
 fn warn_of_distance(shared: &Shared, too_far: &mut BTreeSet<NodeId>) {
-    let most = interval(shared) / 2;
+    let most = round_trip_planned(shared);
     for node in others(shared) {
         let Some(round_trip) = shared.peers().state(node).round_trip else { continue };
         if round_trip <= most {
@@ -60,6 +60,27 @@ fn warn_of_distance(shared: &Shared, too_far: &mut BTreeSet<NodeId>) {
             );
         }
     }
+}
+
+/// The warning of `admin status` while a live node is further away than Raft's timing allows.
+pub(crate) fn distance_warning(shared: &Shared) -> Option<String> {
+    shared.node().ok()?;
+    let live = others(shared).into_iter().filter(|node| is_live(shared, *node));
+    let measured = live.filter_map(|node| Some((shared.peers().state(node).round_trip?, node)));
+    let (round_trip, node) = measured.max()?;
+    let (measured, planned) = (round_trip.as_millis(), round_trip_planned(shared).as_millis());
+    (measured > planned).then(|| {
+        format!(
+            "the round trip to {node} is {measured} ms, but the Raft timing allows {planned} ms: this causes \
+             needless elections. Restart every node with --round-trip-max {}ms",
+            (measured * 5 / 4).next_multiple_of(10)
+        )
+    })
+}
+
+/// The longest round trip in which a heartbeat is acknowledged in time.
+fn round_trip_planned(shared: &Shared) -> Duration {
+    interval(shared) / 2
 }
 
 /// How often every other node is asked: often enough that a lost leader is noticed within a second.

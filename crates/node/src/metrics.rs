@@ -2,7 +2,10 @@
 //!
 //! `docs/monitoring.md` lists them all. A name that was released stays.
 
+mod elections;
+mod format;
 mod heat;
+mod process;
 mod readings;
 
 use std::sync::Mutex;
@@ -13,16 +16,19 @@ use latitude_directory::CHANGES_LEVEL;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
-use latitude_types::Level;
+use latitude_types::{Level, RangeId};
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use self::elections::Elections;
+pub(crate) use self::format::Format;
 use self::heat::Heat;
+use self::process::Process;
 use self::readings::Readings;
 use crate::access::Asker;
 use crate::shared::{NO_PANIC, Shared};
@@ -111,7 +117,7 @@ pub(crate) struct Metrics {
     passed_on: Counter,
     named_fold_bytes: Counter,
     named_folds_refused: Counter,
-    elections: Counter,
+    elections: Elections,
     requests: Family<RequestLabels, Counter>,
     request_seconds: Family<KindLabels, Histogram>,
     entry_operations: Histogram,
@@ -136,7 +142,7 @@ impl Metrics {
             passed_on: Counter::default(),
             named_fold_bytes: Counter::default(),
             named_folds_refused: Counter::default(),
-            elections: Counter::default(),
+            elections: Elections::default(),
             requests: Family::default(),
             request_seconds: Family::new_with_constructor(latencies),
             entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
@@ -177,7 +183,7 @@ impl Metrics {
         registry.register(
             "elections",
             "Elections won by replicas of this node",
-            metrics.elections.clone(),
+            metrics.elections.won.clone(),
         );
         registry.register(
             "requests",
@@ -241,17 +247,14 @@ impl Metrics {
         self.passed_on.inc();
     }
 
-    /// Counts the elections that a replica wins, for as long as it runs.
+    /// Counts the leaderships that a replica wins and loses, for as long as it runs.
     pub(crate) fn count_elections(&self, group: Group) -> impl Future<Output = ()> + Send + use<> {
-        let elections = self.elections.clone();
-        async move {
-            let mut seen = group.leadership();
-            elections.inc_by(u64::from(seen.token.is_some()));
-            while let Ok(now) = group.leadership_changed(&seen).await {
-                elections.inc_by(u64::from(now.token.is_some() && now.token != seen.token));
-                seen = now;
-            }
-        }
+        self.elections.clone().count(group)
+    }
+
+    /// How often in the last minute this node's replica lost its leadership without a transfer.
+    pub(crate) fn times_deposed(&self, range: RangeId) -> u32 {
+        self.elections.times_deposed(range)
     }
 
     pub(crate) fn observe_reply(&self, asked: Asked, reply: &v1::Reply, took: Duration) {
@@ -275,13 +278,23 @@ impl Metrics {
         self.request_seconds.get_or_create(&KindLabels { operation: kind }).observe(seconds);
     }
 
-    /// Everything, in Prometheus's text format.
-    pub(crate) fn render(&self, shared: &Shared, asker: Option<&Asker>) -> String {
+    /// All metrics as OpenMetrics text. `health` is `None` if it is not known.
+    pub(crate) fn render(
+        &self,
+        shared: &Shared,
+        asker: Option<&Asker>,
+        health: Option<&v1::ClusterHealth>,
+    ) -> String {
         let registry = self.registry.lock().expect(NO_PANIC);
-        self.readings.refresh(shared);
+        self.readings.refresh(shared, health);
         self.heat.refresh(shared, asker);
+        // Its names have no prefix.
+        let mut process = Registry::default();
+        process.register_collector(Box::new(Process));
         let mut text = String::new();
-        encode(&mut text, &registry).expect("writing to a string cannot fail");
+        let encoded =
+            encode_registry(&mut text, &process).and_then(|()| encode(&mut text, &registry));
+        encoded.expect("writing to a string cannot fail");
         text
     }
 }

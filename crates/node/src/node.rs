@@ -38,8 +38,8 @@ use crate::ports::Ports;
 use crate::repeated::Repeated;
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
 use crate::{
-    access, awake, balancer, bootstrap, closing, disk_watch, liveness, lives, loads, local,
-    narrator, reconciler, service, succession, wall_clock,
+    access, awake, balancer, bootstrap, closing, condition, disk_watch, liveness, lives, loads,
+    local, narrator, reconciler, service, succession, wall_clock,
 };
 
 /// How long a stopping node waits for others to take over its ranges.
@@ -48,6 +48,9 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long all of that may take, and what the store must still write.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
+
+const REPLACE_STORE: &str = "Stop the node, move its store away, and start it at the same address with an empty store \
+    and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last copy of a range";
 
 /// A running node.
 pub struct Node {
@@ -96,8 +99,7 @@ impl Node {
         let silent_until = promise.silent_until();
         // Decided before anything is synced: a sync may hide what was found.
         if let Some(damage) = engine.damage() {
-            let reason =
-                format!("{damage}: its replicas neither vote nor serve until they are rebuilt");
+            let reason = format!("{damage}: its replicas neither vote nor serve. {REPLACE_STORE}");
             tracing::error!(%reason, "the store is damaged");
             identity.quarantine = Some(reason);
         }
@@ -160,6 +162,8 @@ impl Node {
             ranges: RwLock::default(),
             progress: Mutex::default(),
             quarantined: Mutex::default(),
+            evidence: condition::Evidence::default(),
+            stopping: CancellationToken::new(),
             disk_full: watch::Sender::new(false),
             draining: watch::Sender::new(false),
             stop: CancellationToken::new(),
@@ -219,6 +223,7 @@ impl Node {
 
     async fn wind_up(self) {
         let Self { shared, server, .. } = self;
+        shared.stopping.cancel();
         if shared.membership().is_some() && !balancer::hand_over(&shared, HAND_OVER_PATIENCE).await
         {
             tracing::warn!(
@@ -365,6 +370,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         store_id: Bytes::copy_from_slice(&shared.config.store.0),
         feature_level: LEVEL,
         restores_folds: true,
+        reports_health: true,
         address: shared.address.default.clone(),
         region_addresses: region_addresses(&shared.address),
         store_starts: shared.identity.lock().expect(NO_PANIC).starts,
@@ -398,7 +404,8 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     let (local, folder) = match opened {
         Ok(opened) => opened,
         Err(error) => {
-            shared.fail(format!("the store's local writes cannot be read: {error}"));
+            shared
+                .fail(format!("the store's local writes cannot be read: {error}. {REPLACE_STORE}"));
             return;
         }
     };
@@ -436,6 +443,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(catalog::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep_noted(Arc::clone(shared)));
     tokio::spawn(liveness::keep(Arc::clone(shared)));
+    tokio::spawn(condition::keep(Arc::clone(shared)));
     tokio::spawn(awake::keep(Arc::clone(shared)));
     tokio::spawn(succession::keep(Arc::clone(shared)));
     tokio::spawn(narrator::keep(Arc::clone(shared)));

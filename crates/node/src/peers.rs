@@ -66,6 +66,8 @@ pub(crate) struct PeerState {
     pub(crate) level: u32,
     /// It accepts appends that name deltas.
     pub(crate) restores_folds: bool,
+    /// It answers requests for health reports.
+    pub(crate) reports_health: bool,
     /// How often its store has started, by its greetings; 0: there was none yet.
     pub(crate) starts: u32,
     /// When it last sent something of its own.
@@ -341,6 +343,18 @@ impl Peers {
     pub(crate) async fn load(&self, node: NodeId) -> Result<pb::LoadAnswer, TransportError> {
         let body = self.send(node, pb::MessageKind::Load, RangeId(0)).await?;
         pb::LoadAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Requests a node's health report.
+    pub(crate) async fn health(
+        &self,
+        node: NodeId,
+        request: pb::HealthRequest,
+    ) -> Result<pb::HealthReport, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let (kind, body) = (pb::MessageKind::Health, request.encode_to_vec().into());
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
+        pb::HealthReport::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
     }
 
     /// Asks the home of a rate limit for tokens.
@@ -623,6 +637,7 @@ impl Peers {
         self.note(node, |state| {
             state.level = greeting.feature_level;
             state.restores_folds = greeting.restores_folds;
+            state.reports_health = greeting.reports_health;
             state.starts = state.starts.max(greeting.store_starts);
         });
         if greeting.address.is_empty() {

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access::expiry;
 use crate::catalog::Catalog;
 use crate::clock_keeper::Clock;
+use crate::condition::Evidence;
 use crate::config::NodeConfig;
 use crate::connections::Connections;
 use crate::identity::{Identity, Membership};
@@ -34,7 +35,7 @@ use crate::peers::Peers;
 use crate::range_handle::RangeHandle;
 use crate::repeated::Repeated;
 use crate::request::WriteId;
-use crate::wall_clock;
+use crate::{liveness, wall_clock};
 
 /// What the tasks of a node share.
 pub(crate) struct Shared {
@@ -74,6 +75,8 @@ pub(crate) struct Shared {
     pub(crate) progress: Mutex<BTreeMap<RangeId, String>>,
     /// Replicas that cannot be opened, and why: they neither vote nor serve until they are rebuilt.
     pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
+    /// What is known about the health of the cluster.
+    pub(crate) evidence: Evidence,
     /// Those that others have opened.
     pub(crate) connections: Arc<Connections>,
     pub(crate) logins: Logins,
@@ -87,6 +90,8 @@ pub(crate) struct Shared {
     pub(crate) admission: Arc<Semaphore>,
     /// Too little space is left for writes.
     pub(crate) disk_full: watch::Sender<bool>,
+    /// The node was told to stop. It still serves while it transfers its leaderships.
+    pub(crate) stopping: CancellationToken,
     /// The node hands over and takes nothing new.
     pub(crate) draining: watch::Sender<bool>,
     pub(crate) stop: CancellationToken,
@@ -253,6 +258,7 @@ impl Shared {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.net.warnings(&self.listens_on);
         warnings.extend(expiry::warning(self));
+        warnings.extend(liveness::distance_warning(self));
         warnings
     }
 

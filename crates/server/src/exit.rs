@@ -27,7 +27,8 @@ The exit code says what a script may do next:
 
   0  Done.
   1  The answer is no: `get` found no such key, the condition of `cas` did not hold, `admin audit`
-     found replicas that differ, `admin status` a cluster that is not well, or `limit take` no tokens.
+     found replicas that differ, `admin status` a cluster that is not healthy, `admin node can-stop`
+     a range that needs the node, or `limit take` no tokens.
   2  The command or the request is wrong, or the cluster's state forbids it: change something first.
   3  Not now: no node or quorum answered in time, or there was too much to do. A write certainly had
      no effect and never will: run the command again.

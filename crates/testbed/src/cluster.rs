@@ -266,6 +266,13 @@ fn live_nodes(status: &[u8]) -> Option<usize> {
     Some(nodes.iter().filter(|node| node.get("live") == Some(&true.into())).count())
 }
 
+/// Whether the status of a cluster that is not healthy lacks no replica. The elections that faults have caused keep a
+/// cluster unhealthy for a minute, and tests need not wait for that.
+fn has_all_replicas(status: &[u8]) -> bool {
+    let status: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
+    status["health"]["under_replicated"].as_array().is_some_and(Vec::is_empty)
+}
+
 /// A running cluster. Dropping it kills its nodes and closes its links; stores and logs stay.
 #[derive(Debug)]
 pub struct Cluster {
@@ -434,7 +441,8 @@ impl Cluster {
         let output = timeout(QUESTION_MAX, status.command().output())
             .await
             .map_err(|_| anyhow!("status did not answer"))??;
-        ensure!(output.status.success(), "status failed: {}", said(&output));
+        let is_ready = output.status.success() || has_all_replicas(&output.stdout);
+        ensure!(is_ready, "status failed: {}", said(&output));
         let live = live_nodes(&output.stdout)
             .with_context(|| format!("status is not as expected: {}", said(&output)))?;
         ensure!(live == self.nodes.len(), "{live} of {} nodes are live", self.nodes.len());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_directory::Directory;
+use latitude_rpc::pb::v1::ClusterHealth;
 use latitude_types::{Level, NodeId};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -25,6 +26,7 @@ struct Sight<'a> {
     directory: Arc<Directory>,
     ranges: Vec<RangeHandle>,
     unfolded: Unfolded,
+    health: Option<&'a ClusterHealth>,
 }
 
 impl Sight<'_> {
@@ -41,8 +43,20 @@ const LEVELS: &[Reading] = &[
     ("leaders", "Replicas on this node that lead their range", |at| {
         at.ranges_that(|handle| handle.group.leadership().token.is_some())
     }),
-    ("leaderless_replicas", "Replicas on this node that know no leader", |at| {
-        at.ranges_that(|handle| handle.group.leadership().leader.is_none())
+    (
+        "leaderless_replicas",
+        "Replicas on this node without a live leader that has a quorum",
+        |at| at.ranges_that(|handle| !health::is_led(at.shared, handle)),
+    ),
+    ("healthy", "1: the cluster is healthy, as `admin status` at this node says", |at| {
+        u64::from(at.health.is_some_and(ClusterHealth::healthy))
+    }),
+    ("ranges", "Ranges of the cluster", |at| at.directory.ranges().count() as u64),
+    ("ranges_without_quorum", "Ranges of which this node reaches no majority of voters", |at| {
+        at.health.map_or(0, |health| health.without_quorum.len() as u64)
+    }),
+    ("under_replicated_ranges", "Ranges that lack live, caught-up and undamaged replicas", |at| {
+        at.health.map_or(0, |health| health.under_replicated.len() as u64)
     }),
     ("quarantined_replicas", "Replicas on this node that neither vote nor serve", |at| {
         let of_store = at.shared.quarantine().is_some();
@@ -177,12 +191,13 @@ impl Readings {
     }
 
     /// Reads everything again.
-    pub(super) fn refresh(&self, shared: &Shared) {
+    pub(super) fn refresh(&self, shared: &Shared, health: Option<&ClusterHealth>) {
         let at = Sight {
             shared,
             directory: shared.catalog.current(),
             ranges: shared.all_ranges(),
             unfolded: unfolded_in_all(shared),
+            health,
         };
         for (gauge, (_, _, read)) in self.levels.iter().zip(LEVELS) {
             gauge.set(read(&at) as i64);

@@ -34,7 +34,7 @@ impl Admin for Doors {
         &self,
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        Ok(Response::new(admin::status(&self.shared)))
+        Ok(Response::new(admin::status(&self.shared).await))
     }
 
     async fn list_nodes(

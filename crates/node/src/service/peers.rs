@@ -27,7 +27,9 @@ use crate::frames::first_of;
 use crate::identity::Membership;
 use crate::peers::CLOCK_REFUSED;
 use crate::shared::Shared;
-use crate::{audit, bootstrap, catalog, closing, limiter, lives, loads, local, members, router};
+use crate::{
+    audit, bootstrap, catalog, closing, condition, limiter, lives, loads, local, members, router,
+};
 
 #[tonic::async_trait]
 impl Peer for Doors {
@@ -230,6 +232,10 @@ async fn take_frame(
             ready.push(answer(shared.peers().pong(!body.is_empty()), String::new()));
         } else if kind == pb::MessageKind::Load {
             ready.push(answer(loads::own(shared).encode_to_vec().into(), String::new()));
+        } else if kind == pb::MessageKind::Health {
+            let request = pb::HealthRequest::decode(body).unwrap_or_default();
+            let report = condition::report(shared, request);
+            ready.push(answer(report.encode_to_vec().into(), String::new()));
         } else if kind == pb::MessageKind::Tokens {
             ready.push(match limiter::answer(shared, body) {
                 Ok(grant) => answer(grant.encode_to_vec().into(), String::new()),

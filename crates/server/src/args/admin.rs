@@ -14,7 +14,8 @@ use crate::units::{ByteCount, duration};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  latitude admin status
+  latitude admin status --wait 5m
+  latitude admin node can-stop n2
   latitude admin keyspace create users --place eu=1,us=1,ap=1
   latitude admin ranges --keyspace users
   latitude admin deltas
@@ -45,11 +46,16 @@ pub struct AdminArgs {
 /// What an operator does.
 #[derive(Subcommand, Debug)]
 pub enum AdminCommand {
-    /// How the cluster is doing, and what the node asked is, holds and knows
+    /// Show cluster health and the details of one node
     ///
-    /// Exits with 1 if a node is silent, or a range lacks a replica. Of several nodes named with --to it asks the
-    /// first that answers or, with --region, one in that region.
-    Status,
+    /// Healthy means that no node reports a fault, and every range has a steady leader and its full number of live,
+    /// caught-up and undamaged replicas. Exits with 1 otherwise. Of several nodes named with --to it asks the first
+    /// that answers or, with --region, one in that region.
+    Status {
+        /// Wait this long for the cluster to become healthy, and for the node to start
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        wait: Option<Duration>,
+    },
     /// Every node of the cluster, as the one asked sees them
     Nodes,
     /// The ranges keys are cut into, with their replicas and leaders
@@ -117,7 +123,7 @@ pub enum AdminCommand {
     /// Split a range, or move its replicas and its leader
     #[command(subcommand)]
     Range(RangeCommand),
-    /// Have a node leave the cluster, or stay
+    /// Remove a node from the cluster, or check whether it can be stopped
     #[command(subcommand)]
     Node(NodeCommand),
     /// Pause or resume the moves and splits that the cluster makes by itself

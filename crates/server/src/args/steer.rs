@@ -61,6 +61,18 @@ pub enum RangeCommand {
 /// What an operator does with one node.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
+    /// Check whether every range keeps its quorum if a node stops now
+    ///
+    /// Exits with 0 if every range with a voter on the node has a majority of live, caught-up and undamaged voters on
+    /// other nodes, and with 1 otherwise.
+    CanStop {
+        /// The node
+        #[arg(value_name = "NODE", value_parser = parse_node)]
+        node: NodeId,
+        /// Wait this long until the node can be stopped
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        wait: Option<Duration>,
+    },
     /// Move every replica off a node, so that it can be stopped for good
     ///
     /// Ends when the node has left the cluster, or says what keeps it. If the command is stopped, or not done in

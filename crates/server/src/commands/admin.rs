@@ -45,20 +45,8 @@ pub(super) async fn run(
     let client = context.client(&args.connect)?;
     let admin = client.admin();
     match args.command {
-        AdminCommand::Status => {
-            let status = status::find(&client, &args.connect, output).await?;
-            match output.format() {
-                Format::Text => {
-                    output.line(&render::status(&status))?;
-                    if admin.moves().await.is_ok_and(|moves| moves.paused) {
-                        output.note(PAUSED)?;
-                    }
-                }
-                Format::Json => output.json(&render::status_json(&status))?,
-            }
-            if status.health.as_ref().is_some_and(|health| !render::is_well(health)) {
-                return Ok(Exit::No);
-            }
+        AdminCommand::Status { wait } => {
+            return status::run(&client, &args.connect, wait, output).await;
         }
         AdminCommand::Nodes => {
             let nodes = admin.nodes().await?;

@@ -1,10 +1,12 @@
-//! The live view. It draws over the screen and changes no mode of the terminal, so no exit can leave that broken.
+//! The live view. It draws over the screen until `q` or Ctrl-C.
+
+mod keyboard;
 
 use std::time::Duration;
 
 use console::{Term, truncate_str};
 use latitude_client::Admin;
-use latitude_client::wire::{ListMovesReply, LoadReply, MoveState};
+use latitude_client::wire::{ClusterHealth, ListMovesReply, LoadReply, MoveState};
 use tokio::time::sleep;
 
 use super::{Context, interrupted};
@@ -32,20 +34,21 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
         tokio::select! {
             failed = draw(&admin, args.interval, output) => failed?,
             () = interrupted() => {}
+            () = keyboard::quit() => {}
         }
         output.line("")?;
         return Ok(Exit::Success);
     }
     for left in (0..args.count.unwrap_or(1)).rev() {
-        let (load, moves, down) = look(&admin, RANGES.0).await?;
+        let (load, moves, health) = look(&admin, RANGES.0).await?;
         let columns =
             Term::stdout().size_checked().map_or(usize::MAX, |(_, columns)| columns.into());
         let screen = Screen { columns, lines: usize::MAX, is_styled: false };
         match output.format() {
             Format::Text => {
-                output.line(&(render::top(&load, &moves, down, screen).join("\n") + "\n"))?
+                output.line(&(render::top(&load, &moves, &health, screen).join("\n") + "\n"))?
             }
-            Format::Json => output.json(&render::top_json(&load, &moves, down))?,
+            Format::Json => output.json(&render::top_json(&load, &moves, &health))?,
         }
         output.flush()?;
         if left > 0 {
@@ -64,7 +67,7 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
         let (lines, columns) = Term::stdout().size();
         let (lines, columns) = (usize::from(lines).saturating_sub(1), usize::from(columns));
         let screen = Screen { columns, lines, is_styled: console::colors_enabled() };
-        let mut lines = render::top(&view.0, &view.1, view.2, screen);
+        let mut lines = render::top(&view.0, &view.1, &view.2, screen);
         if let Some((first, trouble)) = lines.first_mut().zip(trouble.take()) {
             *first = truncate_str(&trouble, columns, "…").into();
         }
@@ -79,13 +82,14 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
     }
 }
 
-/// The load, the moves under way, and the number of ranges without a quorum.
+/// The load, the moves in progress, and the health of the cluster.
 async fn look(
     admin: &Admin,
     ranges: u32,
-) -> latitude_types::Result<(LoadReply, ListMovesReply, usize)> {
+) -> latitude_types::Result<(LoadReply, ListMovesReply, ClusterHealth)> {
     let (load, mut moves, status) =
         futures::try_join!(admin.load("", ranges), admin.moves(), admin.status())?;
     moves.moves.retain(|of| matches!(of.state(), MoveState::Joining | MoveState::Leaving));
-    Ok((load, moves, status.health.map_or(0, |health| health.without_quorum.len())))
+    let unknown = ClusterHealth { healthy: Some(false), ..ClusterHealth::default() };
+    Ok((load, moves, status.health.unwrap_or(unknown)))
 }

@@ -1,18 +1,20 @@
 //! Answers about the cluster: tables for people, objects for machines.
 
+mod status;
+
 use std::collections::BTreeMap;
 
-use comfy_table::{Table, presets};
+use comfy_table::{ContentArrangement, Table, presets};
 use latitude_client::wire::{
-    AuditReply, AuditVerdict, ClusterHealth, HeldBack, InitReply, KeyspaceStatus, NodeState,
-    NodeStatus, OriginState, OriginStatus, RangeStatus, RegionReplicas, ReplicaAudit, Role,
-    StatusReply, UnfoldedDeltas, ValueType,
+    AuditReply, AuditVerdict, HeldBack, InitReply, KeyspaceStatus, NodeState, NodeStatus,
+    OriginState, OriginStatus, RangeStatus, RegionReplicas, ReplicaAudit, Role, UnfoldedDeltas,
+    ValueType,
 };
 use latitude_rpc::FromWire;
 use latitude_types::{Epoch, Generation, KeyspaceId, Level, NodeId, RangeId, ReplicaId, Timestamp};
 use serde_json::{Value as Json, json};
 
-use super::moves::count;
+pub use self::status::{is_well, status, status_json};
 use crate::text::{one_line, to_base64, to_hex};
 use crate::units::ByteCount;
 
@@ -22,6 +24,12 @@ pub(super) fn table<const N: usize>(
 ) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);
+    // On a terminal, cells wrap to its width. The two margins are removed below, so they take no room.
+    if let Some(width) = table.width().filter(|_| !cfg!(test)) {
+        table
+            .set_content_arrangement(ContentArrangement::Dynamic)
+            .set_width(width.saturating_add(2));
+    }
     rows.for_each(|row| {
         table.add_row(row);
     });
@@ -101,145 +109,6 @@ pub fn cluster_made_json(reply: &InitReply) -> Json {
         "cluster": to_hex(&reply.cluster_id),
         "created": reply.created,
         "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
-    })
-}
-
-/// Whether every node answers and every range has its replicas.
-pub fn is_well(health: &ClusterHealth) -> bool {
-    health.silent_nodes.is_empty() && health.under_replicated.is_empty()
-}
-
-/// The condition of the cluster, as a line.
-fn health(health: &ClusterHealth) -> String {
-    let ranges = health.ranges.into();
-    if is_well(health) {
-        let (nodes, ranges) = (count(health.nodes.into(), "node"), count(ranges, "range"));
-        return format!("healthy: {nodes}, {ranges}");
-    }
-    let names = |ids: &mut dyn Iterator<Item = String>| -> String {
-        let first: Vec<_> = ids.take(5).collect();
-        first.join(", ")
-    };
-    let and_more =
-        |len: usize| if len > 5 { format!(" and {} more", len - 5) } else { String::new() };
-    let mut troubles = Vec::new();
-    let silent = &health.silent_nodes;
-    if !silent.is_empty() {
-        let which = names(&mut silent.iter().map(|node| NodeId(*node).to_string()));
-        let verb = if silent.len() == 1 { "does" } else { "do" };
-        troubles.push(format!("{which}{} {verb} not answer", and_more(silent.len())));
-    }
-    let lacking = health.under_replicated.len();
-    if lacking > 0 {
-        let verb = if lacking == 1 { "lacks" } else { "lack" };
-        let of = count(ranges, "range");
-        troubles
-            .push(format!("{lacking} of {of} {verb} replicas (`latitude admin plan` says why)"));
-    }
-    let stopped = &health.without_quorum;
-    if !stopped.is_empty() {
-        let which = names(&mut stopped.iter().map(|range| RangeId(*range).to_string()));
-        let verb = if stopped.len() == 1 { "has" } else { "have" };
-        let more = and_more(stopped.len());
-        troubles.push(format!("{which}{more} {verb} no quorum: no strict requests there"));
-    }
-    let mut line = format!("NOT HEALTHY: {}", troubles.join("; "));
-    if let Some(node) = silent.first() {
-        line += &format!("\nIf a node is lost for ever: `latitude admin node forget {node}`");
-    }
-    line
-}
-
-/// A node's status as an aligned block, and the nodes it sees. First the condition of the cluster.
-pub fn status(status: &StatusReply) -> String {
-    let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
-        "not yet".to_string()
-    } else if status.cluster_id.is_empty() {
-        "none yet: make one with `latitude init`".to_string()
-    } else {
-        format!("{} (incarnation {})", to_hex(&status.cluster_id), status.cluster_incarnation)
-    };
-    let place = format!("{} (zone {})", status.region, status.zone);
-    let store = format!("{} (start {})", to_hex(&status.store_id), status.store_starts);
-    let replicas = format!("{}, leading {}", status.replicas, status.leaders);
-    let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
-    if status.writes_refused {
-        free += ", below the floor: writes are refused";
-    }
-    let snapshots =
-        format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
-    let quarantine = match status.quarantine.as_str() {
-        "" => "none",
-        why => why,
-    };
-    let fields = [
-        ("cluster", cluster),
-        (
-            "node",
-            if status.node == 0 { "none yet".to_string() } else { NodeId(status.node).to_string() },
-        ),
-        ("region", place),
-        ("version", status.version.clone()),
-        ("store", store),
-        ("replicas", replicas),
-        ("free space", free),
-        ("quarantine", quarantine.to_string()),
-        ("clock", Timestamp(status.clock).to_string()),
-        ("read mode", status.read_mode.clone()),
-        ("snapshots", snapshots),
-        ("up", format!("{} s", status.uptime_ms / 1000)),
-    ];
-    let mut text = status.health.as_ref().map_or(String::new(), |of| health(of) + "\n\n");
-    for warning in &status.warnings {
-        text += &format!("warning: {warning}\n\n");
-    }
-    for (name, value) in fields {
-        text += &format!("{name:<11} {value}\n");
-    }
-    if !status.not_serving.is_empty() {
-        text += &format!("{:<11} {}\n", "not serving", status.not_serving);
-    }
-    if status.nodes.is_empty() {
-        text.truncate(text.trim_end().len());
-        text
-    } else {
-        format!("{text}\n{}", nodes(&status.nodes))
-    }
-}
-
-/// A node's status as JSON.
-pub fn status_json(status: &StatusReply) -> Json {
-    json!({
-        "cluster": (!status.cluster_id.is_empty()).then(|| to_hex(&status.cluster_id)),
-        "cluster_incarnation": status.cluster_incarnation,
-        "node": status.node,
-        "region": status.region,
-        "zone": status.zone,
-        "version": status.version,
-        "store": to_hex(&status.store_id),
-        "store_starts": status.store_starts,
-        "replicas": status.replicas,
-        "leaders": status.leaders,
-        "free_bytes": status.free_bytes,
-        "writes_refused": status.writes_refused,
-        "quarantine": (!status.quarantine.is_empty()).then_some(&status.quarantine),
-        "clock": Timestamp(status.clock).to_string(),
-        "physical_unix_ms": status.physical_unix_ms,
-        "not_serving": (!status.not_serving.is_empty()).then_some(&status.not_serving),
-        "uptime_ms": status.uptime_ms,
-        "read_mode": status.read_mode,
-        "snapshots_sent": status.snapshots_sent,
-        "snapshots_installed": status.snapshots_installed,
-        "health": status.health.as_ref().map(|health| json!({
-            "healthy": is_well(health),
-            "nodes": health.nodes,
-            "ranges": health.ranges,
-            "silent_nodes": health.silent_nodes,
-            "under_replicated": health.under_replicated,
-            "without_quorum": health.without_quorum,
-        })),
-        "warnings": status.warnings,
-        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })
 }
 
@@ -489,21 +358,9 @@ pub fn origin_json(of: &OriginStatus) -> Json {
     })
 }
 
-/// Keyspaces as a table.
+/// Keyspaces as a table. Optional settings follow it, on one line for each keyspace that has any.
 pub fn keyspaces(keyspaces: &[KeyspaceStatus]) -> String {
-    let header = [
-        "KEYSPACE",
-        "ID",
-        "TYPE",
-        "RANGES",
-        "PLACE",
-        "LEARNERS",
-        "LOG ONLY",
-        "LEVEL",
-        "VALUE LIMIT",
-        "PREFER",
-        "FOLLOW READERS",
-    ];
+    let header = ["KEYSPACE", "ID", "TYPE", "RANGES", "PLACE", "LEVEL", "VALUE LIMIT"];
     let row = |keyspace: &KeyspaceStatus| {
         [
             keyspace.name.clone(),
@@ -511,15 +368,25 @@ pub fn keyspaces(keyspaces: &[KeyspaceStatus]) -> String {
             value_type(keyspace).to_string(),
             keyspace.ranges.to_string(),
             regions(&keyspace.place),
-            regions(&keyspace.learners),
-            yes(keyspace.log_only),
             level(keyspace).map_or("-", Level::name).to_string(),
             ByteCount(keyspace.value_len_max.into()).to_string(),
-            if keyspace.prefer.is_empty() { "-".into() } else { keyspace.prefer.clone() },
-            yes(keyspace.follow_readers),
         ]
     };
-    table(header, keyspaces.iter().map(row))
+    let table = table(header, keyspaces.iter().map(row));
+    let settings: String = keyspaces.iter().filter_map(optional_settings).collect();
+    if settings.is_empty() { table } else { format!("{table}\n{settings}") }
+}
+
+fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
+    let settings = [
+        (!keyspace.learners.is_empty())
+            .then(|| format!("learners {}", regions(&keyspace.learners))),
+        keyspace.log_only.then(|| "log only".to_string()),
+        (!keyspace.prefer.is_empty()).then(|| format!("prefer {}", keyspace.prefer)),
+        keyspace.follow_readers.then(|| "follow readers".to_string()),
+    ];
+    let settings: Vec<String> = settings.into_iter().flatten().collect();
+    (!settings.is_empty()).then(|| format!("\n{}: {}", keyspace.name, settings.join(", ")))
 }
 
 fn regions(regions: &[RegionReplicas]) -> String {
@@ -656,30 +523,6 @@ n2    10.0.0.2:7400  us      a     leaving  6         81.2 ms     -3 ms"
     }
 
     #[test]
-    fn the_condition_of_the_cluster_comes_first() {
-        let of = |silent: &[u32], lacking: &[u64], stopped: &[u64]| {
-            let condition = ClusterHealth {
-                nodes: 3,
-                ranges: 12,
-                silent_nodes: silent.to_vec(),
-                under_replicated: lacking.to_vec(),
-                without_quorum: stopped.to_vec(),
-            };
-            let line = health(&condition);
-            let reply = StatusReply { health: Some(condition), ..StatusReply::default() };
-            assert!(status(&reply).starts_with(&line));
-            line
-        };
-        assert_eq!(of(&[], &[], &[]), "healthy: 3 nodes, 12 ranges");
-        assert_eq!(
-            of(&[3], &[1, 2], &[2]),
-            "NOT HEALTHY: n3 does not answer; 2 of 12 ranges lack replicas (`latitude admin plan` says why); r2 has no quorum: no strict requests there\n\
-             If a node is lost for ever: `latitude admin node forget 3`"
-        );
-        assert!(of(&[1, 2, 3, 4, 5, 6, 7], &[], &[]).contains("n5 and 2 more do not answer"));
-    }
-
-    #[test]
     fn an_unmeasured_round_trip_is_null_and_not_zero() {
         let [one, two] = &two_nodes()[..] else { panic!("two nodes") };
         assert_eq!(node_json(one)["round_trip_us"], Json::Null);
@@ -783,35 +626,12 @@ n4g1  eu      -         -     -     -                 not compared: n4 is gone"
         assert_eq!(
             keyspaces(std::slice::from_ref(&keyspace)),
             "\
-KEYSPACE  ID   TYPE      RANGES  PLACE      LEARNERS  LOG ONLY  LEVEL   VALUE LIMIT  PREFER  FOLLOW READERS
-users     k16  register  4       eu=2,us=1  ap=1      yes       strict  1MiB         us      no"
+KEYSPACE  ID   TYPE      RANGES  PLACE      LEVEL   VALUE LIMIT
+users     k16  register  4       eu=2,us=1  strict  1MiB
+
+users: learners ap=1, log only, prefer us"
         );
         assert_eq!(keyspace_json(&keyspace)["default_level"], "strict");
-    }
-
-    #[test]
-    fn a_node_of_no_cluster_says_how_to_make_one() {
-        let text = status(&StatusReply::default());
-        assert!(
-            text.starts_with("cluster     none yet: make one with `latitude init`\n"),
-            "{text}"
-        );
-        assert_eq!(status_json(&StatusReply::default())["cluster"], Json::Null);
-    }
-
-    #[test]
-    fn a_node_that_refuses_writes_says_so() {
-        let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
-        assert!(status(&full).contains("free space  5 MiB, below the floor: writes are refused"));
-    }
-
-    #[test]
-    fn a_node_that_does_not_serve_says_why() {
-        let why = "this host's clock is 3600s ahead of those of most nodes";
-        let waits = StatusReply { not_serving: why.into(), ..Default::default() };
-        assert!(status(&waits).ends_with(&format!("\nnot serving {why}")), "{}", status(&waits));
-        assert_eq!(status_json(&waits)["not_serving"], why);
-        assert_eq!(status_json(&StatusReply::default())["not_serving"], Json::Null);
     }
 
     #[test]

@@ -6,12 +6,13 @@ mod tests;
 use std::cmp::Reverse;
 
 use console::{Alignment, pad_str, style};
-use latitude_client::wire::{ListMovesReply, LoadReply, MoveStatus, NodeLoad};
+use latitude_client::wire::{ClusterHealth, ListMovesReply, LoadReply, MoveStatus, NodeLoad};
 use latitude_types::RangeId;
 use serde_json::{Value as Json, json};
 
 use super::grid::Column::{Extra, Number, Text};
 use super::grid::{Grid, cut};
+use super::is_well;
 use super::load::{self, hot_json, number, rates_json, reads_and_writes, region_json};
 use super::moves::{count, move_json, node, size, span};
 
@@ -32,8 +33,13 @@ pub struct Screen {
     pub is_styled: bool,
 }
 
-/// The lines of a view. `moves` are those under way; `down` ranges have no quorum.
-pub fn top(load: &LoadReply, moves: &ListMovesReply, down: usize, screen: Screen) -> Vec<String> {
+/// The lines of a view. `moves` are those in progress.
+pub fn top(
+    load: &LoadReply,
+    moves: &ListMovesReply,
+    health: &ClusterHealth,
+    screen: Screen,
+) -> Vec<String> {
     // Each with the number of its rows: the reply lists only some ranges.
     let nodes = (nodes(&load.nodes), load.nodes.len());
     let regions = (load::regions(&load.regions), load.regions.len());
@@ -41,7 +47,7 @@ pub fn top(load: &LoadReply, moves: &ListMovesReply, down: usize, screen: Screen
     let keys = (load::keys(&load.keys), load.keys.len());
     let moving = (moving(moves), moves.moves.len());
     let below = Screen { lines: screen.lines.saturating_sub(1), ..screen };
-    let mut lines = vec![cut(&summary(load, moves, down), screen.columns)];
+    let mut lines = vec![cut(&summary(load, moves, health), screen.columns)];
     if (WIDE..usize::MAX).contains(&screen.columns) {
         let half = (screen.columns - BETWEEN.len()) * 11 / 20;
         let left = stack(&[nodes, ranges], Screen { columns: half, ..below });
@@ -59,7 +65,7 @@ pub fn top(load: &LoadReply, moves: &ListMovesReply, down: usize, screen: Screen
 }
 
 /// A view as JSON.
-pub fn top_json(load: &LoadReply, moves: &ListMovesReply, down: usize) -> Json {
+pub fn top_json(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> Json {
     let node = |of: &NodeLoad| {
         json!({
             "node": of.node,
@@ -76,7 +82,9 @@ pub fn top_json(load: &LoadReply, moves: &ListMovesReply, down: usize) -> Json {
     };
     let mut all = hot_json(load);
     all["range_count"] = load.range_count.into();
-    all["without_quorum"] = down.into();
+    all["healthy"] = is_well(health).into();
+    all["problems"] = health.problems.clone().into();
+    all["without_quorum"] = health.without_quorum.len().into();
     all["nodes"] = load.nodes.iter().map(node).collect();
     all["regions"] = load.regions.iter().map(region_json).collect();
     all["moves"] = moves.moves.iter().map(move_json).collect();
@@ -85,9 +93,10 @@ pub fn top_json(load: &LoadReply, moves: &ListMovesReply, down: usize) -> Json {
     all
 }
 
-fn summary(load: &LoadReply, moves: &ListMovesReply, down: usize) -> String {
+fn summary(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> String {
     let (reads, writes) = reads_and_writes(load.nodes.iter().filter_map(|node| node.served));
     let silent = load.nodes.iter().filter(|node| !node.answered).count();
+    let down = health.without_quorum.len();
     let mut parts = vec![count(load.nodes.len() as u64, "node")];
     parts.extend((silent > 0).then(|| format!("{silent} SILENT")));
     parts.push(count(load.range_count, "range"));
@@ -95,7 +104,7 @@ fn summary(load: &LoadReply, moves: &ListMovesReply, down: usize) -> String {
     parts.push(format!("{} reads/s, {} writes/s", number(reads), number(writes)));
     parts.push(count(moves.moves.len() as u64, "move"));
     parts.extend(moves.paused.then(|| "rebalancer paused".into()));
-    parts.join(", ")
+    format!("{}: {}", if is_well(health) { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
 }
 
 /// Tables below each other, each after an empty line. The longest give up rows until all fit.

@@ -8,6 +8,7 @@ use latitude_client::wire::{NodeState, NodeStatus, PlanRequest};
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep};
 
+use super::status::can_stop;
 use super::{confirm, print_all};
 use crate::args::NodeCommand;
 use crate::exit::Exit;
@@ -25,6 +26,7 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     match command {
+        NodeCommand::CanStop { node, wait } => can_stop(node, wait, admin, output).await,
         NodeCommand::Decommission { node, wait } => decommission(node, wait, admin, output).await,
         NodeCommand::Recommission { node } => {
             let status = admin.set_node(node, NodeState::Up).await?;
@@ -80,11 +82,7 @@ async fn decommission(
             let text = format!(
                 "{node} is leaving, and holds {} still. {}",
                 render::count(held.into(), "replica"),
-                if blocked.is_empty() {
-                    "That goes on by itself."
-                } else {
-                    "They have nowhere to go:"
-                }
+                if blocked.is_empty() { "That goes on by itself." } else { "They cannot move:" }
             );
             print(&status, &text, output)?;
             for why in blocked {

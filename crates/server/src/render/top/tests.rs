@@ -55,7 +55,7 @@ fn view(nodes: u32, key: &str, screen: Screen) -> Vec<String> {
     top(
         &load,
         &ListMovesReply { moves: vec![moving], paused: false, now_unix_ms: 12_000 },
-        0,
+        &ClusterHealth { healthy: Some(false), ..ClusterHealth::default() },
         screen,
     )
 }

@@ -1,0 +1,133 @@
+//! Findings in words: the problems, and what an operator can do about them.
+
+use std::fmt::Display;
+
+use latitude_rpc::pb::v1::{ClusterHealth, NeededNode};
+use latitude_types::RangeId;
+
+use super::rule::Findings;
+
+/// How many nodes or ranges a phrase names.
+const NAMED_MAX: usize = 5;
+
+pub(super) fn explain(findings: Findings) -> ClusterHealth {
+    let ids = |ranges: &[RangeId]| ranges.iter().map(|range| range.0).collect();
+    let problems = problems(&findings);
+    let needed = findings.needed.iter();
+    ClusterHealth {
+        nodes: findings.nodes as u32,
+        ranges: findings.ranges as u32,
+        silent_nodes: findings.silent.iter().map(|node| node.0).collect(),
+        under_replicated: ids(&findings.under_replicated),
+        without_quorum: ids(&findings.without_quorum),
+        without_leader: ids(&findings.without_leader),
+        unstable: ids(&findings.unstable),
+        needed: needed.map(|(node, of)| NeededNode { node: node.0, ranges: ids(of) }).collect(),
+        healthy: Some(problems.is_empty()),
+        advice: advice(&findings),
+        problems,
+    }
+}
+
+fn problems(found: &Findings) -> Vec<String> {
+    let quarantined: Vec<_> = found.quarantined.iter().map(|(node, _)| node).collect();
+    let lagging: Vec<_> = found.lagging.iter().collect();
+    let lacking = found.under_replicated.len();
+    let problems = [
+        phrase(&found.silent, "does not answer", "do not answer"),
+        phrase(&quarantined, "is quarantined", "are quarantined"),
+        phrase(&found.damaged, "has quarantined replicas", "have quarantined replicas"),
+        phrase(&found.disk_full, "is short of disk space", "are short of disk space"),
+        phrase(&found.stopping, "is stopping", "are stopping"),
+        phrase(&found.clock_unsynced, "has a wrong clock", "have wrong clocks"),
+        phrase(&lagging, "is behind", "are behind"),
+        (lacking > 0).then(|| {
+            let ranges = if found.ranges == 1 { "range" } else { "ranges" };
+            let lack = if lacking == 1 { "lacks" } else { "lack" };
+            format!("{lacking} of {} {ranges} {lack} replicas", found.ranges)
+        }),
+        phrase(&found.without_quorum, "has no quorum", "have no quorum"),
+        phrase(&found.without_leader, "has no leader", "have no leader"),
+        phrase(&found.unstable, "keeps losing its leader", "keep losing their leaders"),
+        found.is_stale.then(|| "this node's list of ranges is out of date".into()),
+    ];
+    problems.into_iter().flatten().collect()
+}
+
+/// Names only commands that work in this state: every change of the cluster needs a quorum of the meta range.
+fn advice(found: &Findings) -> Vec<String> {
+    let mut advice = Vec::new();
+    let (silent, has_quorums) = (names(&found.silent), found.without_quorum.is_empty());
+    let can_change = !found.without_quorum.contains(&RangeId::META);
+    match found.silent.first() {
+        Some(first) if has_quorums => advice.push(format!(
+            "Start or reconnect {silent}. If a store is lost: `latitude admin node forget {first}`."
+        )),
+        Some(_) => advice.push(format!(
+            "Start {silent} with the same store, or restore the network: a range without a quorum serves no strict \
+             requests and cannot be repaired."
+        )),
+        None => {}
+    }
+    if !has_quorums && can_change {
+        advice.push(
+            "If most replicas of a range are lost, drop its keyspace: `latitude admin ranges` names it."
+                .into(),
+        );
+    }
+    advice.extend(found.quarantined.iter().map(|(node, why)| format!("{node}: {why}")));
+    if !found.damaged.is_empty() && has_quorums {
+        advice.push(
+            "Quarantined replicas are rebuilt automatically: `latitude admin moves` shows the progress."
+                .into(),
+        );
+    }
+    if !found.disk_full.is_empty() {
+        advice.push(format!("Free disk space on {}, or add a node.", names(&found.disk_full)));
+    }
+    if !found.clock_unsynced.is_empty() {
+        advice.push(format!("Check NTP on {}.", names(&found.clock_unsynced)));
+    }
+    if !found.unstable.is_empty() {
+        advice.push(
+            "Compare the round trips below with --round-trip-max, and look for stalled disks or CPUs."
+                .into(),
+        );
+    }
+    if advice.is_empty() && can_change && !found.under_replicated.is_empty() {
+        advice.push(match found.lagging.is_empty() && found.stopping.is_empty() {
+            true => "`latitude admin plan` shows the repair, or what blocks it.".into(),
+            false => {
+                "`latitude admin status --wait 5m` waits until replicas have caught up.".into()
+            }
+        });
+    }
+    advice
+}
+
+/// Subjects and their predicate; `None` if there is no subject.
+fn phrase(subjects: &[impl Display], singular: &str, plural: &str) -> Option<String> {
+    let predicate = if subjects.len() == 1 { singular } else { plural };
+    (!subjects.is_empty()).then(|| format!("{} {predicate}", names(subjects)))
+}
+
+fn names(all: &[impl Display]) -> String {
+    let first: Vec<_> = all.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    match all.len() - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn many_nodes_are_one_phrase() {
+        let found = Findings { silent: (1..=7).map(NodeId).collect(), ..Findings::default() };
+        assert_eq!(problems(&found), ["n1, n2, n3, n4, n5 and 2 more do not answer"]);
+    }
+}

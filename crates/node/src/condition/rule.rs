@@ -1,0 +1,209 @@
+//! The rule of health: every node reports no fault, and every range has a steady leader and its full number of
+//! replicas that are live, caught up and undamaged. A replica without a report counts as missing.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use latitude_directory::{Directory, KeyspaceRecord, RangeRecord, RegionReplicas};
+use latitude_placement::{REPLICAS_DEFAULT, meta_replicas};
+use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica};
+use latitude_types::{NodeId, RangeId};
+
+/// A range is unstable if its leaders were deposed this often in the last minute.
+const DEPOSED_MAX: u32 = 3;
+
+/// The reports of the nodes that answered.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// Without their running replicas.
+    nodes: BTreeMap<NodeId, HealthReport>,
+    replicas: BTreeMap<RangeId, BTreeMap<NodeId, RunningReplica>>,
+    /// The highest index of each range in the first reports. A replica that has applied it is caught up.
+    goals: BTreeMap<RangeId, u64>,
+    /// The newest directory in the first reports.
+    directory_version: u64,
+}
+
+/// What is wrong in a cluster.
+#[derive(Default, PartialEq, Debug)]
+pub(super) struct Findings {
+    pub(super) nodes: usize,
+    pub(super) ranges: usize,
+    /// Other nodes have a newer directory, so there may be ranges and nodes that were not judged.
+    pub(super) is_stale: bool,
+    pub(super) silent: Vec<NodeId>,
+    /// Nodes whose whole store is quarantined, with the reason.
+    pub(super) quarantined: Vec<(NodeId, String)>,
+    /// Other nodes with quarantined replicas.
+    pub(super) damaged: Vec<NodeId>,
+    pub(super) disk_full: Vec<NodeId>,
+    pub(super) stopping: Vec<NodeId>,
+    pub(super) clock_unsynced: Vec<NodeId>,
+    /// Nodes with running replicas that are behind, or that their leader does not reach.
+    pub(super) lagging: BTreeSet<NodeId>,
+    pub(super) under_replicated: Vec<RangeId>,
+    pub(super) without_quorum: Vec<RangeId>,
+    pub(super) without_leader: Vec<RangeId>,
+    pub(super) unstable: Vec<RangeId>,
+    /// For each node, the ranges that are not known to keep a quorum without it.
+    pub(super) needed: BTreeMap<NodeId, Vec<RangeId>>,
+}
+
+impl Survey {
+    pub(super) fn new(reports: BTreeMap<NodeId, HealthReport>) -> Self {
+        let mut survey = Self::default();
+        survey.update(reports);
+        let highest = |replicas: &BTreeMap<_, RunningReplica>| {
+            replicas.values().map(|replica| replica.applied).max().unwrap_or(0)
+        };
+        survey.goals = survey.replicas.iter().map(|(range, of)| (*range, highest(of))).collect();
+        let versions = survey.nodes.values().map(|report| report.directory_version);
+        survey.directory_version = versions.max().unwrap_or(0);
+        survey
+    }
+
+    /// Replaces the reports of some nodes by later ones.
+    pub(super) fn update(&mut self, reports: BTreeMap<NodeId, HealthReport>) {
+        for replicas in self.replicas.values_mut() {
+            replicas.retain(|node, _| !reports.contains_key(node));
+        }
+        for (node, mut report) in reports {
+            for replica in std::mem::take(&mut report.replicas) {
+                self.replicas.entry(RangeId(replica.range_id)).or_default().insert(node, replica);
+            }
+            self.nodes.insert(node, report);
+        }
+    }
+
+    /// The nodes with a replica that is not caught up.
+    pub(super) fn lagging(&self) -> BTreeSet<NodeId> {
+        let replicas = self.replicas.values().flatten();
+        replicas.filter(|(_, replica)| !self.is_caught_up(replica)).map(|(node, _)| *node).collect()
+    }
+
+    /// Whether some node had a newer directory at the start.
+    pub(super) fn is_ahead_of(&self, directory: &Directory) -> bool {
+        self.directory_version > directory.version()
+    }
+
+    pub(super) fn judge(&self, directory: &Directory) -> Findings {
+        let nodes: Vec<_> = directory.nodes().map(|node| node.id).collect();
+        let reporting = |has: fn(&HealthReport) -> bool| -> Vec<NodeId> {
+            nodes.iter().copied().filter(|node| self.nodes.get(node).is_some_and(has)).collect()
+        };
+        let quarantined = reporting(|report| !report.quarantine.is_empty()).into_iter();
+        let mut findings = Findings {
+            nodes: nodes.len(),
+            ranges: directory.ranges().count(),
+            is_stale: self.is_ahead_of(directory),
+            silent: nodes.iter().copied().filter(|node| !self.nodes.contains_key(node)).collect(),
+            quarantined: quarantined.map(|id| (id, self.nodes[&id].quarantine.clone())).collect(),
+            damaged: reporting(|report| report.quarantine.is_empty() && !report.damaged.is_empty()),
+            disk_full: reporting(|report| report.disk_full),
+            stopping: reporting(|report| report.stopping),
+            clock_unsynced: reporting(|report| report.clock_unsynced),
+            ..Findings::default()
+        };
+        let keyspaces: BTreeMap<_, _> = directory.keyspaces().map(|of| (of.id, &**of)).collect();
+        for range in directory.ranges() {
+            let wanted = wanted(keyspaces.get(&range.keyspace).copied(), nodes.len());
+            self.judge_range(range, wanted, &mut findings);
+        }
+        findings
+    }
+
+    fn judge_range(&self, range: &RangeRecord, wanted: Wanted, findings: &mut Findings) {
+        let running = self.running(range);
+        let leaders = running.values().filter_map(|replica| replica.leader.as_ref());
+        let leader = leaders.max_by_key(|leader| leader.term);
+        let voters = voters(range, leader);
+        let is_majority = |count: usize| count * 2 > voters.len();
+        let acknowledges = |node: &NodeId| leader.is_none_or(|of| !of.silent.contains(&node.0));
+        let is_current = |node: &NodeId| {
+            acknowledges(node) && running.get(node).is_some_and(|of| self.is_caught_up(of))
+        };
+        let is_good = |node: &&NodeId| is_current(node) && self.is_fit(**node);
+        let good: Vec<_> = voters.iter().filter(is_good).copied().collect();
+        let learners: Vec<_> = range.learners.iter().map(|learner| learner.node).collect();
+        let present = || voters.iter().filter(|node| running.contains_key(node));
+
+        let has_leader =
+            leader.is_some() && is_majority(present().filter(|node| acknowledges(node)).count());
+        if !is_majority(present().count()) {
+            findings.without_quorum.push(range.id);
+        } else if !has_leader {
+            findings.without_leader.push(range.id);
+        }
+        let is_steady = running.values().map(|of| of.deposed).sum::<u32>() < DEPOSED_MAX;
+        if !is_steady {
+            findings.unstable.push(range.id);
+        }
+        if good.len() < voters.len().max(wanted.voters)
+            || learners.iter().filter(is_good).count() < wanted.learners
+        {
+            findings.under_replicated.push(range.id);
+            let members = voters.iter().chain(&learners).filter(|node| running.contains_key(node));
+            findings.lagging.extend(members.filter(|node| !is_current(node)));
+        }
+        for node in &voters {
+            let others = good.iter().filter(|other| *other != node).count();
+            if !(is_majority(others) && has_leader && is_steady) || findings.is_stale {
+                findings.needed.entry(*node).or_default().push(range.id);
+            }
+        }
+    }
+
+    /// The running replicas that the record names, by node.
+    fn running(&self, range: &RangeRecord) -> BTreeMap<NodeId, &RunningReplica> {
+        let reported = self.replicas.get(&range.id);
+        let named = range.held().filter_map(|held| {
+            let replica = reported?.get(&held.node)?;
+            [0, held.generation.0].contains(&replica.generation).then_some((held.node, replica))
+        });
+        named.collect()
+    }
+
+    fn is_caught_up(&self, replica: &RunningReplica) -> bool {
+        self.goals.get(&RangeId(replica.range_id)).is_none_or(|goal| replica.applied >= *goal)
+    }
+
+    /// Whether a quorum can rely on the node's replicas.
+    fn is_fit(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|report| {
+            report.quarantine.is_empty()
+                && !(report.disk_full || report.stopping || report.clock_unsynced)
+        })
+    }
+}
+
+/// The nodes that vote. During a move the leader knows them before the record does.
+fn voters(range: &RangeRecord, leader: Option<&LeaderView>) -> BTreeSet<NodeId> {
+    match leader.filter(|leader| !leader.voters.is_empty()) {
+        Some(leader) => leader.voters.iter().copied().map(NodeId).collect(),
+        None => range.voters.iter().map(|voter| voter.node).collect(),
+    }
+}
+
+/// How many replicas a range should have.
+#[derive(Clone, Copy)]
+struct Wanted {
+    voters: usize,
+    learners: usize,
+}
+
+/// `None` stands for the meta range.
+fn wanted(keyspace: Option<&KeyspaceRecord>, nodes: usize) -> Wanted {
+    let sum = |of: &[RegionReplicas]| of.iter().map(|region| region.replicas as usize).sum();
+    let Some(keyspace) = keyspace else {
+        return Wanted { voters: meta_replicas(nodes), learners: 0 };
+    };
+    let voters = match &keyspace.place[..] {
+        // Two voters would both have to be up.
+        [] if nodes < REPLICAS_DEFAULT => 1,
+        [] => REPLICAS_DEFAULT,
+        place => sum(place),
+    };
+    Wanted { voters, learners: sum(&keyspace.learners) }
+}

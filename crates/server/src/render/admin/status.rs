@@ -1,0 +1,187 @@
+//! The output of `admin status`: the health of the cluster, then the details of one node.
+
+use latitude_client::wire::{ClusterHealth, StatusReply};
+use latitude_types::{NodeId, Timestamp};
+use serde_json::{Value as Json, json};
+
+use super::{node_json, nodes};
+use crate::render::count;
+use crate::text::to_hex;
+use crate::units::ByteCount;
+
+/// Whether the cluster is healthy. A node of an earlier release only counts the nodes that answer.
+pub fn is_well(health: &ClusterHealth) -> bool {
+    health.healthy.unwrap_or(health.silent_nodes.is_empty() && health.under_replicated.is_empty())
+}
+
+/// One line with the verdict and the problems, then a line for each piece of advice.
+fn health(status: &StatusReply) -> String {
+    let Some(health) = &status.health else {
+        let problem = match (status.not_serving.as_str(), status.node) {
+            ("", 0) => "this node is in no cluster",
+            ("", _) => "this node has not read the cluster's list of ranges yet",
+            (why, _) => why,
+        };
+        return format!("NOT HEALTHY: {problem}");
+    };
+    let (nodes, ranges) =
+        (count(health.nodes.into(), "node"), count(health.ranges.into(), "range"));
+    if is_well(health) {
+        return format!("healthy: {nodes}, {ranges}");
+    }
+    if health.healthy.is_none() {
+        let (silent, lacking) = (health.silent_nodes.len(), health.under_replicated.len());
+        return format!(
+            "NOT HEALTHY: no answer from {silent} of {nodes}; {lacking} of {ranges} lack replicas"
+        );
+    }
+    let advice: String = health.advice.iter().flat_map(|line| ["\n", line]).collect();
+    format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
+}
+
+/// A node's status as an aligned block, and the nodes it sees. First the condition of the cluster.
+pub fn status(status: &StatusReply) -> String {
+    let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
+        "not yet".to_string()
+    } else if status.cluster_id.is_empty() {
+        "none yet: make one with `latitude init`".to_string()
+    } else {
+        format!("{} (incarnation {})", to_hex(&status.cluster_id), status.cluster_incarnation)
+    };
+    let place = format!("{} (zone {})", status.region, status.zone);
+    let store = format!("{} (start {})", to_hex(&status.store_id), status.store_starts);
+    let replicas = format!("{}, leading {}", status.replicas, status.leaders);
+    let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
+    if status.writes_refused {
+        free += ", below the floor: writes are refused";
+    }
+    let snapshots =
+        format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
+    let quarantine = match status.quarantine.as_str() {
+        "" => "none",
+        why => why,
+    };
+    let fields = [
+        ("cluster", cluster),
+        (
+            "node",
+            if status.node == 0 { "none yet".to_string() } else { NodeId(status.node).to_string() },
+        ),
+        ("region", place),
+        ("version", status.version.clone()),
+        ("store", store),
+        ("replicas", replicas),
+        ("free space", free),
+        ("quarantine", quarantine.to_string()),
+        ("clock", Timestamp(status.clock).to_string()),
+        ("read mode", status.read_mode.clone()),
+        ("snapshots", snapshots),
+        ("up", format!("{} s", status.uptime_ms / 1000)),
+    ];
+    let mut text = health(status) + "\n\n";
+    for warning in &status.warnings {
+        text += &format!("warning: {warning}\n\n");
+    }
+    for (name, value) in fields {
+        text += &format!("{name:<11} {value}\n");
+    }
+    if !status.not_serving.is_empty() {
+        text += &format!("{:<11} {}\n", "not serving", status.not_serving);
+    }
+    if status.nodes.is_empty() {
+        text.truncate(text.trim_end().len());
+        text
+    } else {
+        format!("{text}\n{}", nodes(&status.nodes))
+    }
+}
+
+/// A node's status as JSON.
+pub fn status_json(status: &StatusReply) -> Json {
+    json!({
+        "cluster": (!status.cluster_id.is_empty()).then(|| to_hex(&status.cluster_id)),
+        "cluster_incarnation": status.cluster_incarnation,
+        "node": status.node,
+        "region": status.region,
+        "zone": status.zone,
+        "version": status.version,
+        "store": to_hex(&status.store_id),
+        "store_starts": status.store_starts,
+        "replicas": status.replicas,
+        "leaders": status.leaders,
+        "free_bytes": status.free_bytes,
+        "writes_refused": status.writes_refused,
+        "quarantine": (!status.quarantine.is_empty()).then_some(&status.quarantine),
+        "clock": Timestamp(status.clock).to_string(),
+        "physical_unix_ms": status.physical_unix_ms,
+        "not_serving": (!status.not_serving.is_empty()).then_some(&status.not_serving),
+        "uptime_ms": status.uptime_ms,
+        "read_mode": status.read_mode,
+        "snapshots_sent": status.snapshots_sent,
+        "snapshots_installed": status.snapshots_installed,
+        "health": status.health.as_ref().map(|health| json!({
+            "healthy": is_well(health),
+            "nodes": health.nodes,
+            "ranges": health.ranges,
+            "silent_nodes": health.silent_nodes,
+            "under_replicated": health.under_replicated,
+            "without_quorum": health.without_quorum,
+            "without_leader": health.without_leader,
+            "unstable": health.unstable,
+            "problems": health.problems,
+            "advice": health.advice,
+        })),
+        "warnings": status.warnings,
+        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_health_of_the_cluster_comes_first() {
+        let head = |health: &ClusterHealth| {
+            let text = status(&StatusReply { health: Some(health.clone()), ..Default::default() });
+            text.split("\n\n").next().unwrap().to_owned()
+        };
+        let mut health = ClusterHealth { nodes: 3, ranges: 12, ..Default::default() };
+        assert_eq!(head(&health), "healthy: 3 nodes, 12 ranges");
+        let of_older_node =
+            ClusterHealth { silent_nodes: vec![3], under_replicated: vec![1, 2], ..health.clone() };
+        assert_eq!(
+            head(&of_older_node),
+            "NOT HEALTHY: no answer from 1 of 3 nodes; 2 of 12 ranges lack replicas"
+        );
+        health.healthy = Some(false);
+        health.problems = vec!["n3 is stopping".into(), "r2 has no leader".into()];
+        health.advice = vec!["Wait.".into()];
+        assert_eq!(head(&health), "NOT HEALTHY: n3 is stopping; r2 has no leader\nWait.");
+    }
+
+    #[test]
+    fn a_node_of_no_cluster_says_how_to_make_one() {
+        let text = status(&StatusReply::default());
+        assert!(
+            text.starts_with("NOT HEALTHY: this node is in no cluster\n\ncluster     none yet: make one with `latitude init`\n"),
+            "{text}"
+        );
+        assert_eq!(status_json(&StatusReply::default())["cluster"], Json::Null);
+    }
+
+    #[test]
+    fn a_node_that_refuses_writes_says_so() {
+        let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
+        assert!(status(&full).contains("free space  5 MiB, below the floor: writes are refused"));
+    }
+
+    #[test]
+    fn a_node_that_does_not_serve_says_why() {
+        let why = "this host's clock is 3600s ahead of those of most nodes";
+        let waits = StatusReply { not_serving: why.into(), ..Default::default() };
+        assert!(status(&waits).ends_with(&format!("\nnot serving {why}")), "{}", status(&waits));
+        assert_eq!(status_json(&waits)["not_serving"], why);
+        assert_eq!(status_json(&StatusReply::default())["not_serving"], Json::Null);
+    }
+}

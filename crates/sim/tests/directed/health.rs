@@ -1,0 +1,93 @@
+//! What `admin status` reports while a cluster has a fault.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use latitude_client::wire::{ClusterHealth, CreateKeyspaceRequest, StatusReply};
+use latitude_sim::cluster::Crash;
+use latitude_sim::{Cluster, Layout};
+
+use crate::common::run_near;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn started(seed: u64) -> Cluster {
+    let mut cluster = Cluster::new(Layout::small(seed));
+    cluster.init().unwrap();
+    cluster.run_for(3 * SECOND).unwrap();
+    assert_eq!(health(&mut cluster).problems, [""; 0]);
+    cluster
+}
+
+/// The status at n1.
+fn status(cluster: &mut Cluster) -> StatusReply {
+    run_near(cluster, 1, |host| async move { Ok(host.client.status_of("node-1:7400").await?) })
+}
+
+fn health(cluster: &mut Cluster) -> ClusterHealth {
+    status(cluster).health.context("n1 is in no cluster").unwrap()
+}
+
+fn needed(health: &ClusterHealth) -> Vec<u32> {
+    health.needed.iter().map(|needed| needed.node).collect()
+}
+
+#[test]
+fn a_full_disk_at_another_node_is_not_healthy() {
+    let mut cluster = started(301);
+    cluster.leave_free(3, 1 << 20);
+    cluster.run_for(2 * SECOND).unwrap();
+    let found = health(&mut cluster);
+    assert_eq!((&*found.problems[0], needed(&found)), ("n3 is short of disk space", vec![1, 2]));
+    cluster.leave_free(3, 1 << 40);
+    cluster.run_for(5 * SECOND).unwrap();
+    assert!(health(&mut cluster).healthy());
+}
+
+#[test]
+fn a_keyspace_is_created_while_a_node_is_down_and_gets_its_third_replica_later() {
+    let mut cluster = started(302);
+    cluster.crash(3, Crash::Killed);
+    assert!(!health(&mut cluster).healthy(), "before any heartbeat is missed");
+    cluster.run_for(5 * SECOND).unwrap();
+    run_near(&mut cluster, 1, |host| async move {
+        let request = CreateKeyspaceRequest { name: "t".into(), ranges: 3, ..Default::default() };
+        host.client.admin().create_keyspace(request).await?;
+        host.client.keyspace("t").put("k", "v").await?;
+        Ok(())
+    });
+    let found = health(&mut cluster);
+    assert_eq!((found.under_replicated.len(), needed(&found)), (5, vec![1, 2]), "{found:?}");
+    cluster.restart(3);
+    cluster.run_for(5 * SECOND).unwrap();
+    let found = health(&mut cluster);
+    assert!(found.healthy() && found.needed.is_empty(), "{found:?}");
+    assert_eq!(cluster.replicas_differ(), None);
+}
+
+#[test]
+fn repeated_elections_are_not_healthy_until_they_have_ended_for_a_minute() {
+    let mut cluster = started(303);
+    for node in [1, 2, 3].repeat(3) {
+        cluster.pause(node);
+        cluster.run_for(4 * SECOND).unwrap();
+        cluster.resume(node);
+        cluster.run_for(SECOND).unwrap();
+    }
+    cluster.run_for(3 * SECOND).unwrap();
+    let found = health(&mut cluster);
+    assert!(!found.healthy() && !found.unstable.is_empty(), "{found:?}");
+    cluster.run_for(60 * SECOND).unwrap();
+    assert_eq!(health(&mut cluster).problems, [""; 0]);
+}
+
+#[test]
+fn a_round_trip_above_the_setting_is_a_warning() {
+    let mut cluster = started(304);
+    let warns = |cluster: &mut Cluster| status(cluster).warnings.concat().contains("round trip to n3");
+    assert!(!warns(&mut cluster));
+    let one_way = cluster.layout().settings().heartbeat_interval / 2;
+    cluster.set_latency(1, 3, (one_way, one_way));
+    cluster.run_for(30 * SECOND).unwrap();
+    assert!(warns(&mut cluster));
+}
