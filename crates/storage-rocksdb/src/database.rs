@@ -157,6 +157,12 @@ pub(crate) fn delete_files(db: &DB, column: Column, span: &Span) {
     }
 }
 
+/// Whether an opening failed because the write-ahead log of a store of format 1 lacks a part.
+pub(crate) fn is_wal_incomplete(error: &rocksdb::Error) -> bool {
+    // RocksDB's C interface passes no subcode, only text: that of `WalSet::CheckWals`.
+    error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL")
+}
+
 pub(crate) fn convert(error: &rocksdb::Error) -> Error {
     Error::new(kind_of(error.kind(), error.as_ref()), format!("RocksDB: {error}"))
 }

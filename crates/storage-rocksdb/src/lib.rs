@@ -16,7 +16,8 @@
 //! Log entries and deltas are deleted soon, so RocksDB gets only pointers to them, and neither flushes nor compacts
 //! their values.
 //!
-//! Opening the store locks the directory, so a second process is refused before it reads anything.
+//! Opening the store locks the directory, so a second process is refused before it reads anything. A store that
+//! lacks a file is refused too, and stays unchanged.
 //!
 //! A replay ends at the first invalid record. That is right for a tail torn off by a crash, but hides decayed data: so
 //! each opening compares what was recovered with the marker in `SYNCED`. It is noted with every sync, and made durable
@@ -33,6 +34,7 @@ mod engine;
 mod journal;
 mod marker;
 mod options;
+mod parts;
 mod recovery;
 mod staging;
 mod status;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use latitude_storage::{Batch, Column, Damage, Error, Kind, Result, Scan};
 use rocksdb::{DB, ErrorKind, properties};
 
-use crate::Options;
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
@@ -22,6 +21,7 @@ use crate::journal::{Journal, Place, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::store::Store;
+use crate::{Options, parts};
 
 /// The pause between attempts at a stalled write.
 const STALLED_PAUSE: Duration = Duration::from_millis(5);
@@ -35,6 +35,7 @@ pub(crate) struct Opened {
 }
 
 pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
+    let synced = parts::check(&directory, options)?;
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
     // Blocks of files that were compacted away leave the cache, which would else fill up even with little data. The
@@ -42,10 +43,6 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let _ = db
         .set_options_cf(database::family(&db, Column::Base), &[("uncache_aggressiveness", "300")]);
     let checkpoint = checkpoint::flushed(&db)?;
-    // Before any row changes: the directory may only have been moved, or not be mounted.
-    if let Some(checkpoint) = checkpoint {
-        check_journal(&directory, &db, checkpoint)?;
-    }
     let was_migrated = directory.upgrade()?;
 
     // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
@@ -62,11 +59,12 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         sequence: end.sequence,
         chain: RandomState::new().hash_one(last),
     };
-    if checkpoint.is_none() {
-        // Or the next opening would blame an empty journal for writes that were lost before there was one.
+    if checkpoint.is_none() || synced > Some(end.sequence) {
+        // Without this file, the next opening would attribute writes that are already lost to a missing segment.
         let first = Segment::new(&directory.journal(), start.place.segment).path;
         let created = File::options().append(true).create(true).mode(0o600).open(&first);
-        created.map_err(|error| io_error(&first, "cannot be created", &error))?;
+        let durable = created.and_then(|_| File::open(directory.journal())?.sync_all());
+        durable.map_err(|error| io_error(&first, "cannot be created", &error))?;
     }
     apply(&Batch::new(), start)?;
     database::flush(&db)?;
@@ -83,30 +81,6 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let journal = Arc::clone(gate.get_or_init(|| Arc::new(journal)));
     let store = Store::new(db, journal, status, directory);
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
-}
-
-/// Refuses a journal that is missing, or has no segment although the store needs one.
-fn check_journal(directory: &Directory, db: &DB, checkpoint: Position) -> Result<()> {
-    let path = directory.journal();
-    let state = if !path.exists() {
-        "missing"
-    } else if Segment::list(&path)?.is_empty() && needs_segments(directory, db, checkpoint)? {
-        "empty"
-    } else {
-        return Ok(());
-    };
-    let message = format!(
-        "{} is {state}: mount it, or put it back. If it is lost, replace the store as after a lost disk",
-        path.display()
-    );
-    Err(Error::new(Kind::Io, message))
-}
-
-/// Whether a write after the checkpoint was synced, or a row points into the journal.
-fn needs_segments(directory: &Directory, db: &DB, checkpoint: Position) -> Result<bool> {
-    let (_, synced) = Marker::open(directory.path())
-        .map_err(|error| io_error(directory.path(), "does not let its marker be read", &error))?;
-    Ok(synced > Some(checkpoint.sequence) || note_pointers(db, &Segments::default())?.is_some())
 }
 
 /// Writes a replayed batch. It waits outside RocksDB (see [`Store`]), and fails once a flush or a compaction has.
@@ -160,8 +134,7 @@ fn open_database(
         Ok(db) => return Ok((db, None)),
         Err(error) => error,
     };
-    // RocksDB's C interface passes no subcode, only text: that of `WalSet::CheckWals`.
-    if error.kind() != ErrorKind::Corruption || !error.as_ref().contains("WAL") {
+    if !database::is_wal_incomplete(&error) {
         return Err(convert(&error));
     }
     // The next opening has nothing to compare the log with, so the marker must tell it.

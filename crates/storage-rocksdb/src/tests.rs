@@ -6,4 +6,5 @@ mod files;
 mod migration;
 mod mirror;
 mod packing;
+mod parts;
 mod suite;

@@ -131,7 +131,7 @@ fn damage_before_the_checkpoint_is_noticed() {
     fs::remove_file(&log).unwrap();
     assert!(refusal(directory.path()).contains("journal is empty"));
     fs::write(log.with_file_name("000000000099.seg"), "").unwrap();
-    assert!(matches!(found(), Some(Damage::LogIncomplete(_))));
+    assert!(refusal(directory.path()).contains("000000000001.seg is missing"));
 }
 
 #[test]
@@ -227,13 +227,13 @@ fn a_log_cut_off_right_after_the_last_sync_is_noticed() {
 }
 
 #[test]
-fn a_log_file_that_is_missing_between_others_is_noticed_until_the_next_sync() {
+fn a_log_file_that_is_emptied_between_others_is_noticed_until_the_next_sync() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     KEYS.iter().for_each(|key| put(&engine, key));
     engine.sync().unwrap();
     let left = killed(&engine);
-    fs::remove_file(&segments(left.path())[1]).unwrap();
+    truncate(&segments(left.path())[1], 0);
 
     let found = open(left.path());
     assert_eq!(found.damage(), Some(&Damage::WritesMissing { recovered: 14, synced: 32 }));
@@ -271,22 +271,10 @@ fn a_copy_of_the_files_is_told_from_files_that_were_moved() {
 }
 
 #[test]
-fn a_database_that_is_gone_is_noticed() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = open(directory.path());
-    put(&engine, "a");
-    engine.sync().unwrap();
-    drop(engine);
-    fs::remove_dir_all(directory.path().join("db")).unwrap();
-    let engine = open(directory.path());
-    assert_eq!(engine.damage(), Some(&Damage::WritesMissing { recovered: 0, synced: 2 }));
-}
-
-#[test]
-fn a_marker_that_is_gone_is_damage_too() {
+fn a_marker_that_is_emptied_is_damage_too() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path()));
-    fs::remove_file(directory.path().join("SYNCED")).unwrap();
+    truncate(&directory.path().join("SYNCED"), 0);
     assert_eq!(open(directory.path()).damage(), Some(&Damage::MarkerUnreadable));
     let engine = open(directory.path());
     assert_eq!(engine.damage(), Some(&Damage::MarkerUnreadable));

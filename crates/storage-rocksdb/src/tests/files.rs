@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use latitude_storage::{Batch, Column, Engine, Scan, conformance};
+use latitude_storage::{Batch, Column, Engine, Result, Scan, conformance};
 use latitude_types::StoreId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -19,6 +19,11 @@ const SECTOR_LEN: usize = 512;
 
 /// Opens a store with little memory, and creates it if necessary. Its collector does not run.
 pub(super) fn open(path: &Path) -> RocksEngine {
+    try_open(path).unwrap()
+}
+
+/// The same for a store that may be refused.
+pub(super) fn try_open(path: &Path) -> Result<RocksEngine> {
     let options = Options {
         block_cache_bytes: 1 << 20,
         write_buffer_bytes: 1 << 20,
@@ -27,9 +32,9 @@ pub(super) fn open(path: &Path) -> RocksEngine {
         journal_bytes_max: SEGMENTS_MAX * SEGMENT_BYTES,
         ..Options::default()
     };
-    let mut engine = RocksEngine::open_or_create(path, STORE, &options).unwrap();
+    let mut engine = RocksEngine::open_or_create(path, STORE, &options)?;
     engine.collect_by_hand();
-    engine
+    Ok(engine)
 }
 
 /// The files of the journal, in order.

@@ -76,7 +76,7 @@ fn a_segment_stands_for_a_bounded_amount_and_needs_no_other() {
     drop(engine);
     let files = segments(directory.path());
     assert_eq!(files.len(), 3);
-    files[..2].iter().for_each(|file| fs::remove_file(file).unwrap());
+    files[..2].iter().for_each(|file| fs::write(file, "").unwrap());
     assert_eq!(open(directory.path()).get(Column::Log, b"29").unwrap().unwrap(), value);
 }
 

@@ -1,0 +1,136 @@
+//! Refuses a store that lacks a part, before anything is written to it.
+//!
+//! A missing part may only be unmounted or moved. A recovery without it would begin a new chain of records and delete
+//! segments, and putting the part back would no longer help. So this module opens RocksDB read-only and replays the
+//! journal without applying it. A file that is present but damaged is left to [`recovery`](crate::recovery).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
+use rocksdb::DB;
+
+use crate::Options;
+use crate::checkpoint::{self, Gate};
+use crate::database::{self, convert};
+use crate::directory::{Directory, io_error};
+use crate::journal::{Position, Segment, Segments, replay};
+use crate::marker::Marker;
+use crate::options::is_transient;
+
+/// Checks that no file of the store is missing. Returns the marker's value, or `None` if the marker is damaged.
+pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u64>> {
+    require(&directory.path().join(Marker::NAME))?;
+    let (_, synced) = Marker::open(directory.path())
+        .map_err(|error| io_error(&directory.path().join(Marker::NAME), "cannot be read", &error))?;
+    let (database, journal) = (directory.database(), directory.journal());
+    let segments = if journal.exists() { Segment::list(&journal)? } else { Segments::default() };
+    let has_records =
+        segments.values().any(|segment| segment.path.metadata().is_ok_and(|file| file.len() > 0));
+
+    // A first start that was killed may have created only a part of RocksDB.
+    let is_new = synced == Some(0) && !has_records;
+    let has_all_families = || {
+        DB::list_cf(&options.database(), &database).is_ok_and(|all| all.len() > Column::ALL.len())
+    };
+    if is_new && !has_all_families() {
+        return Ok(synced);
+    }
+
+    require(&database.join("CURRENT"))?;
+    let families =
+        options.columns().into_iter().chain([checkpoint::family(options, Gate::default())]);
+    let opened = DB::open_cf_descriptors_read_only(&options.database(), &database, families, false);
+    let db = match opened {
+        Ok(db) => db,
+        Err(error) if database::is_wal_incomplete(&error) && !has_records => return Ok(synced),
+        Err(error) => return Err(convert(&error)),
+    };
+    // RocksDB opens most tables only when it first reads them.
+    for table in db.live_files().map_err(|error| convert(&error))? {
+        require(&database.join(table.name.trim_start_matches('/')))?;
+    }
+    match checkpoint::newest(&db)? {
+        Some(checkpoint) => {
+            require(&journal)?;
+            if let Some(number) = missing_segment(&db, &segments, checkpoint, synced, options)? {
+                require(&Segment::new(&journal, number).path)?;
+            }
+        }
+        None if has_records => return Err(refusal(&database, "older than the journal")),
+        // The store is new, or has format 1.
+        None => {}
+    }
+    Ok(synced)
+}
+
+/// The number of a segment that the store needs and lacks.
+fn missing_segment(
+    db: &DB,
+    segments: &Segments,
+    checkpoint: Position,
+    synced: Option<u64>,
+    options: &Options,
+) -> Result<Option<u64>> {
+    let is_missing = |number: &u64| !segments.contains_key(number);
+    if checkpoint.place.offset > 0 && is_missing(&checkpoint.place.segment) {
+        return Ok(Some(checkpoint.place.segment));
+    }
+    // Rows that point to a missing segment. That is harmless if the journal deletes or overwrites them.
+    let mut dangling = BTreeMap::new();
+    for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
+        for row in database::pointers(db, column, Scan::all()) {
+            let (key, pointer) = row?;
+            if is_missing(&pointer.place.segment) {
+                dangling.insert((column, Bytes::from(key)), pointer.place.segment);
+            }
+        }
+    }
+    let end = replay(segments, checkpoint, |batch, _| {
+        remove_written(&mut dangling, batch);
+        Ok(())
+    })?;
+    if synced > Some(end.sequence) {
+        let next = end.place.segment + u64::from(end.place.offset >= options.segment_bytes);
+        return Ok(Some(next).filter(is_missing));
+    }
+    Ok(dangling.into_values().min())
+}
+
+/// Removes the rows that a batch overwrites or deletes.
+fn remove_written(rows: &mut BTreeMap<(Column, Bytes), u64>, batch: &Batch) {
+    if rows.is_empty() {
+        return;
+    }
+    for write in batch.iter() {
+        match write {
+            Write::Put { column, key, .. } | Write::Delete { column, key } => {
+                rows.remove(&(*column, key.clone()));
+            }
+            Write::DeleteRange { column, start, end } => {
+                let span = (*column, start.clone())..(*column, end.clone());
+                rows.extract_if(span, |_, _| true).for_each(drop);
+            }
+        }
+    }
+}
+
+/// Fails if `path` does not exist. The error names its directory if that is missing or empty.
+fn require(path: &Path) -> Result<()> {
+    if path.try_exists().map_err(|error| io_error(path, "cannot be read", &error))? {
+        return Ok(());
+    }
+    let parent = path.parent().unwrap_or(path);
+    let Ok(entries) = parent.read_dir() else { return Err(refusal(parent, "missing")) };
+    let is_empty = entries.flatten().all(|entry| entry.file_name() == "lost+found");
+    Err(if is_empty { refusal(parent, "empty") } else { refusal(path, "missing") })
+}
+
+fn refusal(path: &Path, state: &str) -> Error {
+    let message = format!(
+        "{} is {state}: mount it, or put it back. If it is lost, replace the store as after a lost disk",
+        path.display()
+    );
+    Error::new(Kind::Io, message)
+}
