@@ -7,4 +7,6 @@ mod migration;
 mod mirror;
 mod packing;
 mod parts;
+#[cfg(target_os = "linux")]
+mod power;
 mod suite;
