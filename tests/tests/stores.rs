@@ -276,3 +276,24 @@ fn shorten_log(journal: &Path) -> Result<()> {
     fs::OpenOptions::new().write(true).open(newest)?.set_len(length as u64 / 2)?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Result<()> {
+    let dir = Kept::new("failed")?;
+    let store = dir.path().join("store");
+    let node = Single::start(&store, Single::free_address()?, &["--memory", "128MiB"])?;
+    node.serves().await?;
+    // The next flush of RocksDB fails, while the journal still syncs.
+    fs::rename(store.join("db"), store.join("away"))?;
+    let keyspace = node.client().keyspace("default").with_level(Level::Strict);
+    let writer = tokio::spawn(async move {
+        for key in 0..64 {
+            let _ = keyspace.put(key.to_string(), vec![b'x'; 256 << 10]).await;
+        }
+    });
+    let output = node.refused().await?;
+    writer.abort();
+    ensure!(output.contains("the store") && output.contains("No such file"), "{output}");
+    dir.discard();
+    Ok(())
+}

@@ -54,7 +54,7 @@ enum Waiter {
 pub struct Committer {
     queue: mpsc::UnboundedSender<Waiter>,
     stats: Arc<CommitStats>,
-    failure: watch::Receiver<Option<String>>,
+    failure: watch::Sender<Option<String>>,
 }
 
 /// Counts since the start.
@@ -80,7 +80,8 @@ impl Committer {
     /// A committer, and its loop. The caller must run the loop, or nothing is synced.
     pub fn new(mut flush: impl Flush) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, mut waiting) = mpsc::unbounded_channel::<Waiter>();
-        let (failed, failure) = watch::channel(None);
+        let failure = watch::Sender::new(None);
+        let failed = failure.clone();
         let stats = Arc::new(CommitStats::default());
         let counts = Arc::clone(&stats);
         let run = async move {
@@ -94,7 +95,7 @@ impl Committer {
                 counts.completions.fetch_add(group.len() as u64, Ordering::Relaxed);
                 if let Err(error) = &result {
                     Mark::SyncFailed.hit();
-                    failed.send_replace(Some(error.to_string()));
+                    report(&failed, error);
                 }
                 for waiter in group.drain(..) {
                     waiter.complete(&result);
@@ -104,15 +105,19 @@ impl Committer {
         (Self { queue, stats, failure }, run)
     }
 
-    /// Resolves when a sync has failed, with the store's message: the node must stop.
+    /// Makes [`Committer::failed`] resolve after any failure of the store. A store that has failed in a write or in the
+    /// background accepts no more writes, so no sync would reveal the failure.
+    pub fn watch(&self, engine: &dyn Engine) {
+        let failure = self.failure.clone();
+        engine.on_failure(Box::new(move |error| report(&failure, &error)));
+    }
+
+    /// Resolves when the store has failed, with the first error: the node must stop.
     pub async fn failed(&self) -> String {
-        let mut failure = self.failure.clone();
-        let message = failure.wait_for(Option::is_some).await.map(|message| message.clone());
-        match message {
-            Ok(message) => message.unwrap_or_default(),
-            // The loop ended without a failure: the node is stopping anyway.
-            Err(_) => std::future::pending().await,
-        }
+        let mut failure = self.failure.subscribe();
+        // The channel stays open, because `self` has a sender.
+        let message = failure.wait_for(Option::is_some).await.ok();
+        message.and_then(|message| message.clone()).unwrap_or_default()
     }
 
     /// The counts.
@@ -151,6 +156,17 @@ impl Waiter {
             Self::Caller(sender) => drop(sender.send(result)),
         }
     }
+}
+
+/// Records a failure, unless an earlier one caused it.
+fn report(failure: &watch::Sender<Option<String>>, error: &latitude_storage::Error) {
+    let advice = match error.kind {
+        latitude_storage::Kind::Corrupt => ". Replace the store as after a lost disk",
+        _ => "",
+    };
+    failure.send_modify(|first| {
+        first.get_or_insert_with(|| format!("{error}{advice}"));
+    });
 }
 
 fn stopped() -> io::Error {

@@ -214,11 +214,9 @@ impl Clock {
     /// Keeps the bound ahead, so that no request waits for it.
     pub(crate) async fn keep(self, stop: CancellationToken) {
         while !stop.is_cancelled() {
-            if let Some(bound) = self.inner.hybrid.bound_to_persist()
-                && !self.raise_to(bound, bound).await
-            {
-                // The committer tells the node that the store has failed.
-                return;
+            if let Some(bound) = self.inner.hybrid.bound_to_persist() {
+                // A full disk may have room at the next attempt. Any other failure of the store stops the node.
+                self.raise_to(bound, bound).await;
             }
             tokio::select! {
                 biased;

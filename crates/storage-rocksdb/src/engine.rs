@@ -8,7 +8,7 @@ use std::thread::Builder;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{
-    Batch, Column, Damage, Done, Engine, Error, Kind, Result, Rows, Scan, SetName, Staging, View,
+    Batch, Column, Damage, Done, Engine, Error, Kind, OnFailure, Result, Rows, Scan, SetName, Staging, Usage, View,
 };
 use latitude_types::StoreId;
 use rocksdb::{ColumnFamily, properties};
@@ -125,6 +125,12 @@ impl RocksEngine {
     fn column(&self, column: Column) -> &ColumnFamily {
         database::family(&self.store.db, column)
     }
+
+    /// The sum of a property of RocksDB over all columns.
+    fn sum(&self, property: &properties::PropName) -> u64 {
+        let of = |column| self.store.db.property_int_value_cf(self.column(column), property).ok()?;
+        Column::ALL.into_iter().filter_map(of).sum()
+    }
 }
 
 impl Drop for RocksEngine {
@@ -233,14 +239,21 @@ impl Engine for RocksEngine {
 
     /// The data in memory, and one compaction.
     fn room_needed(&self) -> u64 {
-        let sum = |property| -> u64 {
-            let columns = Column::ALL.into_iter().map(|column| self.column(column));
-            let values =
-                columns.filter_map(|c| self.store.db.property_int_value_cf(c, property).ok()?);
-            values.sum()
-        };
-        let compacted = sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);
-        sum(properties::SIZE_ALL_MEM_TABLES) + compacted
+        let compacted = self.sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);
+        self.sum(properties::SIZE_ALL_MEM_TABLES) + compacted
+    }
+
+    fn usage(&self) -> Usage {
+        let files = self.store.directory.journal().read_dir().into_iter().flatten().flatten();
+        let journal: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        Usage {
+            data_bytes: self.sum(properties::LIVE_SST_FILES_SIZE) + journal,
+            compaction_pending_bytes: self.sum(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
+        }
+    }
+
+    fn on_failure(&self, report: OnFailure) {
+        self.store.status.on_failure(report);
     }
 }
 

@@ -1,11 +1,12 @@
 //! Whether the store has failed and how far it is synced, and the thread that notes that in the marker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use latitude_storage::{Error, Kind, Result};
+use latitude_storage::{Error, Kind, OnFailure, Result};
 
+use crate::lock;
 use crate::marker::Marker;
 use crate::ticker::Ticker;
 
@@ -19,6 +20,8 @@ pub(crate) struct Status {
     pub(crate) synced: AtomicU64,
     /// The failure after which no more writes or syncs are allowed.
     failure: OnceLock<Error>,
+    /// Callbacks that wait for that failure.
+    watchers: Mutex<Vec<OnFailure>>,
 }
 
 impl Status {
@@ -34,7 +37,22 @@ impl Status {
 
     /// Stops the store because of `error`. Returns the first failure, which later ones follow from.
     pub(crate) fn fail(&self, error: Error) -> Error {
-        self.failure.get_or_init(|| error).clone()
+        let first = self.failure.get_or_init(|| error).clone();
+        self.report();
+        first
+    }
+
+    /// See [`Engine::on_failure`](latitude_storage::Engine::on_failure).
+    pub(crate) fn on_failure(&self, report: OnFailure) {
+        lock(&self.watchers).push(report);
+        self.report();
+    }
+
+    fn report(&self) {
+        if let Some(first) = self.failure.get() {
+            let watchers = std::mem::take(&mut *lock(&self.watchers));
+            watchers.into_iter().for_each(|report| report(first.clone()));
+        }
     }
 }
 
@@ -42,7 +60,7 @@ impl Status {
 /// before an idle time, which no later sync would note.
 pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
     // One more tick at the end.
-    Ticker::start("storage-marker", NOTE_INTERVAL, move |ticks| {
+    Ticker::start("storage-marker", NOTE_INTERVAL, Arc::clone(&status), move |ticks| {
         note_at(ticks.chain([()]), &status, marker)
     })
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use crate::key::Span;
-use crate::{Batch, Column, Result};
+use crate::{Batch, Column, Error, Result};
 
 /// The rows of a scan, key and value, in the order asked for. After an error it ends.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send + 'a>;
@@ -126,7 +126,28 @@ pub trait Engine: View + 'static {
 
     /// The space that the engine may use for its own work before it frees other space, in bytes.
     fn room_needed(&self) -> u64;
+
+    /// The size of the store and its backlog, for metrics. Cheap enough to call for each scrape.
+    fn usage(&self) -> Usage {
+        Usage::default()
+    }
+
+    /// Registers a callback for the store's first final failure, be it in a write, a sync or background work. It runs
+    /// at once if the store has already failed. An engine that fails only in `sync` need not call it.
+    fn on_failure(&self, _report: OnFailure) {}
 }
+
+/// The disk space that a store takes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Usage {
+    /// The size of its tables and its journal.
+    pub data_bytes: u64,
+    /// An estimate of the bytes that compactions must rewrite to catch up.
+    pub compaction_pending_bytes: u64,
+}
+
+/// Receives the failure of a store, on any thread. It must not block or use the store.
+pub type OnFailure = Box<dyn FnOnce(Error) + Send>;
 
 /// The name of a set of staged rows, chosen by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

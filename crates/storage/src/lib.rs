@@ -34,6 +34,6 @@ mod middle;
 
 pub use batch::{Batch, Write};
 pub use column::Column;
-pub use engine::{Damage, Done, Engine, Rows, Scan, SetName, Staging, View};
+pub use engine::{Damage, Done, Engine, OnFailure, Rows, Scan, SetName, Staging, Usage, View};
 pub use error::{Error, Kind, Result};
 pub use middle::middle_key;

@@ -96,3 +96,37 @@ fn a_store_whose_tables_rot_is_corrupt() {
     assert_eq!(rows.next().map(|row| row.unwrap_err().kind), Some(Kind::Corrupt));
     assert!(rows.next().is_none(), "after an error a scan ends");
 }
+
+#[test]
+fn the_usage_counts_the_tables_and_the_journal() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = files::open(directory.path());
+    files::put(&engine, "a");
+    engine.sync().unwrap();
+    let unflushed = engine.usage().data_bytes;
+    assert!(unflushed > files::live_log(directory.path()).metadata().unwrap().len() / 2);
+    engine.flush();
+    assert!(engine.usage().data_bytes > unflushed);
+}
+
+#[test]
+fn a_background_error_is_reported_with_the_next_write() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = files::open(directory.path());
+    let (sender, reported) = std::sync::mpsc::channel();
+    let watch = || {
+        let sender = sender.clone();
+        engine.on_failure(Box::new(move |error| sender.send(error).unwrap()));
+    };
+    watch();
+    files::put(&engine, "a");
+    fs::rename(directory.path().join("db"), directory.path().join("away")).unwrap();
+    assert!(crate::database::flush(&engine.store.db).is_err());
+
+    let mut batch = latitude_storage::Batch::new();
+    batch.put(Column::Base, "b", "1");
+    let error = engine.write(batch).unwrap_err();
+    assert_eq!(reported.try_recv(), Ok(error.clone()));
+    watch();
+    assert_eq!(reported.try_recv(), Ok(error), "a late watcher gets the failure at once");
+}
