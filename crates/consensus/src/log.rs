@@ -7,10 +7,12 @@
 //! Writes go to the engine unsynced and are readable at once. They are durable after the [`Committer`]'s next
 //! sync, and only then openraft is told so.
 
+mod cache;
+
 use std::collections::VecDeque;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -22,13 +24,14 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
 use tokio::sync::Notify;
 
+pub(crate) use self::cache::CacheBudget;
 use crate::committer::Committer;
 use crate::sizes::Sizes;
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 use crate::wire;
 
 /// Decoded entries kept in memory, by the size of their payloads: replication and apply read what was
-/// just appended.
+/// just appended. This limits one log; a [`CacheBudget`] limits their sum.
 const CACHE_BYTES_MAX: usize = 1 << 20;
 /// The largest size of a replication request, unless a single entry is larger.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -50,6 +53,7 @@ struct Shared {
     /// From this size on, each append notifies `grown`.
     bytes_max: u64,
     grown: Notify,
+    budget: OnceLock<Arc<CacheBudget>>,
     state: Mutex<State>,
 }
 
@@ -67,6 +71,8 @@ struct State {
     /// A contiguous tail of the log.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
+    /// The key of this log's charge in the budget; 0 before the first charge.
+    charged_at: u64,
     sizes: Sizes,
 }
 
@@ -100,6 +106,7 @@ impl RangeLog {
             stamp_max: CommitTimestamp::ZERO,
             cache: VecDeque::new(),
             cache_bytes: 0,
+            charged_at: 0,
             sizes: Sizes::new(bytes_max / MARKS_PER_LIMIT),
         };
         let all = key::log::entries_from(range, generation, 0).scan();
@@ -125,6 +132,7 @@ impl RangeLog {
                 generation,
                 bytes_max,
                 grown: Notify::new(),
+                budget: OnceLock::new(),
                 state: Mutex::new(state),
             }),
         })
@@ -517,6 +525,7 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
             }
             state.sizes.held() > self.shared.bytes_max
         };
+        self.charge_cache();
         if too_large {
             self.shared.grown.notify_one();
         }

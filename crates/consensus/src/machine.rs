@@ -115,6 +115,7 @@ impl StateMachine {
         let (range, applied, membership) = read(&*engine, id)?;
         // The commit timestamps of purged entries are known only here.
         log.raise_stamp_max(range.last_stamp().max(range.meta().floor));
+        log.limit_cache(&place.snapshots.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
         let configuration = watch::Sender::new(Arc::new(Configuration::of(&membership)));

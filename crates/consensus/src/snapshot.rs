@@ -42,24 +42,27 @@ pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
 use crate::bases::Bases;
+use crate::log::CacheBudget;
 use crate::wire;
 
 /// The size of a chunk, unless a single row is larger: an eighth of a second's worth, within these limits.
 const CHUNK_BYTES: (u64, u64) = (4 << 10, 1 << 20);
 
-/// When logs are shortened, and how fast snapshots are sent.
+/// How much of the logs is kept, and how fast snapshots are sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotSettings {
     /// A range's log is shortened once it holds about this many bytes. Half of that stays, so that a replica
     /// that was away for a short time needs no snapshot.
     pub log_bytes_max: u64,
+    /// The memory for the latest log entries of all ranges together, in bytes.
+    pub log_cache_bytes: usize,
     /// The rate at which a node sends snapshots and reads for audits, in bytes per second, for all ranges together.
     pub bytes_per_second: u64,
 }
 
 impl Default for SnapshotSettings {
     fn default() -> Self {
-        Self { log_bytes_max: 64 << 20, bytes_per_second: 32 << 20 }
+        Self { log_bytes_max: 64 << 20, log_cache_bytes: 64 << 20, bytes_per_second: 32 << 20 }
     }
 }
 
@@ -145,6 +148,7 @@ pub struct Snapshots {
     bases: Bases,
     /// A replica takes a new part of it with each snapshot.
     pub(crate) recent: Arc<latitude_range::RecentTable>,
+    pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) recipients: recipients::Recipients,
     /// Numbers sets and transfers.
     next: Arc<AtomicU64>,
@@ -180,6 +184,7 @@ impl Snapshots {
             failpoints,
             outgoing: Arc::new(Semaphore::new(1)),
             recent: Arc::default(),
+            log_cache: Arc::new(CacheBudget::new(settings.log_cache_bytes)),
             pace: Arc::new(Pace::new(settings.bytes_per_second)),
             next: Arc::new(AtomicU64::new(next)),
         })

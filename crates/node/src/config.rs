@@ -79,6 +79,8 @@ pub struct Limits {
     /// Local writes of one range that are not in its log yet take about this much memory, in bytes, before
     /// further ones are refused.
     pub unfolded_bytes_max: usize,
+    /// The same for all ranges of the node together.
+    pub node_unfolded_bytes_max: usize,
     /// This node's own local writes that are folded are kept for nodes that lag behind while all of its own take less
     /// than this in its store, in bytes. A node that lags behind further gets them by the log.
     pub laggards_bytes_max: usize,
@@ -101,6 +103,7 @@ impl Default for Limits {
             free_space_floor: 512 << 20,
             default_timeout: Duration::from_secs(10),
             unfolded_bytes_max: 64 << 20,
+            node_unfolded_bytes_max: 512 << 20,
             laggards_bytes_max: 256 << 20,
             connections_max: 10_000,
             unsent_bytes_max: 256 << 20,

@@ -29,6 +29,7 @@ mod keys;
 mod logs;
 mod marks;
 mod naming;
+mod overlays;
 mod report;
 mod runs;
 mod seal;
@@ -59,6 +60,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use self::keys::{Owner, Unclaimed};
+use self::overlays::Overlays;
 use crate::clock_keeper::Clock;
 use crate::config::Limits;
 use crate::request::RoutingKey;
@@ -95,6 +97,8 @@ struct Inner {
     committer: Committer,
     /// Unfolded deltas of one range take about this much memory at most.
     quota: usize,
+    /// The same for all ranges together.
+    node_quota: usize,
     /// See [`Limits::laggards_bytes_max`].
     laggards_bytes_max: usize,
     /// Seconds from an origin timestamp given here to its fold being applied here.
@@ -128,7 +132,7 @@ struct State {
     queue: Vec<sequencer::Queued>,
     marks: Watermarks,
     visible: Visible,
-    overlays: BTreeMap<RangeId, Overlay>,
+    overlays: Overlays,
     /// Every range whose overlay holds deltas. The folder removes the others.
     unfolded: BTreeSet<RangeId>,
     /// The keys of each range here.
@@ -217,7 +221,7 @@ impl Local {
             queue: Vec::new(),
             marks: Watermarks::default(),
             visible,
-            overlays: BTreeMap::new(),
+            overlays: Overlays::default(),
             unfolded: BTreeSet::new(),
             keys: BTreeMap::new(),
             owners,
@@ -250,6 +254,7 @@ impl Local {
             engine,
             committer,
             quota: limits.unfolded_bytes_max,
+            node_quota: limits.node_unfolded_bytes_max,
             laggards_bytes_max: limits.laggards_bytes_max,
             folded_after,
             state: Mutex::new(state),
@@ -304,7 +309,7 @@ impl Local {
         origins.span.end().into_iter().for_each(|end| state.shrink(range, end));
         let State { overlays, visible, unclaimed, folded, kept, last_write, removed, keys, .. } =
             state;
-        let overlay = overlays.entry(range).or_default();
+        let overlay = overlays.open(range);
         let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
         let mut stored = OriginTimestamps::default();
         for delta in claimed.unwrap_or_default() {
@@ -364,7 +369,7 @@ impl Local {
     /// The replica has left this node.
     pub(crate) fn close_range(&self, range: RangeId) {
         let mut state = self.state();
-        state.overlays.remove(&range);
+        state.overlays.close(range);
         state.apart.remove(&range);
         state.removed.retain(|(of, _)| *of != range);
         state.release(range);

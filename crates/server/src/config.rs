@@ -94,6 +94,7 @@ pub struct Security {
 #[serde(deny_unknown_fields, default)]
 #[expect(missing_docs, reason = "each field is the flag of its name, documented there")]
 pub struct Limits {
+    pub memory: Entry<ByteCount>,
     pub cache_size: Entry<ByteCount>,
     pub free_space_floor: Entry<ByteCount>,
     pub max_requests_in_flight: Entry<u32>,

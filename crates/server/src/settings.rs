@@ -16,12 +16,15 @@
 //! With a smaller heartbeat no heartbeat would be answered in time: an idle leader would hold no lease.
 //! So 2 × and 4 × are not advice: less is refused.
 
+mod memory;
+
 use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Args;
 use toml::Spanned;
 
+pub(crate) use self::memory::Shares;
 use crate::address::{Address, PlaceName, by_region};
 use crate::config::{ConfigError, ConfigFile, Entry, Limits, Log, Node, Raft, Sections, Security};
 use crate::start::{ReadMode, StartOptions};
@@ -122,7 +125,13 @@ pub struct StartFlags {
     #[arg(long, value_name = "DURATION", help_heading = "Node")]
     pub load_window: Option<Millis>,
 
-    /// Memory for blocks read from disk [default: 256MiB]
+    /// The memory budget that sizes all caches and buffers [default: 3/4 of the cgroup's limit, else 1/4 of the machine]
+    ///
+    /// --cache-size and --unfolded-bytes override their parts of it. Allow 1MiB for every two replicas.
+    #[arg(long, value_name = "BYTES", help_heading = "Limits")]
+    pub memory: Option<ByteCount>,
+
+    /// Memory for blocks read from disk [default: 1/4 of --memory]
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     pub cache_size: Option<ByteCount>,
 
@@ -135,7 +144,9 @@ pub struct StartFlags {
     pub max_requests_in_flight: Option<u32>,
 
     /// Refuse causal and eventual writes to a range that has so much that is not in its log yet; they are slowed
-    /// from half of it on [default: 64MiB]
+    /// from half of it on [default: 1/16 of --memory, at most 64MiB]
+    ///
+    /// All ranges together may hold 1/8 of --memory, at most 512MiB, or this amount if it is larger.
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     pub unfolded_bytes: Option<ByteCount>,
 
@@ -333,8 +344,11 @@ pub fn settle(
         return Err(node_cert_name.error(file, message.to_string()));
     }
 
+    let memory = Setting::new("memory", flags.memory, limits.memory).or(memory::default());
+    within(&memory, file, memory::MIN, ByteCount(1 << 46))?;
+    let shares = Shares::of(memory.value);
     let cache_size =
-        Setting::new("cache_size", flags.cache_size, limits.cache_size).or(ByteCount::mib(256));
+        Setting::new("cache_size", flags.cache_size, limits.cache_size).or(shares.block_cache);
     within(&cache_size, file, ByteCount::mib(8), ByteCount(1 << 40))?;
     let free_space_floor =
         Setting::new("free_space_floor", flags.free_space_floor, limits.free_space_floor)
@@ -348,7 +362,7 @@ pub fn settle(
     within(&max_requests_in_flight, file, 1, 1_000_000)?;
     let unfolded_bytes =
         Setting::new("unfolded_bytes", flags.unfolded_bytes, limits.unfolded_bytes)
-            .or(ByteCount::mib(64));
+            .or(ByteCount(shares.unfolded.0 / 2).min(ByteCount::mib(64)));
     within(&unfolded_bytes, file, ByteCount::mib(1), ByteCount(1 << 40))?;
     let snapshot_log_bytes =
         Setting::new("snapshot_log_bytes", flags.snapshot_log_bytes, limits.snapshot_log_bytes)
@@ -400,6 +414,7 @@ pub fn settle(
         allow_plaintext: allow_plaintext.value,
         permissions_max_age: permissions_max_age.value,
         node_cert_name: node_cert_name.value,
+        memory: memory.value,
         cache_size: cache_size.value,
         free_space_floor: free_space_floor.value,
         max_requests_in_flight: max_requests_in_flight.value,
@@ -545,6 +560,7 @@ pub fn to_toml(options: &StartOptions) -> String {
             node_cert_name: entry(options.node_cert_name.clone()),
         },
         limits: Limits {
+            memory: entry(options.memory),
             cache_size: entry(options.cache_size),
             free_space_floor: entry(options.free_space_floor),
             max_requests_in_flight: entry(options.max_requests_in_flight),
@@ -711,5 +727,17 @@ mod tests {
             let printed = to_toml(&options);
             assert_eq!(settled(StartFlags::default(), &printed), Ok(options), "{printed}");
         }
+    }
+
+    #[test]
+    fn the_memory_sizes_the_parts_that_are_not_set() {
+        let parts = |text| {
+            let options = settled(StartFlags::default(), text).unwrap();
+            format!("{} {}", options.cache_size, options.unfolded_bytes)
+        };
+        assert_eq!(parts("limits.memory = '512MiB'"), "128MiB 32MiB");
+        assert_eq!(parts("limits.memory = '8GiB'"), "2GiB 64MiB");
+        assert_eq!(parts("limits = { memory = '512MiB', cache_size = '8MiB' }"), "8MiB 32MiB");
+        assert!(refused("limits.memory = '1MiB'").contains("memory is 1MiB: it must be from 128MiB"));
     }
 }

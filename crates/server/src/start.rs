@@ -27,6 +27,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::address::{Address, PlaceName};
 use crate::open_files;
+use crate::settings::Shares;
 use crate::telemetry::{LogFilter, LogFormat};
 use crate::units::{ByteCount, Millis};
 
@@ -60,6 +61,8 @@ pub struct StartOptions {
     pub permissions_max_age: Millis,
     /// The common name in the certificates of nodes.
     pub node_cert_name: String,
+    /// The budget that sizes all caches and buffers, at least 128 MiB.
+    pub memory: ByteCount,
     /// Memory for blocks of the store read from disk, at least 8 MiB.
     pub cache_size: ByteCount,
     /// Writes are refused while the store's disk has less free than this, or than the store may need for itself. Zero:
@@ -176,6 +179,7 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
         address = node.listens_on(),
         region = options.region.as_str(),
         store = %options.store.display(),
+        memory = %options.memory,
         "listening{}",
         if alone { "" } else { "; if the cluster is new, run `latitude init` against one of its nodes" },
     );
@@ -222,8 +226,10 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
     if options.store.is_file() {
         anyhow::bail!("{} is a file, and a store is a directory", options.store.display());
     }
+    let shares = Shares::of(options.memory);
     let store_options = latitude_storage_rocksdb::Options {
         block_cache_bytes: options.cache_size.0 as usize,
+        write_buffer_bytes: shares.write_buffer.0 as usize,
         // The rest is for connections.
         open_files_max: u32::try_from(open_files::limit() / 2).ok(),
         ..latitude_storage_rocksdb::Options::default()
@@ -273,10 +279,14 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
             permissions_age_max: options.permissions_max_age.0,
             connections_max: connections_max(),
             unfolded_bytes_max: usize::try_from(options.unfolded_bytes.0).unwrap_or(usize::MAX),
+            node_unfolded_bytes_max: shares.unfolded.max(options.unfolded_bytes).0 as usize,
+            laggards_bytes_max: shares.laggards.0 as usize,
+            unsent_bytes_max: shares.unsent.0 as usize,
             ..Limits::default()
         },
         snapshots: SnapshotSettings {
             log_bytes_max: options.snapshot_log_bytes.0,
+            log_cache_bytes: shares.log_cache.0 as usize,
             bytes_per_second: options.snapshot_bytes_per_second.0,
         },
         rebalance: options.rebalance,

@@ -302,3 +302,24 @@ async fn what_would_leave_a_hole_is_refused_and_what_follows_a_snapshot_is_not()
     append(&mut log, [entry(1, 4, 8)]).await;
     assert_eq!(all(&mut reopen(log, &disk)).await, [(1, 4)]);
 }
+
+#[tokio::test]
+async fn logs_share_one_budget_and_the_idlest_loses_its_cache_first() {
+    let budget = Arc::new(CacheBudget::new(3 * payload_len(&entry(1, 0, LARGE))));
+    let mut logs = [(); 4].map(|()| open_whole(&MemoryDisk::new()));
+    logs.iter().for_each(|log| log.limit_cache(&budget));
+    // The log and the index of an append, and the number of entries in each cache after it.
+    for (at, index, cached) in [
+        (0, 0, [1, 0, 0, 0]),
+        (1, 0, [1, 1, 0, 0]),
+        (0, 1, [2, 1, 0, 0]),
+        (2, 0, [2, 0, 1, 0]),
+        (3, 0, [0, 0, 1, 1]),
+        (0, 2, [1, 0, 1, 1]),
+    ] {
+        append(&mut logs[at], [entry(1, index, LARGE)]).await;
+        assert_eq!(logs.each_ref().map(|log| log.state().cache.len()), cached);
+    }
+    assert_eq!(all(&mut logs[0]).await, [(1, 0), (1, 1), (1, 2)]);
+    assert_eq!(all(&mut logs[1]).await, [(1, 0)]);
+}

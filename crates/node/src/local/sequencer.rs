@@ -66,7 +66,7 @@ impl Local {
     /// Takes a local write: it is durable when this resolves.
     ///
     /// # Errors
-    /// [`Reason::UnfoldedQuota`] if the range has as much unfolded as it may; outcomes are unknown only if the
+    /// [`Reason::UnfoldedQuota`] if the range or the node has as much unfolded as it may; outcomes are unknown only if the
     /// disk failed.
     pub(crate) async fn write(&self, draft: Draft) -> Result<Taken, Error> {
         if let Some(pause) = self.slowed(draft.range) {
@@ -90,15 +90,21 @@ impl Local {
         }
     }
 
-    /// How long a write waits because much of its range is not folded: from half of the quota on, and the longer the
-    /// fuller it is, so that folding has a chance to catch up before writes are refused.
+    /// How long a write waits because its range or this node has used more than half of its quota. The wait grows with
+    /// the use, so that folding can catch up before writes are refused.
     fn slowed(&self, range: RangeId) -> Option<Duration> {
-        let half = self.inner.quota / 2;
-        let unfolded = self.state().overlays.get(&range)?.bytes();
-        let over = unfolded.checked_sub(half).filter(|over| *over > 0)?;
-        Mark::QuotaSlowed.hit();
-        let share = (over as f64 / half.max(1) as f64).min(1.0);
-        Some(SLOWED_MAX.mul_f64(share))
+        let excess = |unfolded: usize, quota: usize| {
+            unfolded.saturating_sub(quota / 2) as f64 / (quota / 2).max(1) as f64
+        };
+        let share = {
+            let overlays = &self.state().overlays;
+            let of_range = excess(overlays.get(&range)?.bytes(), self.inner.quota);
+            of_range.max(excess(overlays.bytes(), self.inner.node_quota))
+        };
+        (share > 0.0).then(|| {
+            Mark::QuotaSlowed.hit();
+            SLOWED_MAX.mul_f64(share.min(1.0))
+        })
     }
 
     /// One critical section: the look for an earlier copy, the origin timestamp, the place in the queue.
@@ -112,6 +118,7 @@ impl Local {
             return Err(Refusal::Moved.into_error());
         }
         let State { overlays, frontier, queue, active, last_write, folded, .. } = &mut *state;
+        let node_bytes = overlays.bytes();
         let gone = || Error::new(Reason::RangeNotHere, "the replica has just left this node");
         let overlay = overlays.get_mut(&draft.range).ok_or_else(gone)?;
         if let Some(known) = overlay.of_id(&draft.id) {
@@ -128,16 +135,19 @@ impl Local {
             ));
         }
         if overlay.bytes() >= self.inner.quota {
-            Mark::QuotaRefused.hit();
             let message = format!(
                 "range {} has {} bytes of local writes that are not in its log yet, as much as it takes: wait until \
                  it has a leader that this node reaches, or write at level strict",
                 draft.range,
                 overlay.bytes()
             );
-            return Err(
-                Error::new(Reason::UnfoldedQuota, message).retry_after(Duration::from_millis(500))
-            );
+            return Err(over_quota(message));
+        }
+        if node_bytes >= self.inner.node_quota {
+            return Err(over_quota(format!(
+                "this node holds {node_bytes} bytes of causal and eventual writes that are not in a Raft log yet, \
+                 which is its limit for all ranges: retry when its ranges have a quorum, or write at level strict"
+            )));
         }
         let position = match self.inner.clock.hybrid().now() {
             // Later a copy elsewhere may be folded and forgotten, and this one would count again.
@@ -248,6 +258,11 @@ impl Draft {
             past,
         }
     }
+}
+
+fn over_quota(message: String) -> Error {
+    Mark::QuotaRefused.hit();
+    Error::new(Reason::UnfoldedQuota, message).retry_after(Duration::from_millis(500))
 }
 
 fn stopped() -> Error {
