@@ -60,7 +60,7 @@ cargo xtask <verb>
                 prints ratios. `--check` fails if one is below benches/floors.toml.
 
   jepsen [args] Builds the database and the fault harness in release and runs it: without arguments
-                most faults in ten minutes, with a report in target/jepsen.html; with `--nightly`
+                most faults in twelve minutes, with a report in target/jepsen.html; with `--nightly`
                 drawn runs for hours; `jepsen --help` shows the other arguments.
 
   sim [args]    Simulates clusters from seeds, in the profile of the tests: `sim --seeds 0..200`,

@@ -25,10 +25,10 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
     become_program(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
 }
 
-/// The standard run of the harness: the faults that fit into ten minutes.
-const STANDARD: &str = "--workload append,counter,mixed,register,set --time 600 --rate 40 --watch-every 0.5 \
+/// The standard run of the harness: the faults that fit into twelve minutes.
+const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
-    leaders,move,wipe,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
+    leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
 
 /// How long drawn runs of the harness begin.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
