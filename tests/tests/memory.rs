@@ -74,7 +74,11 @@ impl Load {
         let client = bed.client("eu");
         let strict = self.keyspaces(&client, Level::Strict, PATIENCE);
         let writes = stream::iter(0..self.ranges * self.strict_writes);
-        writes.map(|write| self.put(&strict, write)).buffer_unordered(CLIENTS).try_collect::<()>().await?;
+        writes
+            .map(|write| self.put(&strict, write))
+            .buffer_unordered(CLIENTS)
+            .try_collect::<()>()
+            .await?;
 
         bed.cluster().node(1).kill9().await?;
         bed.cluster().node(2).kill9().await?;
@@ -106,13 +110,15 @@ async fn peak_mib(node: &Node) -> Result<usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfolded_writes_of_all_ranges_share_one_limit_until_the_quorum_is_back() -> Result<()> {
-    let load = Load { memory_mib: 128, ranges: 8, strict_writes: 1, value_len: 64 << 10, timeout_s: 4 };
+    let load =
+        Load { memory_mib: 128, ranges: 8, strict_writes: 1, value_len: 64 << 10, timeout_s: 4 };
     let bed = load.start().await?;
     let Outcome { accepted, .. } = load.run(&bed).await?;
     ensure!((15 << 20..=16 << 20).contains(&accepted), "{accepted} bytes, not an eighth");
 
     bed.cluster().node(1).restart(PATIENCE).await?;
-    let client = Client::builder().seeds([bed.cluster().node(0).address().to_string()]).region("eu");
+    let client =
+        Client::builder().seeds([bed.cluster().node(0).address().to_string()]).region("eu");
     let causal = load.keyspaces(&client.build(), Level::Causal, PATIENCE);
     eventually("writes are accepted again", async || Ok(load.put(&causal, 0).await?)).await?;
     bed.passed();
@@ -122,7 +128,13 @@ async fn unfolded_writes_of_all_ranges_share_one_limit_until_the_quorum_is_back(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark of several minutes; see docs/performance.md"]
 async fn a_node_with_1000_written_ranges_and_no_quorum_stays_below_512_mib() -> Result<()> {
-    let load = Load { memory_mib: 512, ranges: 1000, strict_writes: 16, value_len: 32 << 10, timeout_s: 30 };
+    let load = Load {
+        memory_mib: 512,
+        ranges: 1000,
+        strict_writes: 16,
+        value_len: 32 << 10,
+        timeout_s: 30,
+    };
     let bed = load.start().await?;
     let Outcome { accepted, refusal, peak_mib } = load.run(&bed).await?;
     println!("peak memory: {peak_mib} MiB\naccepted: {} MiB\nthen: {refusal}", accepted >> 20);

@@ -11,8 +11,11 @@ use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
 
 const WAIT: Duration = Duration::from_secs(10);
-const SMALL: SnapshotSettings =
-    SnapshotSettings { log_bytes_max: 64 << 10, log_cache_bytes: 1 << 20, bytes_per_second: 32 << 20 };
+const SMALL: SnapshotSettings = SnapshotSettings {
+    log_bytes_max: 64 << 10,
+    log_cache_bytes: 1 << 20,
+    bytes_per_second: 32 << 20,
+};
 
 /// The replica that is added.
 const NEW: ReplicaId = ReplicaId { node: NodeId(4), generation: Generation(2) };

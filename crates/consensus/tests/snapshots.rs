@@ -14,8 +14,11 @@ use latitude_types::{Generation, Key, NodeId};
 use tokio::time::Instant;
 
 const WAIT: Duration = Duration::from_secs(10);
-const SMALL: SnapshotSettings =
-    SnapshotSettings { log_bytes_max: 64 << 10, log_cache_bytes: 1 << 20, bytes_per_second: 32 << 20 };
+const SMALL: SnapshotSettings = SnapshotSettings {
+    log_bytes_max: 64 << 10,
+    log_cache_bytes: 1 << 20,
+    bytes_per_second: 32 << 20,
+};
 
 /// Three nodes whose logs are short, led by node 1.
 async fn cluster() -> (Cluster, LeaderToken) {

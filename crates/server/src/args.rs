@@ -4,6 +4,7 @@ mod admin;
 mod bench;
 mod certs;
 mod data;
+mod environment;
 mod limit;
 mod receipt;
 mod session;
@@ -54,6 +55,7 @@ use crate::units::duration;
 /// A geo-replicated key-value database whose every request names its consistency.
 #[derive(Parser, Debug)]
 #[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(mut_subcommands(environment::without_empty_variables))]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -74,7 +76,7 @@ Try it:
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run a node of a cluster, until Ctrl-C or SIGTERM
-    #[command(after_help = START_EXAMPLES)]
+    #[command(after_help = START_EXAMPLES, mut_args(environment::with_variable))]
     Start(Box<StartFlags>),
     /// Make a cluster of a node and all it was told to join
     ///
@@ -88,7 +90,7 @@ pub enum Command {
     /// Type commands and read answers: with history, completion, and a level and a keyspace that stay
     #[command(after_help = shell::EXAMPLES)]
     Shell(ShellArgs),
-    /// Watch nodes, regions, hot ranges and keys, and moves, until Ctrl-C
+    /// Watch nodes, regions, hot ranges and keys, and moves; q or Ctrl-C quits
     #[command(after_help = top::EXAMPLES)]
     Top(TopArgs),
     /// Measure a cluster: throughput, latency, and what an operation costs the nodes
@@ -116,6 +118,7 @@ pub enum Command {
 
 /// The commands that ask a running cluster, on the command line and in the shell.
 #[derive(Subcommand, Debug)]
+#[command(mut_subcommands(environment::without_empty_variables))]
 pub enum Ask {
     /// Read keys
     #[command(after_help = data::GET_EXAMPLES)]
@@ -123,7 +126,7 @@ pub enum Ask {
     /// Write a key, in the place of any old value
     #[command(after_help = data::PUT_EXAMPLES)]
     Put(PutArgs),
-    /// Remove keys, whether or not they exist
+    /// Delete keys, by name or by prefix
     #[command(after_help = data::DELETE_EXAMPLES)]
     Delete(DeleteArgs),
     /// Write or remove a key if it holds what is expected (compare and set)
@@ -208,6 +211,8 @@ impl Ask {
 }
 
 const START_EXAMPLES: &str = "\
+A flag overrides its environment variable, and the variable overrides the file of --config.
+
 Examples:
   A cluster of one node, to try things out:
     latitude start
@@ -297,9 +302,9 @@ fn patient(timeout: clap::Arg) -> clap::Arg {
     timeout.default_value("60s")
 }
 
-/// `import --key` names a column.
+/// `import --key` can name a column, so the TLS key has only its other names there. `--cert-key` is a released name.
 fn beside_columns(key: clap::Arg) -> clap::Arg {
-    key.long("cert-key")
+    key.long("tls-key").alias(None).alias("cert-key")
 }
 
 /// Reads a level by its name, and tells help and completions the names there are.

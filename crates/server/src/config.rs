@@ -146,7 +146,7 @@ impl ConfigFile {
         Self::parse(path, text)
     }
 
-    /// Parses the text of the file; the path is for errors only.
+    /// Parses the text of the file; the path is for errors and for relative paths in the text.
     pub fn parse(path: &Path, text: String) -> Result<Self, ConfigError> {
         match toml::from_str(&text) {
             Ok(sections) => Ok(Self { path: path.to_path_buf(), text, sections }),
@@ -154,6 +154,11 @@ impl ConfigFile {
                 Err(ConfigError::in_file(path, &text, error.span(), error.message().to_string()))
             }
         }
+    }
+
+    /// Where the file is.
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// An error about what stands at `span`.

@@ -17,16 +17,20 @@
 //! So 2 × and 4 × are not advice: less is refused.
 
 mod memory;
+mod paths;
+mod print;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use toml::Spanned;
+use clap::builder::BoolishValueParser;
 
 pub(crate) use self::memory::Shares;
+pub use self::print::to_toml;
 use crate::address::{Address, PlaceName, by_region};
-use crate::config::{ConfigError, ConfigFile, Entry, Limits, Log, Node, Raft, Sections, Security};
+use crate::config::{ConfigError, ConfigFile, Entry, Raft, Sections};
 use crate::start::{ReadMode, StartOptions};
 use crate::telemetry::{LogFilter, LogFormat};
 use crate::units::{ByteCount, Millis};
@@ -34,17 +38,21 @@ use crate::units::{ByteCount, Millis};
 /// The flags of `latitude start`. Absent: the file's value, or the default.
 #[derive(Args, Clone, Default, Debug)]
 pub struct StartFlags {
-    /// Read settings from this TOML file; flags override it
+    /// Read settings from this TOML file; paths in it are relative to the file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Print the settings that result from flags, file and defaults, as such a file, and stop
-    #[arg(long)]
+    /// Print the resulting settings as such a file, with defaults as comments, and exit
+    #[arg(long, value_parser = BoolishValueParser::new())]
     pub print_config: bool,
 
-    /// The region this node is in [default: local]
+    /// The region this node is in [default: its region so far; for a new node LATITUDE_REGION, or local]
     #[arg(long, value_name = "REGION", help_heading = "Node")]
     pub region: Option<PlaceName>,
+
+    /// The region of a new node. Shells export the variable for clients too, so it never moves an existing node
+    #[arg(long, value_name = "REGION", env = "LATITUDE_REGION", hide = true)]
+    pub first_region: Option<PlaceName>,
 
     /// The zone in the region: nodes of one zone may fail together [default: a]
     #[arg(long, value_name = "ZONE", help_heading = "Node")]
@@ -65,8 +73,8 @@ pub struct StartFlags {
     #[arg(long, value_name = "ADDR", help_heading = "Node")]
     pub advertise: Option<Address>,
 
-    /// The address by which nodes and clients of REGION reach this node instead; repeatable
-    #[arg(long, value_name = "REGION=ADDR", value_parser = by_region::<Address>, help_heading = "Node")]
+    /// The address by which nodes and clients of REGION reach this node instead; by comma or repeated
+    #[arg(long, value_name = "REGION=ADDR", value_parser = by_region::<Address>, value_delimiter = ',', help_heading = "Node")]
     pub advertise_from: Vec<(PlaceName, Address)>,
 
     /// Nodes of the cluster to join, by comma or repeated; this node may be among them
@@ -198,12 +206,12 @@ pub struct StartFlags {
     /// Which log lines to write [default: info]
     ///
     /// off, error, warn, info, debug or trace; or levels by part, like info,latitude_node=debug. A level
-    /// alone is for Latitude's own lines, libraries speak from warn on.
+    /// alone is for Latitude's own lines, libraries speak from warn on. LATITUDE_LOG_LEVEL overrides LATITUDE_LOG.
     #[arg(long, value_name = "LEVEL", env = "LATITUDE_LOG", help_heading = "Log")]
     pub log_level: Option<LogFilter>,
 
     /// Give the worst answers that levels allow: late, old, and sometimes none. For tests of applications
-    #[arg(long, help_heading = "Node")]
+    #[arg(long, value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub adversary: bool,
 
     /// For tests: move this node's physical clock by so many milliseconds
@@ -226,8 +234,18 @@ struct Setting<T> {
     source: Source,
 }
 
-impl<T> Setting<T> {
-    fn new(name: &'static str, flag: Option<T>, entry: Entry<T>) -> Setting<Option<T>> {
+/// The names of the settings that a flag, a variable or the file has set.
+#[derive(Default)]
+struct Explicit(BTreeSet<&'static str>);
+
+impl Explicit {
+    /// The flag's value, or else the file's. Records the name if either is set.
+    fn pick<T>(
+        &mut self,
+        name: &'static str,
+        flag: Option<T>,
+        entry: Entry<T>,
+    ) -> Setting<Option<T>> {
         let (value, source) = match (flag, entry) {
             (Some(value), _) => (Some(value), Source::Flag),
             (None, Some(entry)) => {
@@ -236,6 +254,7 @@ impl<T> Setting<T> {
             }
             (None, None) => (None, Source::Default),
         };
+        self.0.extend(value.is_some().then_some(name));
         Setting { name, value, source }
     }
 }
@@ -243,6 +262,27 @@ impl<T> Setting<T> {
 impl<T> Setting<Option<T>> {
     fn or(self, default: T) -> Setting<T> {
         Setting { name: self.name, value: self.value.unwrap_or(default), source: self.source }
+    }
+}
+
+impl Setting<Option<PathBuf>> {
+    /// The directory, resolved as [`paths`] describes if the file names it. `content` is a file that it contains.
+    fn directory(
+        self,
+        file: Option<&ConfigFile>,
+        content: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<PathBuf>, ConfigError> {
+        let (Some(path), Source::File(_), Some(file)) = (&self.value, &self.source, file) else {
+            return Ok(self.value);
+        };
+        if path.as_os_str().is_empty() {
+            return Err(self.error(Some(file), "is empty: name a directory".to_string()));
+        }
+        let named = paths::Named { setting: self.name, path, content };
+        let (path, warning) = named.resolve(file.path(), Path::new("."));
+        warnings.extend(warning);
+        Ok(Some(path))
     }
 }
 
@@ -274,10 +314,11 @@ pub fn settle(
     let Sections { node, security, limits, mut raft, log } =
         file.as_mut().map(|file| std::mem::take(&mut file.sections)).unwrap_or_default();
     let file = file.as_ref();
+    let (mut set, mut warnings) = (Explicit::default(), Vec::new());
 
-    let join = Setting::new("join", (!flags.join.is_empty()).then_some(flags.join), node.join);
+    let join = set.pick("join", (!flags.join.is_empty()).then_some(flags.join), node.join);
     let mut join = join.or(Vec::new());
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     join.value.retain(|address| seen.insert(address.clone()));
     for address in &join.value {
         if !address.can_be_dialled() {
@@ -287,12 +328,13 @@ pub fn settle(
         }
     }
 
-    let advertise_from = Setting::new(
-        "advertise_from",
-        (!flags.advertise_from.is_empty()).then(|| flags.advertise_from.into_iter().collect()),
-        node.advertise_from,
-    )
-    .or(Default::default());
+    let advertise_from = set
+        .pick(
+            "advertise_from",
+            (!flags.advertise_from.is_empty()).then(|| flags.advertise_from.into_iter().collect()),
+            node.advertise_from,
+        )
+        .or(Default::default());
     for (region, address) in &advertise_from.value {
         if !address.can_be_dialled() {
             let message = format!(
@@ -302,8 +344,8 @@ pub fn settle(
         }
     }
 
-    let listen = Setting::new("listen", flags.listen, node.listen).or(Address::default());
-    let advertise = Setting::new("advertise", flags.advertise, node.advertise);
+    let listen = set.pick("listen", flags.listen, node.listen).or(Address::default());
+    let advertise = set.pick("advertise", flags.advertise, node.advertise);
     match &advertise.value {
         Some(address) if !address.can_be_dialled() => {
             let message = format!("is {address}, which cannot be dialled: name a host and a port");
@@ -319,77 +361,72 @@ pub fn settle(
         _ => {}
     }
 
-    let certs = Setting::new("certs", flags.certs, security.certs);
+    let certs = set.pick("certs", flags.certs, security.certs);
     let allow_plaintext =
-        Setting::new("allow_plaintext", flags.allow_plaintext, security.allow_plaintext).or(false);
+        set.pick("allow_plaintext", flags.allow_plaintext, security.allow_plaintext).or(false);
     if allow_plaintext.value && certs.value.is_none() {
         let message = "has no effect without certs: without them no connection is encrypted";
         return Err(allow_plaintext.error(file, message.to_string()));
     }
-    let permissions_max_age = Setting::new(
-        "permissions_max_age",
-        flags.permissions_max_age,
-        security.permissions_max_age,
-    )
-    .or(Millis::new(24 * 3_600_000));
+    let permissions_max_age = set
+        .pick("permissions_max_age", flags.permissions_max_age, security.permissions_max_age)
+        .or(Millis::new(24 * 3_600_000));
     if permissions_max_age.value < Millis::new(5000) {
         let message = "must be at least 5s: an election of the meta range must fit into it";
         return Err(permissions_max_age.error(file, message.to_string()));
     }
-    let node_cert_name =
-        Setting::new("node_cert_name", flags.node_cert_name, security.node_cert_name)
-            .or(latitude_tls::Options::NODE_NAME.to_string());
+    let node_cert_name = set
+        .pick("node_cert_name", flags.node_cert_name, security.node_cert_name)
+        .or(latitude_tls::Options::NODE_NAME.to_string());
     if node_cert_name.value.is_empty() {
         let message = "is empty: every certificate without a name would be a node's";
         return Err(node_cert_name.error(file, message.to_string()));
     }
 
-    let memory = Setting::new("memory", flags.memory, limits.memory).or(memory::default());
+    let memory = set.pick("memory", flags.memory, limits.memory).or(memory::default());
     within(&memory, file, memory::MIN, ByteCount(1 << 46))?;
     let shares = Shares::of(memory.value);
     let cache_size =
-        Setting::new("cache_size", flags.cache_size, limits.cache_size).or(shares.block_cache);
+        set.pick("cache_size", flags.cache_size, limits.cache_size).or(shares.block_cache);
     within(&cache_size, file, ByteCount::mib(8), ByteCount(1 << 40))?;
-    let free_space_floor =
-        Setting::new("free_space_floor", flags.free_space_floor, limits.free_space_floor)
-            .or(ByteCount::mib(512));
-    let max_requests_in_flight = Setting::new(
-        "max_requests_in_flight",
-        flags.max_requests_in_flight,
-        limits.max_requests_in_flight,
-    )
-    .or(4096);
+    let free_space_floor = set
+        .pick("free_space_floor", flags.free_space_floor, limits.free_space_floor)
+        .or(ByteCount::mib(512));
+    let max_requests_in_flight = set
+        .pick("max_requests_in_flight", flags.max_requests_in_flight, limits.max_requests_in_flight)
+        .or(4096);
     within(&max_requests_in_flight, file, 1, 1_000_000)?;
-    let unfolded_bytes =
-        Setting::new("unfolded_bytes", flags.unfolded_bytes, limits.unfolded_bytes)
-            .or(ByteCount(shares.unfolded.0 / 2).min(ByteCount::mib(64)));
+    let unfolded_bytes = set
+        .pick("unfolded_bytes", flags.unfolded_bytes, limits.unfolded_bytes)
+        .or(ByteCount(shares.unfolded.0 / 2).min(ByteCount::mib(64)));
     within(&unfolded_bytes, file, ByteCount::mib(1), ByteCount(1 << 40))?;
-    let snapshot_log_bytes =
-        Setting::new("snapshot_log_bytes", flags.snapshot_log_bytes, limits.snapshot_log_bytes)
-            .or(ByteCount::mib(64));
+    let snapshot_log_bytes = set
+        .pick("snapshot_log_bytes", flags.snapshot_log_bytes, limits.snapshot_log_bytes)
+        .or(ByteCount::mib(64));
     within(&snapshot_log_bytes, file, ByteCount::mib(1), ByteCount(1 << 40))?;
-    let snapshot_bytes_per_second = Setting::new(
-        "snapshot_bytes_per_second",
-        flags.snapshot_bytes_per_second,
-        limits.snapshot_bytes_per_second,
-    )
-    .or(ByteCount::mib(32));
+    let snapshot_bytes_per_second = set
+        .pick(
+            "snapshot_bytes_per_second",
+            flags.snapshot_bytes_per_second,
+            limits.snapshot_bytes_per_second,
+        )
+        .or(ByteCount::mib(32));
     within(&snapshot_bytes_per_second, file, ByteCount(64 << 10), ByteCount(1 << 40))?;
-    let max_clock_offset =
-        Setting::new("max_clock_offset", flags.max_clock_offset, limits.max_clock_offset)
-            .or(Millis::new(500));
+    let max_clock_offset = set
+        .pick("max_clock_offset", flags.max_clock_offset, limits.max_clock_offset)
+        .or(Millis::new(500));
     within(&max_clock_offset, file, Millis::new(1), Millis::new(60_000))?;
 
     let split_size =
-        Setting::new("split_size", flags.split_size, node.split_size).or(ByteCount::mib(512));
+        set.pick("split_size", flags.split_size, node.split_size).or(ByteCount::mib(512));
     within(&split_size, file, ByteCount::mib(1), ByteCount(1 << 40))?;
-    let hot_rate = Setting::new("hot_rate", flags.hot_rate, node.hot_rate).or(2500);
+    let hot_rate = set.pick("hot_rate", flags.hot_rate, node.hot_rate).or(2500);
     within(&hot_rate, file, 10, 1_000_000_000)?;
     let load_window =
-        Setting::new("load_window", flags.load_window, node.load_window).or(Millis::new(60_000));
+        set.pick("load_window", flags.load_window, node.load_window).or(Millis::new(60_000));
     within(&load_window, file, Millis::new(1000), Millis::new(600_000))?;
 
-    let read_mode = Setting::new("read_mode", flags.read_mode, raft.read_mode.take());
+    let read_mode = set.pick("read_mode", flags.read_mode, raft.read_mode.take());
     let times = settle_times(
         [
             flags.round_trip_max,
@@ -400,17 +437,24 @@ pub fn settle(
         raft,
         !join.value.is_empty(),
         file,
+        &mut set,
     )?;
 
+    let region = set.pick("region", flags.region, node.region).value;
+    set.0.extend(flags.first_region.is_some().then_some("region"));
+    let store =
+        set.pick("store", flags.store, node.store).directory(file, "LATITUDE", &mut warnings)?;
+
     Ok(StartOptions {
-        region: Setting::new("region", flags.region, node.region).or(place_name("local")).value,
-        zone: Setting::new("zone", flags.zone, node.zone).or(place_name("a")).value,
-        store: Setting::new("store", flags.store, node.store).or("latitude-data".into()).value,
+        keeps_region: region.is_none(),
+        region: region.or(flags.first_region).unwrap_or_else(|| place_name("local")),
+        zone: set.pick("zone", flags.zone, node.zone).or(place_name("a")).value,
+        store: store.unwrap_or_else(|| "latitude-data".into()),
         listen: listen.value,
         advertise: advertise.value,
         advertise_from: advertise_from.value,
         join: join.value,
-        certs: certs.value,
+        certs: certs.directory(file, "ca.crt", &mut warnings)?,
         allow_plaintext: allow_plaintext.value,
         permissions_max_age: permissions_max_age.value,
         node_cert_name: node_cert_name.value,
@@ -427,18 +471,21 @@ pub fn settle(
         election_timeout_min: times.election_timeout_min,
         election_timeout_max: times.election_timeout_max,
         read_mode: read_mode.or(ReadMode::ReadIndex).value,
-        rebalance: Setting::new("rebalance", flags.rebalance, node.rebalance).or(true).value,
-        replace_after: Setting::new("replace_after", flags.replace_after, node.replace_after)
+        rebalance: set.pick("rebalance", flags.rebalance, node.rebalance).or(true).value,
+        replace_after: set
+            .pick("replace_after", flags.replace_after, node.replace_after)
             .or(Millis::new(15 * 60 * 1000))
             .value,
-        auto_split: Setting::new("auto_split", flags.auto_split, node.auto_split).or(true).value,
+        auto_split: set.pick("auto_split", flags.auto_split, node.auto_split).or(true).value,
         split_size: split_size.value,
         hot_rate: hot_rate.value,
         load_window: load_window.value,
-        log_format: Setting::new("format", flags.log_format, log.format).or(LogFormat::Text).value,
-        log_level: Setting::new("level", flags.log_level, log.level).or(LogFilter::default()).value,
+        log_format: set.pick("format", flags.log_format, log.format).or(LogFormat::Text).value,
+        log_level: set.pick("level", flags.log_level, log.level).or(LogFilter::default()).value,
         adversary: flags.adversary,
         clock_skew_ms: flags.clock_skew_ms.unwrap_or(0),
+        explicit: set.0,
+        warnings,
     })
 }
 
@@ -455,14 +502,16 @@ fn settle_times(
     raft: Raft,
     joins: bool,
     file: Option<&ConfigFile>,
+    set: &mut Explicit,
 ) -> Result<Times, ConfigError> {
     // A node that joins others may be far from them; one alone has no other node.
     let round_trip_default = Millis::new(if joins { 300 } else { 10 });
     let round_trip =
-        Setting::new("round_trip_max", flags[0], raft.round_trip_max).or(round_trip_default);
+        set.pick("round_trip_max", flags[0], raft.round_trip_max).or(round_trip_default);
     within(&round_trip, file, Millis::new(1), Millis::new(10_000))?;
     let heartbeat_least = round_trip.value.times(2);
-    let heartbeat = Setting::new("heartbeat_interval", flags[1], raft.heartbeat_interval)
+    let heartbeat = set
+        .pick("heartbeat_interval", flags[1], raft.heartbeat_interval)
         .or(heartbeat_least.max(Millis::new(150)));
     if heartbeat.value < heartbeat_least {
         let filled_in = if round_trip.is_set() { "" } else { " unless set" };
@@ -474,8 +523,8 @@ fn settle_times(
     }
 
     let election_least = heartbeat.value.times(4);
-    let election_min = Setting::new("election_timeout_min", flags[2], raft.election_timeout_min)
-        .or(election_least);
+    let election_min =
+        set.pick("election_timeout_min", flags[2], raft.election_timeout_min).or(election_least);
     if election_min.value < election_least {
         let message = format!(
             "is {}, less than four times heartbeat_interval ({}): make it at least {election_least}",
@@ -484,7 +533,8 @@ fn settle_times(
         return Err(election_min.error(file, message));
     }
 
-    let election_max = Setting::new("election_timeout_max", flags[3], raft.election_timeout_max)
+    let election_max = set
+        .pick("election_timeout_max", flags[3], raft.election_timeout_max)
         .or(Millis::new(election_min.value.ms() * 7 / 4));
     if election_max.value <= election_min.value {
         let message = format!(
@@ -529,62 +579,8 @@ fn place_name(name: &str) -> PlaceName {
     name.parse().expect("the defaults are names")
 }
 
-/// The options as a configuration file that gives the same options.
-pub fn to_toml(options: &StartOptions) -> String {
-    fn entry<T>(value: T) -> Entry<T> {
-        Some(Spanned::new(0..0, value))
-    }
-    let sections = Sections {
-        node: Node {
-            region: entry(options.region.clone()),
-            zone: entry(options.zone.clone()),
-            store: entry(options.store.clone()),
-            listen: entry(options.listen.clone()),
-            advertise: options.advertise.clone().and_then(entry),
-            // Left out if empty: an empty table would look like something to be filled in.
-            join: Some(options.join.clone()).filter(|join| !join.is_empty()).and_then(entry),
-            advertise_from: Some(options.advertise_from.clone())
-                .filter(|advertise_from| !advertise_from.is_empty())
-                .and_then(entry),
-            rebalance: entry(options.rebalance),
-            replace_after: entry(options.replace_after),
-            auto_split: entry(options.auto_split),
-            split_size: entry(options.split_size),
-            hot_rate: entry(options.hot_rate),
-            load_window: entry(options.load_window),
-        },
-        security: Security {
-            certs: options.certs.clone().and_then(entry),
-            allow_plaintext: entry(options.allow_plaintext),
-            permissions_max_age: entry(options.permissions_max_age),
-            node_cert_name: entry(options.node_cert_name.clone()),
-        },
-        limits: Limits {
-            memory: entry(options.memory),
-            cache_size: entry(options.cache_size),
-            free_space_floor: entry(options.free_space_floor),
-            max_requests_in_flight: entry(options.max_requests_in_flight),
-            unfolded_bytes: entry(options.unfolded_bytes),
-            snapshot_log_bytes: entry(options.snapshot_log_bytes),
-            snapshot_bytes_per_second: entry(options.snapshot_bytes_per_second),
-            max_clock_offset: entry(options.max_clock_offset),
-        },
-        raft: Raft {
-            round_trip_max: entry(options.round_trip_max),
-            heartbeat_interval: entry(options.heartbeat_interval),
-            election_timeout_min: entry(options.election_timeout_min),
-            election_timeout_max: entry(options.election_timeout_max),
-            read_mode: entry(options.read_mode),
-        },
-        log: Log { format: entry(options.log_format), level: entry(options.log_level.clone()) },
-    };
-    toml::to_string(&sections).expect("every setting has a TOML form")
-}
-
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     fn file(text: &str) -> ConfigFile {
@@ -738,6 +734,30 @@ mod tests {
         assert_eq!(parts("limits.memory = '512MiB'"), "128MiB 32MiB");
         assert_eq!(parts("limits.memory = '8GiB'"), "2GiB 64MiB");
         assert_eq!(parts("limits = { memory = '512MiB', cache_size = '8MiB' }"), "8MiB 32MiB");
-        assert!(refused("limits.memory = '1MiB'").contains("memory is 1MiB: it must be from 128MiB"));
+        assert!(
+            refused("limits.memory = '1MiB'").contains("memory is 1MiB: it must be from 128MiB")
+        );
+    }
+
+    #[test]
+    fn printed_defaults_are_comments_and_follow_a_later_join() {
+        let printed = to_toml(&settled(StartFlags::default(), "node.region = 'eu'").unwrap());
+        let is_setting = |line: &&str| !line.is_empty() && !line.starts_with(['#', '[']);
+        assert_eq!(printed.lines().filter(is_setting).collect::<Vec<_>>(), ["region = \"eu\""]);
+        assert!(printed.contains("\n# round_trip_max = \"10ms\"\n"), "{printed}");
+        let edited = printed.replace("# join = []", "join = ['a:1']");
+        assert_eq!(
+            settled(StartFlags::default(), &edited).unwrap().round_trip_max,
+            Millis::new(300)
+        );
+    }
+
+    #[test]
+    fn the_region_variable_ranks_below_the_file_and_the_store() {
+        let flags = StartFlags { first_region: Some(place_name("us")), ..Default::default() };
+        let options = settled(flags.clone(), "").unwrap();
+        assert_eq!((options.region.as_str(), options.keeps_region), ("us", true));
+        let options = settled(flags, "node.region = 'eu'").unwrap();
+        assert_eq!((options.region.as_str(), options.keeps_region), ("eu", false));
     }
 }

@@ -1,7 +1,7 @@
 //! A node of the cluster, in this process: what it is told, and its life from the first log line to
 //! the last.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -40,6 +40,8 @@ use crate::units::{ByteCount, Millis};
 pub struct StartOptions {
     /// The region the node is in.
     pub region: PlaceName,
+    /// Whether a node that is already in a cluster keeps its region instead.
+    pub keeps_region: bool,
     /// The zone in the region: what fails together.
     pub zone: PlaceName,
     /// The directory of the store; created if it does not exist.
@@ -108,6 +110,10 @@ pub struct StartOptions {
     pub adversary: bool,
     /// For tests: added to the physical clock, in milliseconds.
     pub clock_skew_ms: i64,
+    /// The settings that are not defaults, by their names in the configuration file.
+    pub explicit: BTreeSet<&'static str>,
+    /// Warnings about the settings, for the log.
+    pub warnings: Vec<String>,
 }
 
 /// How a leader proves a strict read.
@@ -132,6 +138,9 @@ impl From<ReadMode> for latitude_node::ReadMode {
 /// Runs the node until it is told to stop, by SIGTERM, by SIGINT, or by a fault it cannot go on with.
 pub fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.log_format, &options.log_level)?;
+    for warning in &options.warnings {
+        tracing::warn!("{warning}");
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut engine = None;
     let result = runtime.block_on(serve(options, &mut engine));
@@ -173,11 +182,11 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
     let mut signals = Signals::listen()?;
     let (config, ports) = open(&options)?;
     *engine = Some(Arc::clone(&ports.engine));
-    let alone = config.join.is_empty();
+    let (alone, region) = (config.join.is_empty(), config.region.clone());
     let node = Node::start(config, ports).await?;
     tracing::info!(
         address = node.listens_on(),
-        region = options.region.as_str(),
+        region,
         store = %options.store.display(),
         memory = %options.memory,
         "listening{}",
@@ -265,7 +274,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
     };
     let config = NodeConfig {
         store,
-        region: options.region.as_str().to_string(),
+        region: region(options, &*engine, store),
         zone: options.zone.as_str().to_string(),
         listen: options.listen.to_string(),
         advertise: advertised,
@@ -309,6 +318,22 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
         seed: rand::make_rng::<StdRng>().random(),
     };
     Ok((config, ports))
+}
+
+/// The node's region. Only `--region` and the configuration file move a node that is already in a cluster.
+fn region(options: &StartOptions, engine: &dyn Engine, store: StoreId) -> String {
+    let wanted = options.region.as_str();
+    match NodeConfig::stored_region(engine, store) {
+        Some(stored) if options.keeps_region && stored != wanted => {
+            if options.explicit.contains("region") {
+                tracing::warn!(
+                    "LATITUDE_REGION is {wanted}, but this node stays in region {stored}: use --region to move it"
+                );
+            }
+            stored
+        }
+        _ => wanted.to_string(),
+    }
 }
 
 /// The network, encrypted if there are certificates.

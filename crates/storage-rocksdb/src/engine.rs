@@ -8,7 +8,8 @@ use std::thread::Builder;
 use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{
-    Batch, Column, Damage, Done, Engine, Error, Kind, OnFailure, Result, Rows, Scan, SetName, Staging, Usage, View,
+    Batch, Column, Damage, Done, Engine, Error, Kind, OnFailure, Result, Rows, Scan, SetName,
+    Staging, Usage, View,
 };
 use latitude_types::StoreId;
 use rocksdb::{ColumnFamily, properties};
@@ -128,7 +129,8 @@ impl RocksEngine {
 
     /// The sum of a property of RocksDB over all columns.
     fn sum(&self, property: &properties::PropName) -> u64 {
-        let of = |column| self.store.db.property_int_value_cf(self.column(column), property).ok()?;
+        let of =
+            |column| self.store.db.property_int_value_cf(self.column(column), property).ok()?;
         Column::ALL.into_iter().filter_map(of).sum()
     }
 }
@@ -239,7 +241,8 @@ impl Engine for RocksEngine {
 
     /// The data in memory, and one compaction.
     fn room_needed(&self) -> u64 {
-        let compacted = self.sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);
+        let compacted =
+            self.sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);
         self.sum(properties::SIZE_ALL_MEM_TABLES) + compacted
     }
 

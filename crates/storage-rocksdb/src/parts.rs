@@ -22,8 +22,9 @@ use crate::options::is_transient;
 /// Checks that no file of the store is missing. Returns the marker's value, or `None` if the marker is damaged.
 pub(crate) fn check(directory: &Directory, options: &Options) -> Result<Option<u64>> {
     require(&directory.path().join(Marker::NAME))?;
-    let (_, synced) = Marker::open(directory.path())
-        .map_err(|error| io_error(&directory.path().join(Marker::NAME), "cannot be read", &error))?;
+    let (_, synced) = Marker::open(directory.path()).map_err(|error| {
+        io_error(&directory.path().join(Marker::NAME), "cannot be read", &error)
+    })?;
     let (database, journal) = (directory.database(), directory.journal());
     let segments = if journal.exists() { Segment::list(&journal)? } else { Segments::default() };
     let has_records =

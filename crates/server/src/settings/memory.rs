@@ -29,7 +29,9 @@ pub(crate) struct Shares {
 
 impl Shares {
     pub(crate) fn of(memory: ByteCount) -> Self {
-        let part = |divisor: u64, mib_max| ByteCount::mib((memory.0 >> 20) / divisor).min(ByteCount::mib(mib_max));
+        let part = |divisor: u64, mib_max| {
+            ByteCount::mib((memory.0 >> 20) / divisor).min(ByteCount::mib(mib_max))
+        };
         Self {
             block_cache: part(4, 1 << 20),
             write_buffer: part(64, 32),
@@ -76,7 +78,11 @@ fn cgroup_limit(root: &Path) -> Option<u64> {
         };
         // A container may see its own group at the root of the mount, which is the last ancestor.
         let limit = |group: &Path| {
-            fs::read_to_string(root.join(mount).join(group).join(file)).ok()?.trim().parse::<u64>().ok()
+            fs::read_to_string(root.join(mount).join(group).join(file))
+                .ok()?
+                .trim()
+                .parse::<u64>()
+                .ok()
         };
         Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
     });
@@ -108,7 +114,10 @@ mod tests {
         assert_eq!(default_with("0::/", &[("memory.max", "max")]), "4GiB");
         assert_eq!(default_with("0::/", &[("memory.max", GIB)]), "768MiB");
         assert_eq!(default_with("0::/", &[("memory.max", "1000")]), "128MiB");
-        assert_eq!(default_with("0::/a/b", &[("a/b/memory.max", "max"), ("a/memory.max", GIB)]), "768MiB");
+        assert_eq!(
+            default_with("0::/a/b", &[("a/b/memory.max", "max"), ("a/memory.max", GIB)]),
+            "768MiB"
+        );
         let (v1, file) = ("5:cpu:/\n4:memory:/docker/1\n0::/", "memory/memory.limit_in_bytes");
         assert_eq!(default_with(v1, &[(file, GIB)]), "768MiB");
         assert_eq!(default_with(v1, &[(file, "9223372036854771712")]), "4GiB");

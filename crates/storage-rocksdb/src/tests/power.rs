@@ -78,7 +78,8 @@ fn first_loss(bug: Option<Bug>) -> Option<String> {
         segments(left.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
         for file in &disk.files {
             let content = disk.contents.get(file).cloned().unwrap_or_default();
-            fs::write(left.path().join("journal").join(file.file_name().unwrap()), content).unwrap();
+            fs::write(left.path().join("journal").join(file.file_name().unwrap()), content)
+                .unwrap();
         }
         match try_open(left.path()).map(|found| keys(&found).len()) {
             Ok(found) if found == written => {}
