@@ -86,6 +86,25 @@ impl Registry {
 }
 
 impl Group {
+    /// Whether this replica leads, and no quorum has acknowledged its messages for a whole lease. A quiet time and a
+    /// transfer do not count, because the leader sends no heartbeats then.
+    pub fn leads_without_quorum(&self) -> bool {
+        let Some((token, elected)) = *self.leads_since() else { return false };
+        let lease = self.settings().election_timeout_max;
+        let configuration = Arc::clone(&self.configuration.borrow());
+        let voters = &configuration.voters;
+        if voters.is_empty() || self.network.acks.are_fresh(token, voters, lease) {
+            return false;
+        }
+        let state = self.activity.state();
+        let was_quiet = state.is_quiet || is_within(state.woke, lease);
+        drop(state);
+        !was_quiet
+            && elected.elapsed() >= lease
+            && self.handed_over_to(token).is_none()
+            && self.leadership().token == Some(token)
+    }
+
     fn drive_leader(&self) {
         let Some((token, elected)) = *self.leads_since() else { return };
         let mut state = self.activity.state();

@@ -13,6 +13,7 @@ mod durable;
 mod fold;
 mod fresh;
 mod local;
+pub(crate) mod quorum;
 mod read;
 mod sequential;
 mod write;
@@ -28,7 +29,6 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Outcome, Reason};
 use tokio::time::Instant;
 
-use crate::liveness::is_live;
 use crate::proposer::not_leader;
 use crate::range_handle::RangeHandle;
 use crate::request::Request;
@@ -138,6 +138,11 @@ impl Serving<'_> {
         receipt
     }
 
+    /// The `NO_QUORUM` error, if the range is known to have no quorum.
+    fn missing_quorum(&self) -> Option<Error> {
+        quorum::missing(self.shared, self.handle)
+    }
+
     fn is_full(&self) -> bool {
         self.request.receipt == v1::ReceiptDetail::Full
     }
@@ -170,20 +175,16 @@ pub(crate) fn give_up_at(shared: &Shared, deadline: Instant, started: Instant) -
     deadline - round_trip.min(whole / 4)
 }
 
-/// Names the missing quorum in the error of a replica that knows no leader, or only one that is silent, when
-/// too few of the range's nodes are heard from: in a minority no other answer will come.
+/// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve
+/// the request.
 fn explained(shared: &Shared, handle: &RangeHandle, error: Error) -> Error {
-    let leader_is_heard = error.leader.as_ref().is_some_and(|hint| is_live(shared, hint.node));
-    if leader_is_heard || !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
+    if !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
         return error;
     }
-    let voters = handle.group.voters();
-    let silent: Vec<_> =
-        voters.iter().map(|replica| replica.node).filter(|node| !is_live(shared, *node)).collect();
-    if voters.len() - silent.len() > voters.len() / 2 {
-        return error;
+    match quorum::missing(shared, handle) {
+        Some(missing) => Error { outcome: error.outcome, ..missing },
+        None => error,
     }
-    Error { outcome: error.outcome, ..handle.no_quorum(silent) }
 }
 
 /// A fault of the store, or of ours; or the replica has left this node while it was asked.

@@ -21,7 +21,7 @@ use crate::shared::Shared;
 use crate::{awake, liveness};
 
 /// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
-const SILENT_AFTER: Duration = Duration::from_millis(800);
+pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
 /// If this task runs so much later than it should, the whole machine may have stood still: then silence proves nothing.
 const LATE: Duration = Duration::from_millis(150);
 /// The next voter in line waits for so long, and two round trips.

@@ -6,8 +6,8 @@
 //!        └───────────── a hint ──────────────────┘
 //! ```
 //!
-//! It ends with an answer, with an error that no other node can mend, or shortly before the deadline, so that the
-//! client hears why.
+//! It ends with an answer, with an error that no other node can mend, after one round if the range is known to have no
+//! quorum, or shortly before the deadline, so that the client receives the reason.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::liveness::{self, is_live, is_mute};
 use crate::range_handle::{RangeHandle, no_quorum};
 use crate::request::Request;
-use crate::serve::give_up_at;
+use crate::serve::{give_up_at, quorum};
 use crate::shared::Shared;
 
 /// Pause before all are asked again: doubles up to the last.
@@ -68,6 +68,8 @@ pub(super) struct Search<'a> {
     unknown: bool,
     /// What a node said last, or why none did.
     told: Option<Error>,
+    /// A node's `NO_QUORUM` error.
+    no_quorum: Option<Error>,
 }
 
 impl<'a> Search<'a> {
@@ -85,6 +87,7 @@ impl<'a> Search<'a> {
             silent: 0,
             unknown: false,
             told: None,
+            no_quorum: None,
         }
     }
 
@@ -137,6 +140,9 @@ impl<'a> Search<'a> {
             // The leader's own word: no other node can do more.
             self.named = self.at;
             self.rests = true;
+        }
+        if error.reason == Reason::NoQuorum {
+            self.no_quorum = Some(error.clone());
         }
         if error.reason == Reason::Unreachable {
             self.silent += u32::from(error.may_have_applied());
@@ -196,6 +202,9 @@ impl<'a> Search<'a> {
 
     /// All that are heard were asked.
     fn pause(&mut self, record: &RangeRecord) -> Next {
+        if let Some(error) = self.refusal_without_quorum(record) {
+            return Next::GiveUp(self.sealed(error));
+        }
         let gives_way = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_GIVING_WAY;
         // In a minority no other answer will come. Of whom a node that has just started has not heard yet, it will
         // soon.
@@ -212,6 +221,19 @@ impl<'a> Search<'a> {
         self.pauses += 1;
         self.asked.clear();
         Next::Pause(pause)
+    }
+
+    /// The error of a request for which another round is useless, because the range has no quorum.
+    fn refusal_without_quorum(&self, record: &RangeRecord) -> Option<Error> {
+        let falls_back = self.request.may_fall_back();
+        let missing = quorum::missing_by_record(self.shared, record);
+        if self.wants_leader() {
+            // The report of one node is enough for a fallback, but not for an error: an election may be due.
+            return missing.or_else(|| self.no_quorum.clone().filter(|_| falls_back));
+        }
+        // At the local levels the missing writes may still arrive from another replica.
+        let gives_up = falls_back || self.request.plan.route == Route::ClosedTime;
+        (missing.is_some() && gives_up).then(|| self.late(record))
     }
 
     /// The error of a command that no node has served in time.

@@ -19,7 +19,7 @@ use latitude_types::{Dependencies, Error, NodeId, OriginTimestamps, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use super::read::{Proven, Standing};
-use super::{Answer, Serving, internal};
+use super::{Answer, Serving, internal, quorum};
 use crate::local::{behind_told, demand_of, has_logs, unmet_logs};
 use crate::range_handle::RangeHandle;
 use crate::request::Operation;
@@ -162,6 +162,10 @@ impl Serving<'_> {
                     self.shared.show_what_may_be();
                 }
                 Unmet::Logs(ranges) => {
+                    let has_no_quorum = |handle: &RangeHandle| quorum::missing(self.shared, handle).is_some();
+                    if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
+                        return Err(self.causes_missing(&lack));
+                    }
                     let closed =
                         futures::future::join_all(ranges.iter().map(|handle| async move {
                             let closed = handle.closing.demand().await?;

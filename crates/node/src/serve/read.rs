@@ -9,9 +9,8 @@ use latitude_rpc::pb::v1;
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, OriginTimestamps, RangeId, Reason, Timestamp,
 };
-use tokio::time::timeout_at;
 
-use super::{Answer, Serving, internal};
+use super::{Answer, Serving, internal, quorum};
 use crate::request::{Operation, Scan};
 use crate::typed;
 
@@ -58,9 +57,12 @@ impl Serving<'_> {
     pub(super) async fn strict_read(&self) -> Result<Answer, Error> {
         let stands = self.request.session.as_ref().map_or(CommitTimestamp::ZERO, Token::stood);
         let barrier = self.handle.strict_read_barrier(stands);
-        let proof = match timeout_at(self.give_up_at(), barrier).await {
-            Ok(proof) => proof?,
-            Err(_) => return Err(self.late()),
+        let proof = tokio::select! {
+            biased;
+            proof = barrier => proof?,
+            missing = quorum::lost(self.shared, self.handle, self.give_up_at()) => {
+                return Err(missing.unwrap_or_else(|| self.late()));
+            }
         };
         // What is applied while own local writes are folded does no harm: the quorum's word stays true.
         if let Some(own) = self.request.session.as_ref().map(Token::own) {

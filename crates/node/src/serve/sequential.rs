@@ -58,7 +58,15 @@ impl Serving<'_> {
                 // The leader knows all there is once it has applied what it has given; and a quorum's word
                 // that it still leads makes the answer as fresh as any.
                 Mark::LeaderReadsStrictly.hit();
-                return self.strict_read().await;
+                let read = self.strict_read().await;
+                let lost_quorum = read.as_ref().is_err_and(|error| error.reason == Reason::NoQuorum);
+                if lost_quorum && self.may_do_without(&lack, give_up) {
+                    continue;
+                }
+                return read;
+            }
+            if let Some(missing) = self.missing_quorum() {
+                return Err(self.behind(lack, Some(missing)));
             }
             if let Some(took) = took
                 && lack.reason == Reason::StalenessUnproved
@@ -82,11 +90,13 @@ impl Serving<'_> {
     }
 
     /// Whether nothing is lacking but local writes that the client, which has no session, has not asked for, and the
-    /// leader that would fold them is silent or has had its time. Then the answer is old, as a sequential one may be.
+    /// leader that would fold them is silent, has no quorum or has had its time. Then the answer is old, as a
+    /// sequential one may be.
     fn may_do_without(&self, lack: &Lack, give_up: Instant) -> bool {
         let is_led = || {
             let leader = self.handle.group.leadership().leader;
             leader.is_some_and(|leader| is_live(self.shared, leader.node))
+                && self.missing_quorum().is_none()
         };
         self.request.session_is_ours
             && lack.reason == Reason::NotFolded

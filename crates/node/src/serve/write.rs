@@ -84,6 +84,10 @@ impl Serving<'_> {
             past,
             extensions: Vec::new(),
         };
+        // Once the write is with the proposer, its outcome is unknown until a quorum returns.
+        if let Some(error) = self.missing_quorum() {
+            return Err(error);
+        }
         self.have_fold_proposed(&need).await?;
         if request.ack_replicas > 1 {
             // The quorum may have fewer replicas.
