@@ -77,12 +77,13 @@ impl Fresh {
         }
     }
 
-    fn answered(&mut self, origin: NodeId, number: u64, up_to: Timestamp) {
-        let Some(sent) = self.sent.get_mut(&origin) else { return };
+    /// Returns whether the reply answers a nudge that was still unanswered.
+    fn answered(&mut self, origin: NodeId, number: u64, up_to: Timestamp) -> bool {
+        let Some(sent) = self.sent.get_mut(&origin) else { return false };
         let later = sent.split_off(&number.saturating_add(1));
-        if let Some((_, as_of)) = std::mem::replace(sent, later).pop_last() {
-            self.answers.insert(origin, Answered { as_of, up_to });
-        }
+        let Some((_, as_of)) = std::mem::replace(sent, later).pop_last() else { return false };
+        self.answers.insert(origin, Answered { as_of, up_to });
+        true
     }
 }
 
@@ -104,7 +105,11 @@ impl Local {
 
     /// A stretch that was taken in without a gap answers every nudge up to this number.
     pub(super) fn answered(&self, origin: NodeId, number: u64, up_to: Timestamp) {
-        self.state().fresh.answered(origin, number, up_to);
+        let is_news = self.state().fresh.answered(origin, number, up_to);
+        if is_news {
+            // A read that the stretch itself woke may have checked before this call.
+            self.tell();
+        }
     }
 
     /// As of when a read of the range misses nothing that another origin of it has acknowledged: of what is shown
@@ -125,6 +130,12 @@ impl Local {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use latitude_storage::Engine;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+
+    use super::super::testing::local;
     use super::*;
 
     const ORIGIN: NodeId = NodeId(2);
@@ -154,6 +165,18 @@ mod tests {
         fresh.begin(ORIGIN, at(300));
         fresh.answered(ORIGIN, u64::MAX, Timestamp(95));
         assert_eq!(fresh.answers[&ORIGIN].as_of, at(300));
+    }
+
+    #[tokio::test]
+    async fn the_reply_to_a_nudge_wakes_waiting_reads() {
+        let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
+        let local = local(&engine);
+        let number = local.begin_nudge(ORIGIN);
+        let changes = local.changes();
+        local.answered(ORIGIN, number - 1, Timestamp(60));
+        assert!(!changes.has_changed().unwrap(), "it answers no nudge");
+        local.answered(ORIGIN, number, Timestamp(70));
+        assert!(changes.has_changed().unwrap());
     }
 
     #[test]

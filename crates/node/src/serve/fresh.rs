@@ -16,6 +16,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Serving;
 
+/// Requests for the leader's and the origins' positions are sent again after this time and three round trips.
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
 /// What is known of an answer's age, before it is read.
 struct Age {
     /// `None`: nothing.
@@ -52,14 +55,23 @@ impl Serving<'_> {
             return Ok(age.whole());
         }
         let give_up = self.soon();
-        let asked = Instant::now();
-        // An error of either shows in what is known after.
-        let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
-        drop(timeout_at(give_up, refreshed).await);
-        let age = self.age(shown);
-        match age.whole() {
-            Some(known) if known <= most => Ok(Some(known)),
-            _ => Err(self.too_old(&age, most)),
+        loop {
+            if self.missing_quorum().is_some() {
+                return Err(self.too_old(&self.age(shown), most));
+            }
+            let asked = Instant::now();
+            let again = asked + ASK_AGAIN + 3 * self.shared.peers().round_trip_max();
+            // An error of either shows in what is known after.
+            let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
+            let is_answered = timeout_at(again.min(give_up), refreshed).await.is_ok();
+            let age = self.age(shown);
+            if let Some(known) = age.whole().filter(|known| *known <= most) {
+                return Ok(Some(known));
+            }
+            // If the replies came and are too old, the next ones would be as well.
+            if is_answered || again >= give_up {
+                return Err(self.too_old(&age, most));
+            }
         }
     }
 
