@@ -17,7 +17,7 @@ use openraft::errors::{
     ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
 use openraft::impls::ProgressResponder;
-use openraft::raft::VoteResponse;
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{Instant, LinearizerOption, Raft, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant as TokioInstant;
@@ -214,6 +214,8 @@ pub struct Group {
     leads_since: Arc<Mutex<Option<(LeaderToken, TokioInstant)>>>,
     /// The leadership that was last transferred, and the target.
     pub(crate) handed_over: Arc<Mutex<Option<(LeaderToken, ReplicaId)>>>,
+    /// The last transfer that another leader has announced to this replica, and its target.
+    pub(crate) announced: watch::Sender<Option<(LeaderToken, ReplicaId)>>,
 }
 
 impl Birth {
@@ -314,6 +316,7 @@ impl Group {
             activity: Arc::new(Activity::new()),
             leads_since: Arc::default(),
             handed_over: Arc::default(),
+            announced: watch::Sender::new(None),
         })
     }
 
@@ -635,12 +638,13 @@ impl Group {
         }
     }
 
-    /// Answers another replica's message.
+    /// Answers the message of a replica on the node `sender`.
     ///
     /// The message takes its place in Raft's queue when the future is first polled, so the order of first
     /// polls is the order of messages.
     pub(crate) fn handle(
         self: &Arc<Self>,
+        sender: NodeId,
         body: &[u8],
     ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
         let mut request = wire::decode::<Request>(body)?;
@@ -680,12 +684,17 @@ impl Group {
                     }
                 }
                 Request::Vote(body) => {
-                    Response::from(&raft.vote(body.into()).await.map_err(stopped)?)
+                    let mut request: VoteRequest<TypeConfig> = body.into();
+                    // Boxed, or every message would carry the room for it.
+                    request.leadership_transfer = request.leadership_transfer
+                        && Box::pin(group.may_bypass_lease(request.vote.leader_id.node_id)).await;
+                    Response::from(&raft.vote(request).await.map_err(stopped)?)
                 }
                 Request::PreVote(body) => {
                     Response::from(&raft.pre_vote(body.into()).await.map_err(stopped)?)
                 }
                 Request::TransferLeader { from, to, last } => {
+                    group.admit_transfer(sender, from.leadership(), to)?;
                     let result =
                         raft.handle_transfer_leader(wire::transfer_request(from, to, last)).await;
                     Response::TransferLeader(result.map_err(io::Error::other)?.map_err(Into::into))

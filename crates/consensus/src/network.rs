@@ -75,6 +75,11 @@ pub trait Transport: Send + Sync + 'static {
     fn streams(&self) -> Option<&dyn Streams> {
         None
     }
+
+    /// Whether this node promises a lease to the nodes that it connects to. Its replicas then refuse early elections.
+    fn promises_lease(&self) -> bool {
+        false
+    }
 }
 
 /// Makes the connections of one replica.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use latitude_types::{Generation, RangeId};
+use latitude_types::{Generation, NodeId, RangeId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -126,6 +126,7 @@ impl Registry {
     /// messages: the first poll gives the message its place in Raft's queue.
     pub fn dispatch(
         &self,
+        sender: NodeId,
         range: RangeId,
         generation: Generation,
         body: &[u8],
@@ -135,7 +136,7 @@ impl Registry {
         let group = self.shared(range).filter(|group| group.replica().generation == generation);
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let answer = match group {
-            Some(group) => group.handle(body).map_err(failed)?.boxed(),
+            Some(group) => group.handle(sender, body).map_err(failed)?.boxed(),
             None if child::asks_first_vote(generation, body) => {
                 let (registry, body) = (self.clone(), body.to_vec());
                 async move {
@@ -144,7 +145,7 @@ impl Registry {
                             .shared(range)
                             .filter(|group| group.replica().generation == generation)
                     };
-                    timeout(OPENED_WITHIN, registry.wait_for(find)).await?.handle(&body)?.await
+                    timeout(OPENED_WITHIN, registry.wait_for(find)).await?.handle(sender, &body)?.await
                 }
                 .boxed()
             }
@@ -179,7 +180,7 @@ mod tests {
     use latitude_range::RangeMeta;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Batch, Engine};
-    use latitude_types::{KeySpan, KeyspaceId, NodeId, ReplicaId};
+    use latitude_types::{KeySpan, KeyspaceId, ReplicaId};
     use openraft::entry::RaftEntry;
     use openraft::raft::AppendEntriesRequest;
 
@@ -255,7 +256,7 @@ mod tests {
         registry.insert(follower().await);
         let mut answers = Vec::new();
         for index in 1..=300 {
-            let answer = registry.dispatch(RANGE, Generation(1), &append(index));
+            let answer = registry.dispatch(NodeId(1), RANGE, Generation(1), &append(index));
             let mut answer = Box::pin(answer.expect("the replica is here"));
             let polled = futures::poll!(&mut answer);
             assert!(polled.is_pending(), "the group has had no turn yet");

@@ -3,19 +3,24 @@
 //! A voter with a shorter log must not campaign. It cannot win, and within a term the vote of the higher node id prevails,
 //! so it can also defeat the voter that could. Under load logs differ: the [spare](crate::spare) follower lacks what the
 //! leader had gathered for it. So the voters of a written range first compare their logs, by a pre-vote.
+//!
+//! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost leader may
+//! still answer reads by that lease. So a voter that promises one accepts a transfer only from the leader itself
+//! (pitfall 33).
 
 use std::io;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_probe::Mark;
-use latitude_types::ReplicaId;
+use latitude_types::{NodeId, ReplicaId};
 use openraft::RPCTypes;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use tokio::time::timeout;
 
-use crate::group::Group;
+use crate::group::{Group, Leadership};
 use crate::network::Class;
-use crate::types::{LogId, TypeConfig, Vote};
+use crate::types::{LeaderToken, LogId, TypeConfig, Vote};
 use crate::wire::{Request, Response};
 
 impl Group {
@@ -25,10 +30,10 @@ impl Group {
     /// That voter is this one, unless `logs_may_differ` and another one has a longer log. The comparison takes a round
     /// trip.
     ///
-    /// HAZARD: voters grant this vote also while their lease for the old leader lasts. Not to be called where that leader
-    /// may answer reads by its lease.
+    /// Voters that promise a lease take no part. Do not call this if there is one: the campaign would only raise the
+    /// term.
     pub async fn succeed(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
-        if self.is_silent() {
+        if self.is_silent() || self.promises_lease() {
             return Ok(());
         }
         let state =
@@ -54,6 +59,44 @@ impl Group {
         }
         let begun = self.raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
         begun.map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    fn promises_lease(&self) -> bool {
+        self.network.transport.promises_lease()
+    }
+
+    /// Checks a request of the node `sender` to transfer `leadership`, and records it if the leader sent it.
+    pub(crate) fn admit_transfer(
+        &self,
+        sender: NodeId,
+        leadership: LeaderToken,
+        to: ReplicaId,
+    ) -> io::Result<()> {
+        if sender == leadership.replica.node {
+            self.announced.send_replace(Some((leadership, to)));
+        } else if self.promises_lease() {
+            return Err(io::Error::other("this node promises a lease, and refuses early elections"));
+        }
+        Ok(())
+    }
+
+    /// Whether this voter may ignore its lease for a candidate that claims a leader transfer.
+    pub(crate) async fn may_bypass_lease(&self, candidate: ReplicaId) -> bool {
+        if !self.promises_lease() {
+            return true;
+        }
+        let is_target = |announced: &Option<(LeaderToken, ReplicaId)>| {
+            let Leadership { term, leader: Some(replica), .. } = self.leadership() else {
+                return false;
+            };
+            let leadership = LeaderToken { term, replica };
+            *announced == Some((leadership, candidate))
+                || self.handed_over_to(leadership) == Some(candidate)
+        };
+        // The candidate's request may overtake the leader's announcement.
+        let mut announced = self.announced.subscribe();
+        let confirmed = async { announced.wait_for(is_target).await.is_ok() };
+        timeout(self.settings().heartbeat_interval, confirmed).await.unwrap_or(false)
     }
 
     /// The voter with the longest log among the first quorum that answers; this one if none is longer.

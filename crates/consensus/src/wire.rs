@@ -119,6 +119,13 @@ impl VoteBody {
     }
 }
 
+impl Vote {
+    /// The leadership that this vote is for.
+    pub(crate) fn leadership(self) -> types::LeaderToken {
+        types::LeaderToken { term: self.term, replica: self.replica }
+    }
+}
+
 impl From<types::LeaderToken> for Vote {
     /// The vote of a replica that has won the election.
     fn from(leadership: types::LeaderToken) -> Self {
@@ -139,9 +146,7 @@ impl Request {
     /// The leadership under which it was sent, if it is a message of a leader to its followers.
     pub(crate) fn leadership(&self) -> Option<types::LeaderToken> {
         match self {
-            Self::Append { vote, .. } => {
-                Some(types::LeaderToken { term: vote.term, replica: vote.replica })
-            }
+            Self::Append { vote, .. } => Some(vote.leadership()),
             Self::Quiet { .. } | Self::Wake | Self::Leads { .. } => None,
             // Parts of a snapshot do not reach Raft, so a replica that accepts them makes no promise.
             Self::Vote(_) | Self::PreVote(_) | Self::TransferLeader { .. } | Self::Snapshot(_) => {

@@ -303,10 +303,10 @@ async fn a_message_for_another_replica_than_the_one_here_is_refused() {
     for (range, generation) in
         [(RANGE, Generation(0)), (RANGE, Generation(2)), (RangeId(8), Generation(1))]
     {
-        let refused = registry.dispatch(range, generation, b"anything").err();
+        let refused = registry.dispatch(NodeId(1), range, generation, b"anything").err();
         assert_eq!(refused, Some(DispatchError::NotHere(range, generation)));
     }
-    let garbage = registry.dispatch(RANGE, Generation(1), b"anything").err();
+    let garbage = registry.dispatch(NodeId(1), RANGE, Generation(1), b"anything").err();
     assert!(matches!(garbage, Some(DispatchError::Failed(_))), "{garbage:?}");
 }
 

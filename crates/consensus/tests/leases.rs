@@ -226,3 +226,41 @@ async fn a_lease_needs_no_message_and_ends_with_the_acknowledgements() {
     assert!(held >= age_max(&cluster) - 2 * cluster.settings.heartbeat_interval, "{held:?}");
     assert_eq!(cluster.group(1).leadership().token, Some(token), "it still thinks that it leads");
 }
+
+/// Node 3 promises no lease and does not know that node 2 does, like a node of an older version. It campaigns itself,
+/// or asks node 2 to campaign if its own log is shorter.
+#[tokio::test(start_paused = true)]
+async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {
+    for log_is_shorter in [false, true] {
+        let (cluster, token) = with_leases().await;
+        cluster.net.promise_lease(1);
+        cluster.net.promise_lease(2);
+        cluster.net.cut(1, 3);
+        cluster.net.cut(3, 1);
+        if log_is_shorter {
+            cluster.put(1, token, "other", "x").await.expect("two are connected");
+        }
+        cluster.net.isolate(1);
+        cluster.group(3).succeed(replica(1), log_is_shorter).await.expect("it runs");
+        let watched = watch_succession(&cluster, 5 * cluster.settings.election_timeout_max).await;
+        assert!(watched.held > 0 && watched.calls_while_held > 0, "{watched:?}");
+        assert!(watched.successor.is_some(), "an ordinary election follows: {watched:?}");
+    }
+}
+
+/// The target needs the vote of the leader, or that of the third voter, which receives the announcement late.
+#[tokio::test(start_paused = true)]
+async fn voters_that_promise_a_lease_follow_a_transfer_at_once() {
+    for unreachable in [3, 1] {
+        let (cluster, _) = with_leases().await;
+        (1..=3).for_each(|node| cluster.net.promise_lease(node));
+        cluster.net.cut(2, unreachable);
+        let began = Instant::now();
+        cluster.net.set_detour(3, Duration::from_millis(50));
+        cluster.group(1).hand_over(replica(2)).await.expect("node 2 has everything");
+        sleep(Duration::from_millis(1)).await;
+        cluster.net.set_detour(3, Duration::ZERO);
+        assert_eq!(cluster.leader_other_than(1).await.0, 2);
+        assert!(began.elapsed() < cluster.settings.election_timeout_min, "{:?}", began.elapsed());
+    }
+}

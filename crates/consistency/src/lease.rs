@@ -12,7 +12,7 @@
 //! leader at t or later, and no voter of that quorum has voted since:
 //!
 //! - A voter that still runs keeps its promise for L on its own clock. That is at least L(1−ρ), if clocks run at most ρ
-//!   apart, and the leader uses L(1−2ρ).
+//!   apart, and the leader uses L(1−2ρ). Only the leader's own transfer releases it; it refuses an early election.
 //! - A voter that restarted has forgotten its promise, and is silent for L(1+ρ) on its own clock, which is L or more.
 //!   The leader counts only voters that have announced this in their current incarnation, and only for messages that it
 //!   sent afterwards; and a node that stops keeping leases is silent once more at its next start. So whichever

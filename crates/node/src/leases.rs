@@ -9,6 +9,7 @@
 //! The promise in the store is that of this incarnation or, while the node is silent, of the incarnation before if that
 //! was longer: a leader may have counted on either, and the next incarnation begins with a silence.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -94,6 +95,8 @@ struct Inner {
     clock: Clock,
     /// `None`: this node does not answer by lease.
     rule: Option<Mutex<LeaseRule>>,
+    /// The latest known incarnation of each peer, and whether it promises a lease.
+    peers: Mutex<BTreeMap<NodeId, (u32, bool)>>,
 }
 
 impl Leases {
@@ -105,7 +108,8 @@ impl Leases {
     ) -> Self {
         let now = look(&*physical, &clock);
         let rule = (!promise.own.is_zero()).then(|| Mutex::new(LeaseRule::new(promise.own, now)));
-        Self { inner: Arc::new(Inner { promise, silent_until, physical, clock, rule }) }
+        let peers = Mutex::default();
+        Self { inner: Arc::new(Inner { promise, silent_until, physical, clock, rule, peers }) }
     }
 
     /// Whether this node answers by lease where it may.
@@ -130,10 +134,21 @@ impl Leases {
 
     /// Takes in what a peer said when a connection to it was made, before any answer of its on it.
     pub(crate) fn heard(&self, node: NodeId, starts: u32, lease_us: u64) {
+        let mut peers = self.inner.peers.lock().expect(NO_PANIC);
+        let known = peers.entry(node).or_default();
+        *known = (starts, lease_us > 0).max(*known);
+        drop(peers);
         if let Some(rule) = &self.inner.rule {
             let mut rule = rule.lock().expect(NO_PANIC);
             rule.promised(node, starts, Duration::from_micros(lease_us), self.look());
         }
+    }
+
+    /// Whether this node promises a lease, or one of `others` is known to.
+    pub(crate) fn any_promised(&self, others: impl IntoIterator<Item = NodeId>) -> bool {
+        let peers = self.inner.peers.lock().expect(NO_PANIC);
+        let promises = |node| peers.get(&node).is_some_and(|(_, promises)| *promises);
+        self.promised_us() > 0 || others.into_iter().any(promises)
     }
 
     /// Whether a node may have started so lately that it would refuse to take over.

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Raft alone finds a dead leader twice as late: a follower campaigns only after the lease and an election timeout,
-//! which are made for the longest distance. That stays as it is, for what is not noticed here.
+//! which are made for the longest distance. That stays as it is, for what is not noticed here, and for ranges in which
+//! a voter promises a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,8 +49,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         }
         report(&shared, awake_since);
         awake::follow_nodes(&shared);
-        // A leader may answer reads by its lease where every voter promises one.
-        if shared.leases.promised_us() > 0 || *shared.draining.borrow() {
+        if *shared.draining.borrow() {
             continue;
         }
         if shared.peers().silences().is_empty() {
@@ -62,7 +62,8 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * shared.peers().round_trip_max();
         let mut campaigns = Vec::new();
         for handle in &ranges {
-            let Some(leader) = lost_leader(&shared, handle) else {
+            let leader = lost_leader(&shared, handle).filter(|_| !may_be_leased(&shared, handle));
+            let Some(leader) = leader else {
                 lost.remove(&handle.id());
                 continue;
             };
@@ -116,6 +117,11 @@ fn lost_leader(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
     let nodes = |set: &BTreeSet<ReplicaId>| set.iter().map(|voter| voter.node).collect();
     let is_lost = configuration.voters.iter().all(|set| silences.is_lost(leader.node, &nodes(set)));
     (is_lost && !configuration.voters.is_empty()).then_some(leader)
+}
+
+/// Whether any voter promises a lease. One is enough: the leader may not know that the others have withdrawn theirs.
+fn may_be_leased(shared: &Shared, handle: &RangeHandle) -> bool {
+    shared.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
 /// How many voters that are heard come before this node: the preferred leader is the first.

@@ -106,7 +106,7 @@ async fn hand_over(group: &Group, parts: &[Part]) -> Vec<SnapshotAnswer> {
         let part = SnapshotPart { vote: (&vote()).into(), transfer: 5, part: part.clone() };
         let request = wire::encode(&Request::Snapshot(part));
         let answer = Arc::new(group.clone())
-            .handle(&request)
+            .handle(vote().leader_id.node_id.node, &request)
             .expect("it parses")
             .await
             .expect("the group runs");

@@ -52,6 +52,8 @@ struct NetState {
     delay: Duration,
     /// The additional latency of calls to a node.
     detours: BTreeMap<NodeId, Duration>,
+    /// The nodes that promise a lease.
+    promising: BTreeSet<NodeId>,
     /// Cut directions: from, to.
     cut: BTreeSet<(u32, u32)>,
     /// The number of calls from one node to another.
@@ -76,6 +78,11 @@ impl Net {
     /// Makes calls to a node take longer than others.
     pub(crate) fn set_detour(&self, node: u32, more: Duration) {
         self.lock().detours.insert(NodeId(node), more);
+    }
+
+    /// Makes a node promise a lease.
+    pub(crate) fn promise_lease(&self, node: u32) {
+        self.lock().promising.insert(NodeId(node));
     }
 
     /// Cuts one direction between two nodes; messages in flight are lost.
@@ -116,7 +123,7 @@ impl Net {
                 let registry = self.lock().registries.get(&to.node).cloned();
                 let registry = registry.ok_or(TransportError(format!("{to} is down")))?;
                 registry
-                    .dispatch(RANGE, to.generation, &body)
+                    .dispatch(from, RANGE, to.generation, &body)
                     .map_err(|error| TransportError(error.to_string()))
             });
             let net = self.clone();
@@ -145,6 +152,10 @@ struct End {
 }
 
 impl Transport for End {
+    fn promises_lease(&self) -> bool {
+        self.net.lock().promising.contains(&self.from)
+    }
+
     fn call(
         &self,
         to: ReplicaId,

@@ -38,6 +38,7 @@ pub(crate) struct WithStreams {
     peers: Peers,
     local: Local,
     metrics: Arc<Metrics>,
+    promises_lease: bool,
 }
 
 impl WithStreams {
@@ -46,6 +47,7 @@ impl WithStreams {
             peers: shared.peers().clone(),
             local: shared.local().clone(),
             metrics: Arc::clone(&shared.metrics),
+            promises_lease: shared.leases.any_promised([]),
         }
     }
 }
@@ -63,6 +65,10 @@ impl Transport for WithStreams {
 
     fn streams(&self) -> Option<&dyn Streams> {
         Some(self)
+    }
+
+    fn promises_lease(&self) -> bool {
+        self.promises_lease
     }
 }
 

@@ -310,7 +310,7 @@ async fn take_frame(
                 .boxed(),
             );
         } else {
-            match shared.registry.dispatch(RangeId(range_id), Generation(generation), &body) {
+            match shared.registry.dispatch(from, RangeId(range_id), Generation(generation), &body) {
                 Ok(handled) => {
                     let mut handled = async move {
                         match handled.await {
