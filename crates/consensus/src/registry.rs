@@ -145,7 +145,10 @@ impl Registry {
                             .shared(range)
                             .filter(|group| group.replica().generation == generation)
                     };
-                    timeout(OPENED_WITHIN, registry.wait_for(find)).await?.handle(sender, &body)?.await
+                    timeout(OPENED_WITHIN, registry.wait_for(find))
+                        .await?
+                        .handle(sender, &body)?
+                        .await
                 }
                 .boxed()
             }

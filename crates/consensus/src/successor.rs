@@ -75,7 +75,9 @@ impl Group {
         if sender == leadership.replica.node {
             self.announced.send_replace(Some((leadership, to)));
         } else if self.promises_lease() {
-            return Err(io::Error::other("this node promises a lease, and refuses early elections"));
+            return Err(io::Error::other(
+                "this node promises a lease, and refuses early elections",
+            ));
         }
         Ok(())
     }

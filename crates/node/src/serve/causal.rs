@@ -162,7 +162,8 @@ impl Serving<'_> {
                     self.shared.show_what_may_be();
                 }
                 Unmet::Logs(ranges) => {
-                    let has_no_quorum = |handle: &RangeHandle| quorum::missing(self.shared, handle).is_some();
+                    let has_no_quorum =
+                        |handle: &RangeHandle| quorum::missing(self.shared, handle).is_some();
                     if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
                         return Err(self.causes_missing(&lack));
                     }

@@ -59,7 +59,8 @@ impl Serving<'_> {
                 // that it still leads makes the answer as fresh as any.
                 Mark::LeaderReadsStrictly.hit();
                 let read = self.strict_read().await;
-                let lost_quorum = read.as_ref().is_err_and(|error| error.reason == Reason::NoQuorum);
+                let lost_quorum =
+                    read.as_ref().is_err_and(|error| error.reason == Reason::NoQuorum);
                 if lost_quorum && self.may_do_without(&lack, give_up) {
                     continue;
                 }
