@@ -5,6 +5,7 @@ mod bench;
 mod certs;
 mod context;
 mod data;
+mod delete_prefix;
 mod export;
 mod import;
 mod limit;
@@ -15,8 +16,10 @@ mod waiting;
 
 use std::future::Future;
 use std::path::Path;
+use std::time::Duration;
 
 use clap::CommandFactory;
+use latitude_client::{Keyspace, Level, Reason};
 
 pub use context::Context;
 
@@ -76,7 +79,20 @@ pub async fn ask(
 ) -> Result<Exit, Failure> {
     let format = output.format();
     let why = waiting::why(waiting::known(&command), context);
-    waiting::told(answer(command, context, output), why, |why| waiting::say(why, format)).await
+    waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format)).await
+}
+
+/// Fails if the cluster reports that the keyspace does not exist. Any other failure is left to the next request.
+///
+/// This reads a key, because the list of keyspaces can be stale.
+pub async fn require_keyspace(keyspace: &Keyspace) -> Result<(), Failure> {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    // An eventual read needs no quorum.
+    let probe = keyspace.clone().without_session().with_level(Level::Eventual);
+    match tokio::time::timeout(TIMEOUT, probe.get_any([0u8])).await {
+        Ok(Err(error)) if error.reason == Reason::KeyspaceUnknown => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 async fn answer(command: Ask, context: &Context, output: &mut Output<'_>) -> Result<Exit, Failure> {

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::config::ConfigError;
 use crate::exit::Exit;
+use crate::message::hide_passwords;
 use crate::output::{Format, Output};
 use crate::start;
 
@@ -119,6 +120,11 @@ impl Failure {
         error["exit_code"] = json!(self.exit() as u8);
         if let Some(hint) = self.hint() {
             error["hint"] = json!(hint);
+        }
+        for field in ["message", "hint"] {
+            if let Some(serde_json::Value::String(text)) = error.get_mut(field) {
+                *text = hide_passwords(text);
+            }
         }
         json!({ "error": error })
     }

@@ -21,7 +21,9 @@ pub mod exit;
 pub mod failure;
 #[cfg(test)]
 mod fuzz;
+pub mod input;
 pub mod log_writer;
+pub mod message;
 pub mod open_files;
 pub mod output;
 mod password;
@@ -36,7 +38,7 @@ pub mod telemetry;
 pub mod text;
 pub mod units;
 
-use std::io::{BufWriter, stderr, stdout};
+use std::io::{BufWriter, Write, stderr, stdout};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
@@ -56,7 +58,7 @@ pub fn main() -> ExitCode {
         Err(error) => {
             let error = with_tip(error, &Cli::command(), words.get(1..).unwrap_or_default());
             // Help goes to stdout and is a success; whether it can be printed changes neither.
-            let _ = error.print();
+            let _ = print_parser_error(&error);
             return if error.use_stderr() { Exit::Refused } else { Exit::Success }.into();
         }
     };
@@ -70,11 +72,20 @@ pub fn main() -> ExitCode {
     exit.unwrap_or_else(|failure| failure.report(&mut output)).into()
 }
 
+/// Prints an error or help of the parser. It keeps its colours unless it quotes a password.
+fn print_parser_error(error: &clap::Error) -> std::io::Result<()> {
+    match message::of_parser(error) {
+        text if text == error.render().to_string() => error.print(),
+        text if error.use_stderr() => stderr().write_all(text.as_bytes()),
+        text => stdout().write_all(text.as_bytes()),
+    }
+}
+
 /// Commands that talk to a cluster say nothing of themselves unless `LATITUDE_LOG` asks for it; a node
 /// sets up its own log.
 fn log_if_asked(command: &Command) -> Result<(), Failure> {
-    let Ok(filter) = std::env::var("LATITUDE_LOG") else { return Ok(()) };
-    if matches!(command, Command::Start(_)) {
+    let filter = std::env::var("LATITUDE_LOG").unwrap_or_default();
+    if filter.is_empty() || matches!(command, Command::Start(_)) {
         return Ok(());
     }
     let filter: LogFilter =

@@ -6,6 +6,8 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+use crate::message::{hide_passwords, printable};
+
 /// How answers and errors are printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum Format {
@@ -65,16 +67,21 @@ impl<'a> Output<'a> {
     pub fn note(&mut self, note: &str) -> io::Result<()> {
         match self.format {
             Format::Text => self.error_line(note),
-            Format::Json => self.error_line(&serde_json::json!({ "note": note }).to_string()),
+            Format::Json => {
+                self.error_line(&serde_json::json!({ "note": hide_passwords(note) }).to_string())
+            }
         }
     }
 
-    /// Prints a line on stderr, in every format.
+    /// Prints a line on stderr, in every format. Text is made [`printable`].
     pub fn error_line(&mut self, line: &str) -> io::Result<()> {
         // On a terminal, what was printed first stands first. If stdout is gone the next flush says so;
         // that must not keep an error from being printed.
         let _ = self.out.flush();
-        writeln!(self.err, "{line}")
+        match self.format {
+            Format::Text => writeln!(self.err, "{}", printable(line)),
+            Format::Json => writeln!(self.err, "{line}"),
+        }
     }
 
     /// Hands everything printed so far to the operating system.

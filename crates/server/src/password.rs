@@ -1,12 +1,13 @@
 //! Reading passwords, without showing them.
 
-use std::io::{BufRead, IsTerminal, Read, stderr, stdin};
+use std::io::{IsTerminal, stderr, stdin};
 
 use crate::commands::Context;
 use crate::failure::Failure;
+use crate::input::Lines;
 
 /// More than any password has.
-const LINE_MAX: u64 = 4096;
+const LINE_MAX: usize = 4096;
 
 /// Asks for the password of the user that logs in.
 pub(crate) fn of(user: &str) -> Result<String, Failure> {
@@ -31,13 +32,12 @@ pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
             "--password reads stdin, which has the commands of this shell".into(),
         ));
     } else {
-        let mut line = Vec::new();
-        stdin().lock().take(LINE_MAX).read_until(b'\n', &mut line).map_err(unreadable)?;
-        let line = String::from_utf8(line).ok().filter(|line| !line.contains('\0'));
-        let line = line.ok_or_else(|| {
+        let line = Lines::open(stdin(), LINE_MAX).and_then(|mut lines| lines.read());
+        let line = String::from_utf8(line.map_err(unreadable)?.unwrap_or_default());
+        let line = line.ok().filter(|line| !line.contains('\0')).ok_or_else(|| {
             Failure::Usage("the password is not UTF-8: save its file as UTF-8".into())
         })?;
-        line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()
+        line.trim_end_matches('\r').to_owned()
     };
     match password.is_empty() {
         true => Err(Failure::Usage("the password is empty: type it, or pipe it to stdin".into())),

@@ -13,6 +13,8 @@
 //! with it. However long a line is, one row's worth of it is in memory.
 
 mod cut;
+mod doubt;
+mod formula;
 #[cfg(test)]
 mod fuzz;
 mod jsonl;
@@ -28,6 +30,7 @@ use std::path::Path;
 
 use latitude_types::KEY_LEN_MAX;
 
+pub use doubt::Doubt;
 pub use parser::{Layout, Parser, Unreadable};
 pub use pieces::{Ending, Piece, Pieces};
 pub use source::Source;
@@ -83,7 +86,7 @@ impl RowFormat {
             Self::Csv => {
                 let cells = [key, &value.cell()];
                 cells.iter().try_for_each(|cell| text(cell, self).map(drop))?;
-                table::write(cells, to);
+                formula::write(key, value, to);
             }
         }
         Ok(())
@@ -120,6 +123,18 @@ pub enum Damage {
     /// A quote is opened, and the file ends.
     #[error("a quote is opened in this row and never closed")]
     QuoteOpen,
+    /// A closing quote is followed by more text in its cell.
+    #[error(
+        "text follows a closing quote{}: close each quoted cell at its end, and write a quote inside it as \"\"",
+        .last.map_or_else(String::new, |last| format!(", and the row runs on to line {last}"))
+    )]
+    StrayQuote {
+        /// The last line of the row, if it has several.
+        last: Option<u64>,
+    },
+    /// The row repeats the column names.
+    #[error("this row repeats the header, as in files that were joined: remove it")]
+    RepeatedHeader,
     /// It is not text.
     #[error(
         "byte {at} of the line is no UTF-8: name the file's encoding with --encoding, like windows-1252{}",
@@ -141,7 +156,7 @@ pub enum Damage {
     /// There is more than one tab.
     #[error(
         "there is more than one tab: write \\t for a tab in a key or a value; if the first line names \
-         columns, say which one holds the keys with --key"
+         columns, name the key column with --key-column"
     )]
     TwoTabs,
     /// There is a line end that ends no line: the file has those of two systems.
@@ -157,8 +172,11 @@ pub enum Damage {
     },
     /// It has more cells than there are columns, or fewer.
     #[error(
-        "it has {found} cells, and there are {columns} columns: put quotes around a cell that holds what \
-         separates them"
+        "it has {found} cells, and there are {columns} columns: {}",
+        match .found {
+            1 => "it looks like a title or a comment, so remove it or add the missing cells",
+            _ => "add missing cells, and put quotes around a cell that contains the separator",
+        }
     )]
     Cells {
         /// Cells there are.
@@ -171,7 +189,7 @@ pub enum Damage {
     Json(String),
     /// A field is missing, or there twice: as it is and in base64.
     #[error(
-        "write one of {name:?} and \"{name}_base64\", or name the field of the keys with --key, and that of the values \
+        "write one of {name:?} and \"{name}_base64\", or name the field of the keys with --key-column, and that of the values \
          with --value"
     )]
     Field {
@@ -228,7 +246,8 @@ impl Damage {
         match self {
             Self::TooLong => "LINE_TOO_LONG",
             Self::CutOff => "LINE_CUT_OFF",
-            Self::QuoteOpen => "LINE_QUOTE",
+            Self::QuoteOpen | Self::StrayQuote { .. } => "LINE_QUOTE",
+            Self::RepeatedHeader => "LINE_HEADER",
             Self::NotUtf8 { .. } => "LINE_NOT_UTF8",
             Self::NoTab | Self::TwoTabs => "LINE_TABS",
             Self::CarriageReturn => "LINE_CARRIAGE_RETURN",
@@ -337,7 +356,7 @@ mod tests {
 
     /// Bytes in which everything that is written in its own way is frequent.
     fn bytes() -> impl Strategy<Value = Bytes> {
-        let odd = prop::sample::select(b"\\\t\n\r\0x4\"{},; \x7f\x80\xc3\xa9\xff".to_vec());
+        let odd = prop::sample::select(b"\\\t\n\r\0x4\"{},;'=- \x7f\x80\xc3\xa9\xff".to_vec());
         prop_oneof![
             prop::collection::vec(any::<u8>(), 0..64),
             prop::collection::vec(odd, 0..32),
@@ -360,7 +379,7 @@ mod tests {
         ]
     }
 
-    fn wait<T>(future: impl Future<Output = T>) -> T {
+    pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
     }
 

@@ -9,7 +9,7 @@
 //! commands that share it has seen stays in it.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -18,9 +18,10 @@ use latitude_client::Session;
 use latitude_types::{Error, Reason};
 
 use crate::failure::Failure;
+use crate::input;
 
 /// More than any token has in base64.
-const FILE_LEN_MAX: u64 = 128 * 1024;
+const FILE_LEN_MAX: usize = 128 * 1024;
 /// Only for its owner: a holder of the token can hold up the session's operations, and cannot read data.
 const MODE: u32 = 0o600;
 
@@ -112,14 +113,22 @@ impl SessionFile {
 pub fn session_of(text: &str) -> Result<Session, Failure> {
     let path = Path::new(text);
     if path.exists() {
-        let mut file = File::open(path)
-            .map_err(|error| Failure::Usage(format!("{text} cannot be read: {error}")))?;
-        return read(&mut file, path);
+        return load(path);
     }
     Session::from_token(text).map_err(|error| {
         let message = format!("there is no file {text:?}, and as a token: {}", error.message);
         Failure::Request(Error { message, ..error })
     })
+}
+
+/// The session in a file that must exist.
+///
+/// # Errors
+/// A usage error if the file cannot be read; [`Reason::TokenInvalid`] if it holds no token.
+pub fn load(path: &Path) -> Result<Session, Failure> {
+    let mut file = File::open(path)
+        .map_err(|error| Failure::Usage(format!("{} cannot be read: {error}", path.display())))?;
+    read(&mut file, path)
 }
 
 /// The directory a file is in.
@@ -131,19 +140,18 @@ fn directory(path: &Path) -> &Path {
 }
 
 fn read(file: &mut File, path: &Path) -> Result<Session, Failure> {
-    let mut bytes = Vec::new();
-    file.take(FILE_LEN_MAX)
-        .read_to_end(&mut bytes)
-        .map_err(|error| Failure::Usage(format!("{} cannot be read: {error}", path.display())))?;
     let wrong = |why: &str| {
         let message = format!("the file {} holds no session: {why}", path.display());
         Failure::Request(Error::new(Reason::TokenInvalid, message))
     };
-    let text = std::str::from_utf8(&bytes).map_err(|_| wrong("it is not text"))?;
+    let text = input::text(file, FILE_LEN_MAX).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge => wrong(&error.to_string()),
+        _ => Failure::Usage(format!("{} cannot be read: {error}", path.display())),
+    })?;
     if text.trim().is_empty() {
         return Ok(Session::new());
     }
-    Session::from_token(text).map_err(|error| wrong(&error.message))
+    Session::from_token(text.trim()).map_err(|error| wrong(&error.message))
 }
 
 /// The file, locked against all others who save; made if need be.
@@ -265,7 +273,7 @@ mod tests {
             assert_eq!(failure.exit(), Exit::Refused);
             assert!(failure.to_string().contains("mine holds no session"), "{failure}");
         }
-        fs::write(&path, [0xff, 0xfe]).unwrap();
+        fs::write(&path, [0xff, 0xfd]).unwrap();
         assert!(SessionFile::open(&path).is_err());
         for (path, why) in [
             (directory.path().to_path_buf(), "no regular file"),

@@ -18,7 +18,7 @@ mod session;
 mod state;
 mod terminal;
 
-use std::io::{BufRead, IsTerminal};
+use std::io::{self, IsTerminal};
 use std::rc::Rc;
 
 use latitude_client::Session;
@@ -29,7 +29,9 @@ use crate::args::ShellArgs;
 use crate::commands::{self, Context};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::Lines;
 use crate::output::Output;
+use crate::rows::LINE_LEN_MAX;
 use line::{Line, Parsed};
 use state::State;
 use terminal::{Read, Terminal};
@@ -54,10 +56,10 @@ pub fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, Failure
     if no_session {
         shell.context.end_session();
     }
-    let exit = if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+    let exit = if io::stdin().is_terminal() && io::stdout().is_terminal() {
         shell.converse(output)
     } else {
-        shell.run_lines(std::io::stdin().lock(), stop_on_error, output)
+        shell.run_lines(io::stdin(), stop_on_error, output)
     };
     drop(shell);
     runtime.shutdown_background();
@@ -107,18 +109,20 @@ impl<'a> Shell<'a> {
     /// Runs the lines of a script.
     fn run_lines(
         &mut self,
-        mut lines: impl BufRead,
+        script: impl io::Read + Unpin,
         stop_on_error: bool,
         output: &mut Output<'_>,
     ) -> Result<Exit, Failure> {
         let mut first_failure = Exit::Success;
-        let mut bytes = Vec::new();
-        for number in 1u64.. {
-            bytes.clear();
-            let read = lines.read_until(b'\n', &mut bytes);
-            if read.map_err(|error| anyhow::anyhow!("stdin cannot be read: {error}"))? == 0 {
-                break;
+        let unreadable = |error: io::Error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge => {
+                Failure::Usage(format!("stdin is not a script of commands: {error}"))
             }
+            _ => anyhow::anyhow!("stdin cannot be read: {error}").into(),
+        };
+        let mut lines = Lines::open(script, LINE_LEN_MAX).map_err(unreadable)?;
+        for number in 1u64.. {
+            let Some(bytes) = lines.read().map_err(unreadable)? else { break };
             let done = match std::str::from_utf8(&bytes) {
                 Ok(line) => self.run_line(line, false, output),
                 Err(_) => Err(Failure::Usage("the line is no UTF-8".to_string())),
@@ -150,7 +154,7 @@ impl<'a> Shell<'a> {
     fn run_line(
         &mut self,
         text: &str,
-        cancellable: bool,
+        is_interactive: bool,
         output: &mut Output<'_>,
     ) -> Result<Done, Failure> {
         let started = Instant::now();
@@ -172,7 +176,7 @@ impl<'a> Shell<'a> {
                 let exit = self.runtime.block_on(async {
                     tokio::select! {
                         exit = run => exit.map(Some),
-                        () = commands::interrupted(), if cancellable => Ok(None),
+                        () = commands::interrupted(), if is_interactive => Ok(None),
                     }
                 });
                 match exit {
@@ -190,6 +194,15 @@ impl<'a> Shell<'a> {
                 }
             }
             Line::Use { keyspace } => {
+                match self.require_keyspace(&keyspace) {
+                    Ok(()) => {}
+                    Err(failure) if is_interactive => return Err(failure),
+                    // A script switches anyway. Otherwise its next lines would write to the previous keyspace, and it
+                    // may be about to create this one.
+                    Err(failure) => {
+                        output.of(self.state.format).note(&format!("warning: {failure}"))?
+                    }
+                }
                 self.state.keyspace = keyspace;
                 Exit::Success
             }
@@ -216,6 +229,13 @@ impl<'a> Shell<'a> {
             output.of(self.state.format).note(&format!("took {ms:.3} ms"))?;
         }
         Ok(Done::Next(exit))
+    }
+
+    fn require_keyspace(&self, name: &str) -> Result<(), Failure> {
+        self.runtime.block_on(async {
+            let keyspace = self.context.client(&self.state.connect())?.keyspace(name);
+            commands::require_keyspace(&keyspace).await
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The binary as a script sees it: what it prints where, and how it exits.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
@@ -160,6 +161,103 @@ fn an_export_that_fails_leaves_no_file() {
     assert_eq!(code, 3);
     let left = std::fs::read_dir(dir.path()).expect("the directory is there").count();
     assert_eq!(left, 0);
+}
+
+#[test]
+fn a_killed_export_leaves_no_file() {
+    let dir = tempfile::tempdir().expect("a directory can be made");
+    // It accepts the connection and never answers, so the export waits with its file open.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let to = silent.local_addr().expect("it has an address").to_string();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
+    command.env_clear().current_dir(dir.path()).args(["export", "--out", "rows.tsv", "--to", &to]);
+    let mut export = command.spawn().expect("the binary runs");
+    let connection = silent.accept();
+    export.kill().expect("it can be killed");
+    assert_eq!(export.wait().expect("it ends").code(), None);
+    assert!(connection.is_ok());
+    assert_eq!(std::fs::read_dir(dir.path()).expect("the directory is there").count(), 0);
+}
+
+#[test]
+fn endless_input_is_refused_with_a_short_message() {
+    for (line, why) in [
+        ("shell", "line 1 is longer than"),
+        ("put k -", "VALUE_TOO_LARGE"),
+        ("put k --file /dev/zero", "VALUE_TOO_LARGE"),
+        ("admin user create ada --password", "line 1 is longer than"),
+        ("import - --format csv", "not a header"),
+        ("import - --format tsv", "LINE_TOO_LONG"),
+        ("import - --format jsonl", "LINE_TOO_LONG"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
+        command.env_clear().args(line.split(' ')).args(["--to", NO_NODE, "--timeout", "100ms"]);
+        let zeros = std::fs::File::open("/dev/zero").expect("the device exists");
+        let output = command.stdin(zeros).output().expect("the binary runs");
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(said.len() < 1000, "{line}: {} bytes", said.len());
+        assert!(output.status.code() == Some(2) && said.contains(why), "{line}: {said}");
+    }
+}
+
+#[test]
+fn no_message_shows_the_password_of_a_url() {
+    for url in ["latitude://ada:secret@127.0.0.1:1", "latitude://ada:secret,secret@127.0.0.1:1"] {
+        for line in [
+            "URL",
+            "shell URL",
+            "get k --to URL",
+            "get k --to 127.0.0.1:1 --timeout URL",
+            "get k --to 127.0.0.1:1 --level URL",
+            "start --print-config --join URL",
+            "import URL",
+            "import URL --output json",
+            "session show URL",
+        ] {
+            let line = line.replace("URL", url);
+            let (code, out, err) = latitude(&line.split(' ').collect::<Vec<_>>());
+            assert_eq!((code, out.as_str()), (2, ""), "{line}: {err}");
+            assert!(err.contains("latitude://") && !err.contains("secret"), "{line}: {err}");
+        }
+        for argument in ["k", "--help"] {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
+            let output = command.args(["get", argument]).env("LATITUDE_TO", url).output();
+            let output = format!("{:?}", output.expect("the binary runs"));
+            assert!(output.contains("LATITUDE_TO") && !output.contains("secret"), "{output}");
+        }
+    }
+}
+
+#[test]
+fn the_key_of_an_import_is_a_column_or_a_tls_key() {
+    let dir = tempfile::tempdir().expect("a directory can be made");
+    let run = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
+        command.env_clear().current_dir(dir.path()).args(line.split(' '));
+        let output = command.output().expect("the binary runs");
+        (output.status.code(), format!("{output:?}"))
+    };
+    assert_eq!((run("certs init").0, run("certs client root").0), (Some(0), Some(0)));
+    // Without the flag, the key would be found beside the certificate.
+    let at = |name: &str| dir.path().join(name);
+    std::fs::rename(at("certs/client.root.key"), at("moved")).expect("the key is there");
+    std::fs::write(at("people.csv"), "id,city\n1,Rome\n").expect("the file can be written");
+    std::fs::write(at("rows.tsv"), "a\t1\n").expect("the file can be written");
+    let tls =
+        format!("--to {NO_NODE} --timeout 100ms --ca certs/ca.crt --cert certs/client.root.crt");
+    // Exit code 3: the file and the key were accepted, and no node answered.
+    for (line, code) in [
+        ("import rows.tsv", 2),
+        ("import rows.tsv --key moved", 3),
+        ("import people.csv --key id --cert-key moved", 3),
+        ("import people.csv --key-column id --key moved", 3),
+        ("import people.csv --key-column id --tls-key moved", 3),
+        ("get k --key moved", 3),
+        ("get k --tls-key moved", 3),
+    ] {
+        let (found, said) = run(&format!("{line} {tls}"));
+        assert_eq!(found, Some(code), "{line}: {said}");
+    }
 }
 
 /// A session that has stood at 1300 of cluster 07…07: the layout of version 1 never changes.

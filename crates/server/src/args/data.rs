@@ -156,16 +156,26 @@ pub struct PutArgs {
 pub(super) const DELETE_EXAMPLES: &str = "\
 Prints the version of each removal, also of keys that did not exist.
 
+With --prefix it counts the keys, asks for confirmation, deletes them and prints their number. This is not atomic: \
+a key that is written meanwhile may stay, and after a failure you can run the command again.
+
 Examples:
   latitude delete greeting
-  latitude delete alice bob --keyspace users";
+  latitude delete alice bob --keyspace users
+  latitude delete --prefix tmp/ --yes";
 
 /// The arguments of `latitude delete`.
 #[derive(Args, Debug)]
 pub struct DeleteArgs {
     /// The keys, 1 to 4096 bytes each
-    #[arg(value_name = "KEY", required = true)]
+    #[arg(value_name = "KEY", required_unless_present = "prefix")]
     pub keys: Vec<String>,
+    /// Delete every key that starts with this prefix
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys", "context", "receipt"])]
+    pub prefix: Option<String>,
+    /// Do not ask for confirmation of --prefix
+    #[arg(long, short)]
+    pub yes: bool,
     /// Siblings of one key: remove those that were read, whose context `get` printed
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     pub context: Option<Bytes>,

@@ -14,7 +14,8 @@ Ctrl-C cancels the command that runs, Ctrl-D leaves.
 
 If stdin or stdout is no terminal, the lines of stdin are run without a prompt. Every line is run, and the exit code is that \
 of the first one that failed; with --stop-on-error that line is the last. That a key does not exist, or \
-a condition did not hold, is an answer and no failure.
+a condition did not hold, is an answer and no failure. `use` refuses an unknown keyspace at the prompt; in a script it \
+warns and switches, so that later lines cannot write to the previous keyspace.
 
 History is kept in $XDG_STATE_HOME/latitude/history (~/.local/state unless set), except for lines that \
 begin with a space.

@@ -34,6 +34,7 @@ pub struct TlsArgs {
     #[arg(
         id = "cert_key",
         long = "key",
+        visible_alias = "tls-key",
         value_name = "FILE",
         env = "LATITUDE_KEY",
         help_heading = "Connection",

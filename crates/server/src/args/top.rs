@@ -8,6 +8,8 @@ use super::{ConnectArgs, OutputArgs};
 use crate::units::duration;
 
 pub(super) const EXAMPLES: &str = "\
+On a terminal, q or Ctrl-C quits.
+
 Examples:
   latitude top
   latitude top --interval 10s --count 6 --output json";

@@ -16,9 +16,9 @@ A row is a line, as `latitude export` writes it:
           A number, true, false, a list or an object becomes its JSON. An array of rows is read, too
   csv     a line of column names, then the cells; what separates them is seen in the names: , ; | or a tab
 
-Files of other programs: --key and --value name the columns of a table, or the fields of JSON objects. \
+Files of other programs: --key-column and --value name the columns of a table, or the fields of JSON objects. \
 Without --value the value is the whole row, as a JSON object, or in a keyspace of maps as its fields. A \
-key that comes twice is then an error (among the first three million). A .tsv with --key is a table, too.
+key that comes twice is then an error (among the first three million). A .tsv with --key-column is a table, too.
 Line ends, byte-order marks and UTF-16 of other systems are understood, blank lines passed over.
 
 The value in JSON, and in a cell of tsv and csv, by the keyspace's type:
@@ -40,8 +40,8 @@ that one is then overwritten.
 
 Examples:
   latitude import users.tsv --keyspace users
-  latitude import people.csv --key id
-  latitude import people.csv --key id --value city --encoding windows-1252
+  latitude import people.csv --key-column id
+  latitude import people.csv --key-column id --value city --encoding windows-1252
   latitude import users.jsonl --on-error continue --rejects bad.jsonl
   zcat users.tsv.gz | latitude import - --format tsv --keyspace users";
 
@@ -65,8 +65,11 @@ pub struct ImportArgs {
     pub format: Option<RowFormat>,
     /// The column or field that holds the keys [default: key]
     #[arg(long, value_name = "COLUMN")]
+    pub key_column: Option<String>,
+    /// Same as --tls-key if it names a private key file or --key-column is given, else same as --key-column
+    #[arg(long, value_name = "COLUMN|FILE")]
     pub key: Option<String>,
-    /// The column or field that holds the values [default: with --key the whole row, else value]
+    /// The column or field that holds the values [default: with --key-column the whole row, else value]
     #[arg(long, value_name = "COLUMN")]
     pub value: Option<String>,
     /// What separates the cells of a table: one character, or tab [default: as the column names show]
@@ -104,7 +107,11 @@ bytes come back as they were, but CSV holds text only. Equal contents give equal
 The keyspace is read part by part, each at the level asked for, not at one moment: of what is written \
 during it some may be in the export and some not.
 
-With --out the file appears under its name when it is whole, never before.
+In CSV, a cell that starts with =, +, - or @ gets a leading apostrophe, so that a spreadsheet does not run it as a \
+formula. `latitude import` removes the apostrophe.
+
+With --out the file appears under its name only when it is complete. If it replaces a file, it keeps that file's \
+permissions.
 
 Examples:
   latitude export --keyspace users --out users.tsv

@@ -1,7 +1,9 @@
 //! Reads and writes.
 
 use std::ffi::OsStr;
-use std::io::Read;
+use std::fmt::Display;
+use std::fs::File;
+use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
@@ -10,7 +12,7 @@ use futures::StreamExt;
 use latitude_client::{
     Answer, CasOutcome, Expected, Held, Keyspace, ReceiptDetail, Row, Scan, TypedValue, Value,
 };
-use latitude_types::{KEY_LEN_MAX, WriteTime};
+use latitude_types::{Error, KEY_LEN_MAX, Reason, WriteTime};
 use serde_json::{Value as Json, json};
 
 use super::Context;
@@ -21,7 +23,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 use crate::render::{self, KeyForm};
-use crate::text;
+use crate::rows::VALUE_LEN_MAX;
+use crate::{input, text};
 
 /// Reads in flight at once when several keys are asked for: hides the round trip, and is far below what
 /// one node takes.
@@ -194,6 +197,9 @@ pub(super) async fn delete(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    if let Some(prefix) = &args.prefix {
+        return super::delete_prefix::run(prefix, &args, context, output).await;
+    }
     let form = key_form(&args.data);
     let keys = keys(&args.keys, &args.data)?;
     let mut session = InSession::of(&args.data.session)?;
@@ -447,19 +453,23 @@ pub(super) fn value(
     file: Option<&Path>,
     context: &Context,
 ) -> Result<Option<Bytes>, Failure> {
+    let value = |name: &dyn Display, read: io::Result<Vec<u8>>| match read {
+        Ok(bytes) => Ok(Some(Bytes::from(bytes))),
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            let message =
+                format!("{name} has more than {VALUE_LEN_MAX} bytes, the largest possible value");
+            Err(Failure::Request(Error::new(Reason::ValueTooLarge, message)))
+        }
+        Err(error) => Err(Failure::Usage(format!("{name} cannot be read: {error}"))),
+    };
     match (text, file) {
-        (_, Some(file)) => match std::fs::read(file) {
-            Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => {
-                Err(Failure::Usage(format!("{} cannot be read: {error}", file.display())))
-            }
-        },
+        (_, Some(path)) => value(
+            &path.display(),
+            File::open(path).and_then(|file| input::bytes(file, VALUE_LEN_MAX)),
+        ),
         (Some(text), None) if text == "-" => {
             context.take_stdin()?;
-            let mut bytes = Vec::new();
-            let read = std::io::stdin().lock().read_to_end(&mut bytes);
-            read.map_err(|error| Failure::Usage(format!("stdin cannot be read: {error}")))?;
-            Ok(Some(bytes.into()))
+            value(&"stdin", input::bytes(io::stdin(), VALUE_LEN_MAX))
         }
         (Some(text), None) => Ok(Some(Bytes::copy_from_slice(text.as_bytes()))),
         (None, None) => Ok(None),

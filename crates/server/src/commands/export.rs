@@ -14,10 +14,10 @@ use super::data::{PAGE_BYTES, PAGE_ROWS, span_of};
 use crate::args::ExportArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::message::excerpt;
 use crate::output::{Format, Output};
 use crate::progress::Progress;
 use crate::rows::{RowFormat, Value};
-use crate::text::one_line;
 
 pub(super) async fn run(
     args: ExportArgs,
@@ -32,7 +32,8 @@ pub(super) async fn run(
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let mut next = Some(span_of(prefix, start, end, args.hex)?);
-    let keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
+    let keyspace =
+        context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
     let mut sink = Sink::create(&args.out)?;
     let progress = Progress::new(None, output.format());
     sink.write(format.above(), output)?;
@@ -47,7 +48,7 @@ pub(super) async fn run(
                 let message = format!(
                     "the key {} or its value is no text, and CSV holds nothing else: export with \
                      --format jsonl",
-                    one_line(&key)
+                    excerpt(&key)
                 );
                 return Err(Failure::Usage(message));
             }

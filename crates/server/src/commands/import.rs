@@ -6,39 +6,43 @@ mod tally;
 mod write;
 
 use std::fmt::Display;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::anyhow;
-use latitude_client::{Client, Level, ReceiptDetail};
+use latitude_client::{Keyspace, Level, ReceiptDetail};
 use tokio::io::AsyncRead;
 
-use super::{Context, interrupted};
+use super::{Context, interrupted, require_keyspace};
 use crate::args::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::message::printable;
 use crate::output::{Format, Output};
 use crate::progress::Progress;
 use crate::render;
 use crate::rows::{Columns, Layout, NoTable, Parser, RowFormat, Source, Unreadable, ValueType};
+use crate::text::one_line;
 use pipeline::Broken;
 use tally::Tally;
 use write::Writer;
 
 pub(super) async fn run(
-    args: ImportArgs,
+    mut args: ImportArgs,
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    resolve_key(&mut args);
     let format = args.format.or_else(|| RowFormat::of_path(&args.file));
     let format = format.ok_or_else(|| super::format_unknown(&args.file))?;
-    let name =
-        if args.file == Path::new("-") { "stdin".into() } else { args.file.to_string_lossy() };
+    let is_stdin = args.file == Path::new("-");
+    let name = if is_stdin { "stdin".into() } else { one_line(args.file.as_os_str().as_bytes()) };
     let cannot = |error: &dyn Display| Failure::Usage(format!("{name} cannot be read: {error}"));
     let (file, size) = open(&args.file, context).await?;
-    let columns = match (&args.key, &args.value) {
+    let columns = match (&args.key_column, &args.value) {
         (None, None) => None,
         (Some(key), value) => Some(Columns { key: key.clone(), value: value.clone() }),
         (None, value) => Some(Columns { value: value.clone(), ..Columns::default() }),
@@ -59,8 +63,11 @@ pub(super) async fn run(
             }
         }
     })?;
-    let mut rejects = args.rejects.as_deref().map(|path| create(path, &args.file)).transpose()?;
-    let value_type = value_type(&context.client(&args.connect)?, &args.at.keyspace).await?;
+    let input = if is_stdin { Path::new("/dev/stdin") } else { args.file.as_path() };
+    let mut rejects = args.rejects.as_deref().map(|path| create(path, input)).transpose()?;
+    let mut keyspace =
+        context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
+    let value_type = value_type(&keyspace).await?;
     // A row as a whole is an object.
     if whole_rows && !matches!(value_type, ValueType::Register | ValueType::Map) {
         let name = value_type.name();
@@ -68,7 +75,6 @@ pub(super) async fn run(
             format!("a whole row is no value of a {name}: say which column is, with --value");
         return Err(Failure::Usage(message));
     }
-    let mut keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
     // What a repetition must find again is written where all look.
     if value_type != ValueType::Register && args.at.level.is_none() {
         keyspace = keyspace.with_level(Level::Strict);
@@ -97,7 +103,7 @@ pub(super) async fn run(
 
     // Also when it broke: what was written by then is written.
     match output.format() {
-        Format::Text => output.line(&tally.text(&name))?,
+        Format::Text => output.line(&printable(&tally.text(&name)))?,
         Format::Json => output.json(&tally.json())?,
     }
     if tally.lacks_keyspace() {
@@ -111,11 +117,8 @@ pub(super) async fn run(
             "the last line of {name} has no line end: if the file was cut off there, its last value is, too"
         ))?;
     }
-    if let Some(line) = tally.quoted_line {
-        output.note(&format!(
-            "line {line} of {name} is in quotes, which are now a part of its key and value: if a program put \
-             them there, give the file a line of column names and say which is the key with --key"
-        ))?;
+    for (doubt, line) in &tally.doubts {
+        output.note(&format!("warning: line {line} of {name} {}", doubt.warning()))?;
     }
     match done {
         Ok(()) => Ok(tally.exit()),
@@ -136,10 +139,28 @@ pub(super) async fn run(
     }
 }
 
-/// The type of the keyspace's values. If it cannot be found out, there is a reason that the first row will
-/// tell.
-async fn value_type(client: &Client, keyspace: &str) -> Result<ValueType, Failure> {
-    let Ok(keyspaces) = client.admin().keyspaces().await else { return Ok(ValueType::Register) };
+/// Gives `--key` one of its two meanings. It is the TLS key, as in other commands, if it names a file with a private key
+/// or if `--key-column` is given. Otherwise it is the key column.
+fn resolve_key(args: &mut ImportArgs) {
+    let Some(key) = args.key.take() else { return };
+    let path = Path::new(&key);
+    let is_private_key = path.is_file()
+        && crate::input::text_file(path, 1 << 20)
+            .is_ok_and(|text| text.contains("PRIVATE KEY-----"));
+    if is_private_key || args.key_column.is_some() {
+        args.connect.tls.key = Some(key.into());
+    } else {
+        args.key_column = Some(key);
+    }
+}
+
+/// The type of the keyspace's values. Fails if the keyspace does not exist. If the cluster does not answer, the first
+/// row reports that.
+async fn value_type(keyspace: &Keyspace) -> Result<ValueType, Failure> {
+    // This comes first: it pins the keyspace, and a node that does not know the name refreshes its directory.
+    require_keyspace(keyspace).await?;
+    let (admin, keyspace) = (keyspace.client().admin(), keyspace.name());
+    let Ok(keyspaces) = admin.keyspaces().await else { return Ok(ValueType::Register) };
     let Some(found) = keyspaces.iter().find(|found| found.name == keyspace) else {
         return Ok(ValueType::Register);
     };
@@ -172,7 +193,10 @@ async fn open(
 
 /// The file for rejected lines.
 fn create(path: &Path, source: &Path) -> Result<BufWriter<File>, Failure> {
-    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let identity = |path: &Path| {
+        let file = path.metadata().ok().filter(Metadata::is_file)?;
+        Some((file.dev(), file.ino()))
+    };
     if identity(path).is_some_and(|rejects| identity(source) == Some(rejects)) {
         let path = path.display();
         return Err(Failure::Usage(format!(

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::Context;
 use crate::args::{AdminCommand, Ask, KeyspaceCommand};
+use crate::message::printable;
 use crate::output::Format;
 
 /// After so long a person wonders. A request to where nothing listens has failed by then, and says so itself.
@@ -58,7 +59,7 @@ pub(super) fn known(command: &Ask) -> Option<&'static str> {
 pub(super) fn say(why: &str, format: Format) {
     if format == Format::Text {
         // Nothing is left to be told that stderr is gone.
-        let _ = writeln!(std::io::stderr(), "waiting: {why}");
+        let _ = writeln!(std::io::stderr(), "waiting: {}", printable(why));
     }
 }
 

@@ -1,6 +1,6 @@
 //! A table that fits a width with one line for each row: it cuts long texts, then leaves out columns.
 
-use console::{Alignment, measure_text_width, pad_str, truncate_str};
+use console::{Alignment, Term, measure_text_width, pad_str, truncate_str};
 
 const GAP: &str = "  ";
 /// Texts are cut to the first width before a column is left out, and to the second if that is not enough.
@@ -71,6 +71,12 @@ impl Grid {
         let most = (CUTS.1..=longest).rfind(|most| fits(&shown, *most)).unwrap_or(CUTS.1);
         shown.iter().map(|column| capped(column, most)).collect()
     }
+}
+
+/// The width for tables: that of the terminal. Output for a pipe or a file is never cut.
+pub(super) fn terminal_width() -> usize {
+    let size = Term::stdout().size_checked().filter(|_| !cfg!(test));
+    size.map_or(usize::MAX, |(_, columns)| columns.into())
 }
 
 /// A text of at most so many columns.

@@ -7,14 +7,14 @@ use latitude_types::RangeId;
 use serde_json::{Value as Json, json};
 
 use super::grid::Column::{Extra, Number, Text};
-use super::grid::Grid;
+use super::grid::{Grid, terminal_width};
 use super::moves::{node, size};
 use crate::text::{one_line, to_base64};
 
 /// The busiest ranges, then the hot keys.
 pub fn hot(load: &LoadReply) -> String {
-    let tables =
-        [ranges(&load.ranges), keys(&load.keys)].map(|grid| grid.lines(usize::MAX).join("\n"));
+    let tables = [ranges(&load.ranges), keys(&load.keys)]
+        .map(|grid| grid.lines(terminal_width()).join("\n"));
     tables.join("\n\n").trim_end().into()
 }
 
@@ -47,7 +47,7 @@ pub fn explanation(reply: &ExplainRangeReply) -> String {
         Grid::new(["NODE", "REGION", "ZONE", "ROLE"].map(Text), reply.replicas.iter().map(replica));
     let senders = regions(reply.range.as_ref().map_or(&[], |range| &range.regions));
     let tables = [ranges(reply.range.as_slice()), replicas, senders];
-    let mut parts = tables.map(|grid| grid.lines(usize::MAX).join("\n")).to_vec();
+    let mut parts = tables.map(|grid| grid.lines(terminal_width()).join("\n")).to_vec();
     parts.retain(|part| !part.is_empty());
     parts.push(format!("Why there:\n  {}", reply.reasons.join("\n  ")));
     parts.push(match &reply.improvements[..] {

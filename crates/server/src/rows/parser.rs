@@ -12,7 +12,7 @@ use super::object::compact;
 use super::pieces::{Ending, Piece, Pieces};
 use super::source::Source;
 use super::table::{Header, NoTable, Table};
-use super::{Columns, Damage, LINE_LEN_MAX, RowFormat, Value, ValueType, jsonl, tsv};
+use super::{Columns, Damage, Doubt, LINE_LEN_MAX, RowFormat, Value, ValueType, jsonl, tsv};
 
 /// Keys that are remembered, to notice when one comes again: about 70 MB of them.
 const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
@@ -35,6 +35,7 @@ pub struct Parser {
     value_type: ValueType,
     /// The lines on which keys were found, if each must come only once.
     seen: Option<Seen>,
+    doubt: Option<Doubt>,
 }
 
 #[derive(Debug)]
@@ -69,14 +70,7 @@ impl Parser {
         layout: Layout,
     ) -> Result<(Self, Pieces<R>), Unreadable> {
         let Layout { format, columns, separator } = layout;
-        // Where no line ends as lines do today, carriage returns end them.
-        let line_end = source.look(|head, is_all| {
-            (is_all || head.contains(&b'\n')).then(|| {
-                let old = !head.contains(&b'\n') && head.contains(&b'\r');
-                if old { b'\r' } else { b'\n' }
-            })
-        });
-        let line_end = line_end.await?.unwrap_or(b'\n');
+        let line_end = source.line_end().await?;
         let seen = (columns.is_some() || format == RowFormat::Csv).then(Seen::default);
         let is_table = columns.is_some() || separator.is_some();
         let separator = separator.or((format == RowFormat::Tsv).then_some(b'\t'));
@@ -104,7 +98,7 @@ impl Parser {
             }
         };
         let pieces = Pieces::new(source, cut, line, LINE_LEN_MAX);
-        Ok((Self { kind, value_type: ValueType::Register, seen }, pieces))
+        Ok((Self { kind, value_type: ValueType::Register, seen, doubt: None }, pieces))
     }
 
     /// The same, with values of this type.
@@ -115,6 +109,7 @@ impl Parser {
 
     /// The row that a piece is; `None` if nothing is there.
     pub fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, Damage> {
+        self.doubt = None;
         match (piece.ending, &self.kind) {
             (Ending::Limit, _) => return Err(Damage::TooLong),
             (Ending::Open, Kind::Table { .. }) => return Err(Damage::QuoteOpen),
@@ -128,9 +123,22 @@ impl Parser {
             Kind::Tsv if line.iter().all(|byte| *byte == b'\t') => None,
             Kind::Tsv if line.iter().all(|byte| *byte == b' ') => None,
             Kind::Json { .. } if line.iter().all(u8::is_ascii_whitespace) => None,
-            Kind::Tsv => Some(tsv::read(line, self.value_type)?),
+            Kind::Tsv => {
+                self.doubt = tsv::doubt(line);
+                Some(tsv::read(line, self.value_type)?)
+            }
             Kind::Json { columns } => Some(jsonl::read(line, columns, self.value_type)?),
-            Kind::Table { table, .. } => table.read(line, self.value_type)?,
+            Kind::Table { table, .. } if table.has_stray_quote(line) => {
+                let last = (piece.last > piece.number).then_some(piece.last);
+                return Err(Damage::StrayQuote { last });
+            }
+            Kind::Table { table, names } => {
+                let ends_in_cr = line.len() < piece.bytes.len() && !names.ends_with(b"\r\n");
+                table.read(line, ends_in_cr, self.value_type)?.map(|row| {
+                    self.doubt = row.doubt;
+                    (row.key, row.value)
+                })
+            }
         };
         if let (Some((key, _)), Some(seen)) = (&row, &mut self.seen) {
             seen.check(key, piece.number)?;
@@ -143,13 +151,9 @@ impl Parser {
         !matches!(self.kind, Kind::Json { .. })
     }
 
-    /// Whether a row is in quotes, which count as a part of it, as the format has it. A spreadsheet that
-    /// wrote them did not mean it.
-    pub fn keeps_quotes(&self, piece: &Piece) -> bool {
-        let mut cells = piece.bytes.trim_ascii_end().split(|byte| *byte == b'\t');
-        let is_quoted =
-            |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");
-        matches!(self.kind, Kind::Tsv) && cells.all(is_quoted)
+    /// Why the row that was read last looks like a mistake, if it does.
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.doubt
     }
 
     /// What stands above rows that are copied from this file to another, which is to be read as this one.
@@ -200,7 +204,7 @@ impl Seen {
     fn check(&mut self, key: &[u8], line: u64) -> Result<(), Damage> {
         let hash = self.hash.hash_one(key);
         if let Some(first) = self.lines.get(&hash) {
-            return Err(Damage::KeyTwice { key: crate::text::one_line(key), first: *first });
+            return Err(Damage::KeyTwice { key: crate::message::excerpt(key), first: *first });
         }
         if self.lines.len() < KEYS_REMEMBERED {
             self.lines.insert(hash, line);
@@ -279,6 +283,7 @@ mod tests {
             "id|name|city\n1|Zoë|Rome\n2|Li|Lima\n",
             "id, name, city\n1, \"Zoë, the first\", Rome\n2, Li, Lima\n",
             "People of 2024\n\n# Exported today\nId ,Name ,City \n1,Zoë,Rome\n2,Li,Lima\n",
+            "Exported,2024-01-01\nid,name,city\n1,\"Zoë\" ,Rome\n2,Li,Lima\n",
             "city,id,name,\nRome,1,\"Zoë\nthe first\",\nLima,2,Li,\n",
         ] {
             for file in saved(text) {
@@ -313,6 +318,12 @@ mod tests {
             ("id,\"n\n1,2\n", "line 1: a quote is opened"),
             ("id,nÿ", "line 1: byte 5 of the line is no UTF-8"),
             ("id,n\n1,2\n3\n", "3 LINE_CELLS: it has 1 cells, and there are 2 columns"),
+            ("id,n\n1,2\nTotals\n", "looks like a title"),
+            ("People,2024\nid,n\n1,2\n", "line 1 looks like a title, and line 2 like the header"),
+            ("id,n\n1,2\nid, n\n", "3 LINE_HEADER"),
+            ("id,n\n1,\"Blue\" paint\n", "2 LINE_QUOTE: text follows a closing quote:"),
+            ("id,n\n1,\"Open\n2,b\n3,\"Second\n4,d\n", "the row runs on to line 4"),
+            ("id,\"n\n1,\"a\"\n2,b\n", "line 1: text follows a closing quote"),
             ("id,n\n1,2,3\n", "2 LINE_CELLS"),
             ("id,n\n1,\"2\n3,4\n", "2 LINE_QUOTE"),
             ("id,n\n1,2\n3,a\rb\n", "3 LINE_CARRIAGE_RETURN"),
@@ -322,6 +333,24 @@ mod tests {
             let file: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
             let read = read(&file, RowFormat::Csv, Some(("id", None))).await;
             assert!(read.starts_with("error: ") && read.contains(why), "{text:?}: {read}");
+        }
+    }
+
+    #[tokio::test]
+    async fn rows_that_look_like_mistakes_are_read_with_a_doubt() {
+        for (format, text, doubt) in [
+            (RowFormat::Csv, "key,value\na,\n", None),
+            (RowFormat::Csv, "key,value\na,\"two\nlines\"\n", None),
+            (RowFormat::Csv, "key,value\nkey,value\n", Some(Doubt::Header)),
+            (RowFormat::Csv, "key,value,note\nNorth Europe,,\n", Some(Doubt::Title)),
+            (RowFormat::Csv, "key,value\na,\"Open\nb,two\nc,5\"\n", Some(Doubt::JoinedRows)),
+            (RowFormat::Tsv, "key\tvalue\n", Some(Doubt::Header)),
+        ] {
+            let source = Source::open(text.as_bytes(), None).await.unwrap();
+            let layout = Layout { format, columns: None, separator: None };
+            let (mut parser, mut pieces) = Parser::open(source, layout).await.unwrap();
+            assert!(parser.read(&pieces.next().await.unwrap().unwrap()).unwrap().is_some());
+            assert_eq!(parser.doubt(), doubt, "{text:?}");
         }
     }
 

@@ -56,6 +56,12 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
         Self { source, cut, piece: Vec::new(), limit, number: line, line, begins: true }
     }
 
+    /// The lines of a source.
+    pub async fn lines(mut source: Source<R>, limit: usize) -> io::Result<Self> {
+        let cut = Cut::lines(source.line_end().await?);
+        Ok(Self::new(source, cut, 1, limit))
+    }
+
     /// The same, with another longest piece.
     #[cfg(test)]
     pub(crate) fn limit(self, limit: usize) -> Self {

@@ -106,6 +106,15 @@ impl<R: AsyncRead + Unpin> Source<R> {
         }
     }
 
+    /// The byte that ends lines: a line feed, or a carriage return if the start of the file has only those.
+    pub(super) async fn line_end(&mut self) -> io::Result<u8> {
+        let found = self.look(|head, is_all| match head.contains(&b'\n') {
+            true => Some(b'\n'),
+            false => (is_all && head.contains(&b'\r')).then_some(b'\r'),
+        });
+        Ok(found.await?.unwrap_or(b'\n'))
+    }
+
     /// Reads some more behind what is there.
     async fn more(&mut self) -> io::Result<()> {
         let length = self.file.read(&mut self.raw).await?;

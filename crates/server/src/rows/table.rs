@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde_json::{Map, Value as Json};
 
 use super::cut::{Cell, Cut, Separators};
-use super::{Columns, Damage, RowFormat, Value, ValueType};
+use super::source::HEAD_BYTES;
+use super::{Columns, Damage, Doubt, RowFormat, Value, ValueType, formula};
+use crate::message::excerpt;
 
 /// What may separate cells where it is not said.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -24,6 +26,15 @@ pub(super) struct Table {
     /// `None`: all columns together are the value.
     value: Option<usize>,
     separators: Separators,
+    /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
+    is_export: bool,
+}
+
+/// A row of a table.
+pub(super) struct Row {
+    pub(super) key: Bytes,
+    pub(super) value: Value,
+    pub(super) doubt: Option<Doubt>,
 }
 
 /// The line of column names, and where it is.
@@ -53,8 +64,26 @@ pub enum NoTable {
         /// The names there are.
         names: Vec<String>,
     },
+    /// The wanted columns are below a line that could be a header too.
+    #[error(
+        "line {line} looks like a title, and line {header} like the header: remove the lines above the header"
+    )]
+    Title {
+        /// The line of the title.
+        line: u64,
+        /// The line that has the wanted columns.
+        header: u64,
+    },
+    /// The header does not end in the part of the file that is searched for it.
+    #[error(
+        "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: is this a table?"
+    )]
+    TooLong {
+        /// The line.
+        line: u64,
+    },
     /// Two columns have a name that must be one's.
-    #[error("line {line}: two columns are named {name:?}: name one of them otherwise")]
+    #[error("line {line}: two columns are named {}: rename one of them", quoted(.name))]
     Twice {
         /// The line.
         line: u64,
@@ -119,23 +148,38 @@ impl Header {
             if row.is_empty() && step.ends.is_none() {
                 break;
             }
+            // A line of several cells is the header, unless a wider line with the wanted columns follows.
+            let has_header = failure.0 > 1;
+            let fail =
+                |failure, width, why| Some(Err(if has_header { failure } else { (width, why) }));
             if step.ends.is_none() && cut.ends_open() {
                 // A quote is seen as one only if what is before it separates cells.
-                return Some(Err((2, NoTable::Damaged { line, damage: Damage::QuoteOpen })));
+                return fail(failure, 2, NoTable::Damaged { line, damage: Damage::QuoteOpen });
+            }
+            if step.ends.is_none() && head.len() >= HEAD_BYTES {
+                return fail(failure, 0, NoTable::TooLong { line });
             }
             let ends = begins + step.taken + usize::from(step.ends.is_some());
             let next_line = line + step.taken_lines + 1;
             let (names, separators) = match names(row, separator) {
                 Ok(names) => names,
-                Err(damage) => return Some(Err((0, NoTable::Damaged { line, damage }))),
+                Err(damage) => return fail(failure, 0, NoTable::Damaged { line, damage }),
             };
             let width = names.iter().filter(|name| !name.is_empty()).count();
-            match Table::new(names, separators, columns, line) {
-                Ok(table) => return Some(Ok(Self { table, begins, ends, next_line })),
-                Err(missing) if width > 1 => return Some(Err((width, missing))),
-                // Nothing, or perhaps a title.
-                Err(missing) if width == 1 && failure.0 == 0 => failure = (width, missing),
-                Err(_) => {}
+            match (Table::new(row, names, separators, columns, line), &failure) {
+                (Ok(_), (most, NoTable::Missing { line: title, .. }))
+                    if has_header && width <= *most =>
+                {
+                    return Some(Err((*most, NoTable::Title { line: *title, header: line })));
+                }
+                (Ok(table), _) if table.has_stray_quote(row) => {
+                    let damage = Damage::StrayQuote { last: None };
+                    return fail(failure, width, NoTable::Damaged { line, damage });
+                }
+                (Ok(table), _) => return Some(Ok(Self { table, begins, ends, next_line })),
+                (Err(twice @ NoTable::Twice { .. }), _) => return fail(failure, width, twice),
+                (Err(missing), _) if !has_header && width > failure.0 => failure = (width, missing),
+                (Err(_), _) => {}
             }
             (begins, line) = (ends, next_line);
         }
@@ -145,6 +189,7 @@ impl Header {
 
 impl Table {
     fn new(
+        header: &[u8],
         names: Vec<String>,
         separators: Separators,
         columns: &Columns,
@@ -158,7 +203,8 @@ impl Table {
                 .filter(|name| !name.is_empty())
                 .try_for_each(|name| find(&names, name, line).map(drop))?;
         }
-        Ok(Self { names, key, value, separators })
+        let is_export = header.trim_ascii_end() == RowFormat::Csv.above().trim_ascii_end();
+        Ok(Self { names, key, value, separators, is_export })
     }
 
     /// How its rows are told apart.
@@ -166,12 +212,26 @@ impl Table {
         Cut::table(self.separators, line_end)
     }
 
+    /// Whether text follows the closing quote of a cell. The `csv` crate accepts that and drops the quotes, so an
+    /// unclosed quote would swallow all rows up to the next one.
+    pub(super) fn has_stray_quote(&self, line: &[u8]) -> bool {
+        let (mut cell, mut is_closed) = (Cell::Begins, false);
+        line.iter().any(|byte| {
+            let next = cell.after(*byte, self.separators);
+            is_closed = next == Cell::Plain && (is_closed || cell == Cell::Quote);
+            cell = next;
+            is_closed && !byte.is_ascii_whitespace()
+        })
+    }
+
     /// The row on a line; `None` if nothing is in its cells. Spaces are something if they are in quotes.
+    /// `ends_in_cr`: the line ended in CR LF, and the header did not.
     pub(super) fn read(
         &self,
         line: &[u8],
+        ends_in_cr: bool,
         value_type: ValueType,
-    ) -> Result<Option<(Bytes, Value)>, Damage> {
+    ) -> Result<Option<Row>, Damage> {
         super::text(line, RowFormat::Csv)?;
         let cells = cells(line, self.separators)?;
         let is_quoted = line.contains(&b'"');
@@ -183,7 +243,14 @@ impl Table {
         if cells.len() < self.names.len() || surplus {
             return Err(Damage::Cells { found: cells.len(), columns: self.names.len() });
         }
-        let cell = |column: usize| Bytes::copy_from_slice(&cells[column]);
+        let mut cells: Vec<&[u8]> = cells.iter().take(self.names.len()).collect();
+        let doubt = self.doubt(line, &cells);
+        if self.is_export {
+            formula::restore(line, ends_in_cr, &mut cells);
+        } else if doubt == Some(Doubt::Header) {
+            return Err(Damage::RepeatedHeader);
+        }
+        let cell = |column: usize| Bytes::copy_from_slice(cells[column]);
         let value = match self.value {
             Some(column) => Value::from_cell(value_type, cell(column))?,
             None => {
@@ -191,7 +258,24 @@ impl Table {
                 whole(named.map(|(column, name)| (name.as_str(), cell(column))), value_type)
             }
         };
-        Ok(Some((cell(self.key), value)))
+        Ok(Some(Row { key: cell(self.key), value, doubt }))
+    }
+
+    /// Why a row looks like a mistake, if it does. It has a cell for each column.
+    fn doubt(&self, line: &[u8], cells: &[&[u8]]) -> Option<Doubt> {
+        if cells.iter().zip(&self.names).all(|(cell, name)| cell.trim_ascii() == name.as_bytes()) {
+            return Some(Doubt::Header);
+        }
+        let (first, others) = cells.split_first()?;
+        let is_words = first.contains(&b' ') || !first.iter().any(u8::is_ascii_digit);
+        if others.len() > 1 && others.iter().all(|cell| cell.is_empty()) && is_words {
+            return Some(Doubt::Title);
+        }
+        let is_row = |part: &[u8]| {
+            part.iter().filter(|byte| **byte == self.separators.separator).count() == others.len()
+        };
+        let is_joined = line.contains(&b'\n') && line.split(|byte| *byte == b'\n').all(is_row);
+        (is_joined && !others.is_empty()).then_some(Doubt::JoinedRows)
     }
 }
 
@@ -228,7 +312,11 @@ fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, NoTable> {
 
 /// Names in a sentence; of very many, the first.
 fn listed(names: &[String]) -> String {
-    names.iter().take(30).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ")
+    names.iter().take(30).map(|name| quoted(name)).collect::<Vec<_>>().join(", ")
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", excerpt(name.as_bytes()))
 }
 
 /// The names on a line, without spaces around them, and whether a space follows each separator.
@@ -274,14 +362,4 @@ fn unspaced(line: &[u8], separators: Separators) -> Cow<'_, [u8]> {
         !(before == Cell::Begins && cell == Cell::Begins && *byte == b' ')
     };
     line.iter().copied().filter(keeps).collect::<Vec<u8>>().into()
-}
-
-/// Appends cells as a line. Without quotes a line of spaces is taken for an empty row.
-pub(super) fn write(cells: [&[u8]; 2], to: &mut Vec<u8>) {
-    let is_blank = cells.iter().all(|cell| cell.trim_ascii().is_empty());
-    let quotes = if is_blank { csv::QuoteStyle::Always } else { csv::QuoteStyle::Necessary };
-    let mut writer =
-        csv::WriterBuilder::new().quote_style(quotes).buffer_capacity(256).from_writer(to);
-    let written = writer.write_record(cells).and_then(|()| Ok(writer.flush()?));
-    written.expect("memory takes everything");
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Damage, RowFormat, Value, ValueType};
+use super::{Damage, Doubt, RowFormat, Value, ValueType};
 use crate::text::one_line;
 
 /// A byte order mark, which readers skip at the beginning of a file.
@@ -33,6 +33,17 @@ pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value),
         return Err(Damage::CarriageReturn);
     }
     Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?))
+}
+
+/// Why a line looks like a mistake, if it does.
+pub(super) fn doubt(line: &[u8]) -> Option<Doubt> {
+    let line = line.trim_ascii_end();
+    let is_quoted =
+        |cell: &[u8]| cell.len() > 1 && cell.starts_with(b"\"") && cell.ends_with(b"\"");
+    if line.eq_ignore_ascii_case(b"key\tvalue") {
+        return Some(Doubt::Header);
+    }
+    line.split(|byte| *byte == b'\t').all(is_quoted).then_some(Doubt::Quoted)
 }
 
 /// What [`one_line`] wrote.

@@ -218,12 +218,7 @@ impl Value {
 impl Damage {
     /// A value that is none of its keyspace's type.
     fn value(value_type: ValueType, found: &str) -> Self {
-        const SHOWN: usize = 40;
-        let mut found: String = found.chars().take(SHOWN + 1).collect();
-        if found.chars().count() > SHOWN {
-            found.pop();
-            found.push('…');
-        }
+        let found = crate::message::excerpt(found.as_bytes());
         Self::Value { wanted: value_type.name(), shape: value_type.shape(), found }
     }
 }

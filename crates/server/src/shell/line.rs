@@ -11,6 +11,7 @@ use latitude_types::Level;
 use super::state::State;
 use crate::args::{Ask, ReceiptArg, join_receipt, parse_with_url, with_tip};
 use crate::failure::Failure;
+use crate::message::{of_parser, shorten};
 
 /// Stands for the keyspace's own level.
 const LEVEL_DEFAULT: &str = "default";
@@ -132,13 +133,15 @@ pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
     let matches = parse_with_url(grammar(state), &words);
     match matches.and_then(|matches| Grammar::from_arg_matches(&matches)) {
         Ok(Grammar { line }) => Ok(Parsed::Line(Box::new(line))),
-        Err(error) if !error.use_stderr() => Ok(Parsed::Help(error.render().to_string())),
+        Err(error) if !error.use_stderr() => Ok(Parsed::Help(of_parser(&error))),
         // Clap would print all of the help, which is no error message.
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             Err(Failure::Usage("the command lacks an argument: `help` explains it".to_string()))
         }
         Err(error) => {
-            let text = with_tip(error, &grammar(state), &words).render().to_string();
+            let text = of_parser(&with_tip(error, &grammar(state), &words));
+            // The error quotes a word, which can be as long as a value.
+            let text = shorten(&text, 1000);
             let end = text.find("\n\nFor more information").unwrap_or(text.len());
             let text = text[..end].trim_start_matches("error: ").trim_end();
             Err(Failure::Usage(text.replace("Usage: <COMMAND>", "`help` lists the commands")))

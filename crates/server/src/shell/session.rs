@@ -1,8 +1,5 @@
 //! The shell's session: shown, begun again, carried to and from files as its token.
 
-use std::io;
-use std::path::Path;
-
 use latitude_client::Session;
 use serde_json::json;
 
@@ -11,6 +8,7 @@ use super::state::State;
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
+use crate::session_file;
 
 pub(super) fn run(
     command: SessionCommand,
@@ -30,22 +28,13 @@ pub(super) fn run(
         },
         SessionCommand::Save { file } => {
             let line = token.map_or_else(String::new, |token| token + "\n");
-            std::fs::write(&file, line).map_err(|error| cannot("written", &file, &error))?;
+            std::fs::write(&file, line).map_err(|error| {
+                Failure::Usage(format!("{} cannot be written: {error}", file.display()))
+            })?;
         }
         SessionCommand::Load { file } => {
-            let token =
-                std::fs::read_to_string(&file).map_err(|error| cannot("read", &file, &error))?;
-            // That of a session that had seen nothing is empty.
-            let session = match token.trim() {
-                "" => Session::new(),
-                token => Session::from_token(token)?,
-            };
-            context.begin_session(state.to.clone(), session);
+            context.begin_session(state.to.clone(), session_file::load(&file)?);
         }
     }
     Ok(())
-}
-
-fn cannot(what: &str, file: &Path, error: &io::Error) -> Failure {
-    Failure::Usage(format!("{} cannot be {what}: {error}", file.display()))
 }

@@ -1,12 +1,13 @@
 //! A file that is written whole, or not at all.
 
-use std::fs::{File, Permissions};
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{File, Metadata, Permissions};
+use std::io::{self, BufWriter, Seek, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use tempfile::NamedTempFile;
+use rustix::fs::{AtFlags, CWD, linkat};
 
 use crate::failure::Failure;
 use crate::output::Output;
@@ -15,8 +16,8 @@ use crate::output::Output;
 pub(in crate::commands) enum Sink {
     /// The command's output.
     Stdout,
-    /// A file that gets its name when it is whole.
-    New { file: BufWriter<NamedTempFile>, path: PathBuf },
+    /// A file that has no name until it is complete, so that even `kill -9` leaves nothing behind.
+    New { file: BufWriter<File>, path: PathBuf },
     /// What cannot be replaced: a device, a pipe with a name.
     Special { file: BufWriter<File>, path: PathBuf },
 }
@@ -49,12 +50,7 @@ impl Sink {
             }
             _ => {}
         }
-        // As any program makes files: the process's mask says who may read it.
-        let file = tempfile::Builder::new()
-            .prefix(".latitude-")
-            .permissions(Permissions::from_mode(0o666))
-            .tempfile_in(directory(&path))
-            .map_err(refused)?;
+        let file = tempfile::tempfile_in(directory(&path)).map_err(refused)?;
         Ok(Self::New { file: BufWriter::new(file), path })
     }
 
@@ -64,12 +60,12 @@ impl Sink {
         bytes: &[u8],
         output: &mut Output<'_>,
     ) -> Result<(), Failure> {
-        let (written, path) = match self {
-            Self::Stdout => return Ok(output.raw(bytes)?),
-            Self::New { file, path } => (file.write_all(bytes), path),
-            Self::Special { file, path } => (file.write_all(bytes), path),
-        };
-        Ok(written.with_context(|| cannot_be_written(path))?)
+        match self {
+            Self::Stdout => Ok(output.raw(bytes)?),
+            Self::New { file, path } | Self::Special { file, path } => {
+                Ok(file.write_all(bytes).with_context(|| cannot_be_written(path))?)
+            }
+        }
     }
 
     /// All is written: makes them durable, and then shows the file under its name.
@@ -79,8 +75,7 @@ impl Sink {
             Self::New { file, path } => {
                 let named = || -> io::Result<()> {
                     let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
-                    file.as_file().sync_all()?;
-                    file.persist(&path)?;
+                    publish(file, &path)?;
                     File::open(directory(&path))?.sync_all()
                 };
                 Ok(named().with_context(|| cannot_be_written(&path))?)
@@ -90,6 +85,50 @@ impl Sink {
             }
         }
     }
+}
+
+/// Gives an unnamed file its name, with the owner and permissions of the file that it replaces.
+fn publish(mut file: File, path: &Path) -> io::Result<()> {
+    let replaced = path.metadata().ok();
+    let prepare = |file: &File| {
+        replaced.as_ref().map_or(Ok(()), |replaced| inherit(file, replaced))?;
+        file.sync_all()
+    };
+    prepare(&file)?;
+    // A link cannot replace a file, so it gets a temporary name first.
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".latitude-");
+    let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let link = |name: &Path| {
+        linkat(CWD, unnamed.as_str(), CWD, name, AtFlags::SYMLINK_FOLLOW).map_err(io::Error::from)
+    };
+    let named = match builder.make_in(directory(path), link) {
+        Ok(linked) => linked.into_temp_path(),
+        // Only Linux can link an unnamed file, and not on every file system.
+        Err(_) => {
+            let mode = if replaced.is_some() { 0o600 } else { 0o666 };
+            builder.permissions(Permissions::from_mode(mode));
+            let mut copy = builder.tempfile_in(directory(path))?;
+            file.rewind()?;
+            io::copy(&mut file, copy.as_file_mut())?;
+            prepare(copy.as_file())?;
+            copy.into_temp_path()
+        }
+    };
+    Ok(named.persist(path)?)
+}
+
+/// Copies the owner, group and permissions of `replaced`, as far as this process may.
+fn inherit(file: &File, replaced: &Metadata) -> io::Result<()> {
+    let group = Some(replaced.gid());
+    let owned = fchown(file, Some(replaced.uid()), group).or_else(|_| fchown(file, None, group));
+    // Another group must not get the rights of the old one.
+    let mode = replaced.mode() & if owned.is_ok() { 0o777 } else { 0o707 };
+    if file.metadata()?.mode() & 0o777 == mode {
+        // Some file systems have one mode for all files, and refuse to set it.
+        return Ok(());
+    }
+    file.set_permissions(Permissions::from_mode(mode))
 }
 
 fn cannot_be_written(path: &Path) -> String {
@@ -122,7 +161,7 @@ mod tests {
         let path = dir.path().join("rows.tsv");
         let mut sink = Sink::create(&path).unwrap();
         output(|output| sink.write(b"a\tb\n", output)).unwrap();
-        assert!(!path.exists());
+        assert_eq!(names(dir.path()), [""; 0]);
         sink.finish().unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"a\tb\n");
         assert_eq!(names(dir.path()), ["rows.tsv"]);
@@ -138,6 +177,25 @@ mod tests {
         drop(sink);
         assert_eq!(std::fs::read(&path).unwrap(), b"before");
         assert_eq!(names(dir.path()), ["rows.tsv"]);
+    }
+
+    #[test]
+    fn a_replaced_file_keeps_its_permissions_also_if_it_must_be_copied() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rows.tsv");
+        // A file that had a name and lost it cannot be linked again.
+        let unlinked = tempfile::NamedTempFile::new_in(dir.path()).unwrap().into_file();
+        for (mut file, mode) in
+            [(tempfile::tempfile_in(dir.path()).unwrap(), 0o600), (unlinked, 0o640)]
+        {
+            std::fs::write(&path, "before").unwrap();
+            std::fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
+            file.write_all(b"after").unwrap();
+            publish(file, &path).unwrap();
+            assert_eq!(std::fs::read(&path).unwrap(), b"after");
+            assert_eq!(path.metadata().unwrap().mode() & 0o777, mode);
+            assert_eq!(names(dir.path()), ["rows.tsv"]);
+        }
     }
 
     #[test]

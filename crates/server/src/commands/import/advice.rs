@@ -1,17 +1,23 @@
 //! A table without the columns that are looked for: the command line that reads it.
 
+use crate::message::command_line;
 use crate::rows::Columns;
 
 /// What people call a column that tells rows apart.
 const LIKE_A_KEY: [&str; 5] = ["id", "key", "uuid", "code", "email"];
 
 /// Where it is not clear what to type.
-const IN_GENERAL: &str = "name the column of the keys with --key, and that of the values with --value; if these are \
+const IN_GENERAL: &str = "name the column of the keys with --key-column, and that of the values with --value; if these are \
                           not the columns, say what separates them with --separator";
 
 /// What to do about a table that has columns of these `names` and none that is `wanted`: a line to type instead of
 /// `typed`, if there is one.
 pub(super) fn advice(wanted: &str, names: &[String], typed: &[String]) -> String {
+    if wanted.ends_with(".key") || wanted.ends_with(".pem") {
+        return format!(
+            "{wanted} holds no private key, so --key took it for a column: name a TLS key with --tls-key"
+        );
+    }
     command(wanted, names, typed).unwrap_or_else(|| IN_GENERAL.to_string())
 }
 
@@ -23,16 +29,18 @@ fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
     };
     // One column is most often several that are separated by something unusual. And which column is meant by a wrong
     // name for the values, only the caller knows.
-    if names.len() < 2 || named("--value") && (named("--key") || wanted != default.key) {
+    if names.len() < 2
+        || named("--value") && (named("--key") || named("--key-column") || wanted != default.key)
+    {
         return None;
     }
     let (column, what) = match names.iter().find(|name| name.to_lowercase() == default.key) {
         Some(key) => (key, "store each row as a whole"),
         None => (like_a_key(names)?, "say which column holds the keys"),
     };
-    let words = with_key(typed, column);
-    let line = shlex::try_join(words.iter().map(String::as_str)).ok()?;
-    Some(format!("{what}: {line}"))
+    // A name that would be escaped or cut in a message cannot be typed from it.
+    let can_be_typed = column.len() <= 100 && !column.contains(char::is_control);
+    can_be_typed.then(|| format!("{what}: {}", command_line(&with_key(typed, wanted, column))))
 }
 
 /// The first column whose name ends in a word for a key, or else the first.
@@ -45,18 +53,23 @@ fn like_a_key(names: &[String]) -> Option<&String> {
     names.iter().find(is_like_one).or(names.first())
 }
 
-/// The same words with this `--key` and no other.
-fn with_key(typed: &[String], column: &str) -> Vec<String> {
+/// The same words, with `column` as the key column in place of `wrong`.
+fn with_key(typed: &[String], wrong: &str, column: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut typed = typed.iter().peekable();
     while let Some(word) = typed.next_if(|word| *word != "--") {
-        match word.as_str() {
-            "--key" => drop(typed.next()),
-            word if word.starts_with("--key=") => {}
-            word => words.push(word.to_string()),
+        // Another value of --key is the TLS key.
+        let is_replaced = |flag: &str, value: &str| {
+            let is_column = value == wrong || value.eq_ignore_ascii_case(column);
+            flag == "--key-column" || flag == "--key" && is_column
+        };
+        if !word.split_once('=').is_some_and(|(flag, value)| is_replaced(flag, value))
+            && typed.next_if(|value| is_replaced(word, value)).is_none()
+        {
+            words.push(word.clone());
         }
     }
-    words.extend(["--key".to_string(), column.to_string()]);
+    words.extend(["--key-column".to_string(), column.to_string()]);
     words.extend(typed.cloned());
     words
 }
@@ -78,7 +91,7 @@ mod tests {
             (&["paid", "name"], "paid"),
         ] {
             let line = format!(
-                "say which column holds the keys: latitude import 'my people.csv' -k users --key {column}"
+                "say which column holds the keys: latitude import 'my people.csv' -k users --key-column {column}"
             );
             let advised = advised("latitude import 'my people.csv' -k users", "key", names);
             assert_eq!(advised, line);
@@ -87,9 +100,18 @@ mod tests {
 
     #[test]
     fn a_key_that_was_named_wrongly_is_replaced() {
-        for typed in ["import --key idd a.csv", "import --key=idd a.csv", "import -- a.csv"] {
+        for typed in [
+            "import --key idd a.csv",
+            "import --key=idd a.csv",
+            "import --key-column idd a.csv",
+            "import -- a.csv",
+        ] {
             let advised = advised(typed, "idd", &["id", "name"]);
-            let line = if typed.contains("--key") { "a.csv --key id" } else { "--key id -- a.csv" };
+            let line = if typed.contains("--key") {
+                "a.csv --key-column id"
+            } else {
+                "--key-column id -- a.csv"
+            };
             assert_eq!(advised, format!("say which column holds the keys: import {line}"));
         }
     }
@@ -97,10 +119,18 @@ mod tests {
     #[test]
     fn rows_with_a_key_and_no_value_can_be_stored_whole() {
         let advised = |line| advised(line, "value", &["Key", "name"]);
-        let whole = "store each row as a whole: latitude import a.csv --key Key";
+        let whole = "store each row as a whole: latitude import a.csv --key-column Key";
         assert_eq!(advised("latitude import a.csv"), whole);
         assert_eq!(advised("latitude import a.csv --key key --value value"), IN_GENERAL);
         assert_eq!(advised("latitude import a.csv --value value"), IN_GENERAL);
+    }
+
+    #[test]
+    fn a_tls_key_stays_and_a_password_is_hidden() {
+        let line =
+            advised("import a.csv --key k.pem --url latitude://a:secret@h", "key", &["id", "n"]);
+        assert!(line.contains("--key k.pem") && !line.contains("secret"), "{line}");
+        assert!(advised("import a.csv --key a.key", "a.key", &["id", "n"]).contains("--tls-key"));
     }
 
     #[test]

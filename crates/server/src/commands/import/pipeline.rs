@@ -122,9 +122,9 @@ struct Pipeline<'a> {
 }
 
 impl Pipeline<'_> {
-    /// Whether it wants the next piece. A line too long is read to its end even when stopped.
+    /// Whether it wants the next piece.
     fn reads(&self) -> bool {
-        self.waiting.is_none() && !self.ended && (!self.stopped || self.mid_line)
+        self.waiting.is_none() && !self.ended && !self.stopped
     }
 
     /// The row that waits, if there is room for it.
@@ -176,8 +176,8 @@ impl Pipeline<'_> {
             Ok(Some((key, value))) => {
                 let parser = &self.options.parser;
                 self.tally.last_line_open = ending == Ending::FileEnd && parser.hides_a_cut();
-                if self.tally.quoted_line.is_none() && parser.keeps_quotes(&piece) {
-                    self.tally.quoted_line = Some(number);
+                if let Some(doubt) = parser.doubt() {
+                    self.tally.doubts.entry(doubt).or_insert(number);
                 }
                 let keeps_lines = self.options.rejects.is_some();
                 let line = if keeps_lines { self.options.parser.copy(piece) } else { Bytes::new() };
@@ -229,6 +229,10 @@ impl Pipeline<'_> {
             return;
         }
         self.stopped = true;
+        // The rest of an overlong line is not read, because it may never end.
+        if self.mid_line {
+            self.reject(b"\n");
+        }
         match self.waiting.take() {
             Some(row) => {
                 // It was read and will not be tried.
@@ -264,7 +268,7 @@ mod tests {
     use super::*;
     use crate::exit::Exit;
     use crate::output::Format;
-    use crate::rows::{Layout, RowFormat, Source};
+    use crate::rows::{Doubt, Layout, RowFormat, Source};
 
     /// Keeps what is written. A value that names a reason is refused with it, `?` before it means that
     /// the outcome is unknown; one with `@N` takes N turns, any other five.
@@ -408,7 +412,7 @@ mod tests {
     async fn what_may_be_misread_is_remembered_with_its_line() {
         let of = async |text| {
             let (tally, _) = import(text, &Store::default(), OnError::Stop, 1).await;
-            (tally.written, tally.quoted_line, tally.last_line_open)
+            (tally.written, tally.doubts.get(&Doubt::Quoted).copied(), tally.last_line_open)
         };
         assert_eq!(of("a\t\"1\"\n\"b\"\t\"2\"\n").await, (2, Some(2), false));
         assert_eq!(of("a\t1\nb\t2").await, (2, None, true));
@@ -422,6 +426,14 @@ mod tests {
         assert_eq!((tally.lines, tally.written, tally.stopped_after), (2, 1, Some(2)));
         assert_eq!((store.get("a").is_some(), store.get("c")), (true, None));
         assert_eq!(rejects, "b\tKEY_TOO_LONG\n");
+    }
+
+    #[tokio::test]
+    async fn with_stop_an_overlong_line_is_not_read_to_its_end() {
+        let text = format!("{}\na\t1\n", "x".repeat(200));
+        let (tally, rejects) = import(&text, &Store::default(), OnError::Stop, 1).await;
+        assert_eq!((tally.stopped_after, tally.exit()), (Some(1), Exit::Refused));
+        assert_eq!(rejects, format!("{}\n", "x".repeat(41)));
     }
 
     #[tokio::test]

@@ -6,7 +6,11 @@ use latitude_types::{Error, Reason};
 use serde_json::{Value as Json, json};
 
 use crate::exit::Exit;
-use crate::rows::Damage;
+use crate::message::shorten;
+use crate::rows::{Damage, Doubt};
+
+/// The most characters of a message. A parser's message can quote a whole line.
+const MESSAGE_LEN_MAX: usize = 600;
 
 /// Counts of an import.
 #[derive(Debug, Default)]
@@ -19,8 +23,8 @@ pub(super) struct Tally {
     failures: BTreeMap<(Fate, &'static str), Failures>,
     /// Whether the last line has no line end, and would look the same if its value were cut off.
     pub(super) last_line_open: bool,
-    /// The first line whose key and value are in quotes that became a part of them.
-    pub(super) quoted_line: Option<u64>,
+    /// The first line of each kind that looks like a mistake.
+    pub(super) doubts: BTreeMap<Doubt, u64>,
     /// The last line that was tried, if the import stopped and did not look whether others follow.
     pub(super) stopped_after: Option<u64>,
 }
@@ -67,7 +71,12 @@ impl Tally {
     }
 
     fn count(&mut self, why: (Fate, &'static str), line: u64, message: &str, exit: Exit) {
-        let of = |line| Failures { count: 0, first_line: line, message: message.to_string(), exit };
+        let of = |line| Failures {
+            count: 0,
+            first_line: line,
+            message: shorten(message, MESSAGE_LEN_MAX),
+            exit,
+        };
         let failures = self.failures.entry(why).or_insert_with(|| of(line));
         // Answers do not come in the order of the lines.
         if line < failures.first_line {

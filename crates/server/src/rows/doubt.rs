@@ -1,0 +1,37 @@
+//! Rows that are valid, but probably not what the file's author meant. They are imported with a warning.
+
+/// Why a row looks like a mistake.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Doubt {
+    /// The key and value of a TSV row are in quotes, which that format keeps.
+    Quoted,
+    /// The row is `key`, `value`. An export can hold this row, so it cannot be refused.
+    Header,
+    /// Only the first of several cells has text.
+    Title,
+    /// A quoted cell spans lines that each look like a row.
+    JoinedRows,
+}
+
+impl Doubt {
+    /// The warning, to follow "line N of FILE".
+    pub fn warning(self) -> &'static str {
+        match self {
+            Self::Quoted => {
+                "is in quotes, which are now part of its key and value: if a program added them, give the file a \
+                 header and name the key column with --key-column"
+            }
+            Self::Header => {
+                "looks like a header, but was read as the key \"key\": delete that key if it is not data"
+            }
+            Self::Title => {
+                "looks like a title, because only its first cell has text, but was read as a row: delete its key if \
+                 it is not data"
+            }
+            Self::JoinedRows => {
+                "opens a quoted cell over several lines that look like rows: if they are, close the quote and import \
+                 again"
+            }
+        }
+    }
+}
