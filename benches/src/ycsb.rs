@@ -14,6 +14,7 @@
 //! The workloads are those of Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems with
 //! YCSB* (SoCC 2010), with the parameters of the published property files. A record has ten fields of 100 bytes.
 
+mod about;
 mod args;
 mod chart;
 mod core;
@@ -33,5 +34,6 @@ mod store;
 mod table;
 mod tally;
 
+pub use about::Invocation;
 pub use args::{EXAMPLES, YcsbArgs};
 pub use run::{Options, Report, run};

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::about::About;
 use super::chart::{Line, Scale, draw};
 use super::outcome::{Moment, Outcome};
 use super::table::{cells, remarks};
@@ -29,19 +30,21 @@ impl Page {
         Ok(Self { path: path.to_owned(), file })
     }
 
-    pub(crate) fn write(mut self, outcomes: &[Outcome]) -> Result<()> {
-        let written = self.file.write_all(html(outcomes).as_bytes());
+    pub(crate) fn write(mut self, about: &About, outcomes: &[Outcome]) -> Result<()> {
+        let written = self.file.write_all(html(about, outcomes).as_bytes());
         written.with_context(|| format!("--report: cannot write {}", self.path.display()))
     }
 }
 
-fn html(outcomes: &[Outcome]) -> String {
+fn html(about: &About, outcomes: &[Outcome]) -> String {
+    let about =
+        about.fields().map(|(name, value)| format!("<p>{name}: {}</p>", escaped(&value))).concat();
     let summary = if outcomes.len() > 1 { summary(outcomes) } else { String::new() };
     let sections: String = outcomes.iter().map(section).collect();
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\"><title>Latitude under YCSB</title>\
-         <style>{STYLE}</style></head>\n<body><h1>Latitude under YCSB</h1>{summary}{sections}</body></html>\n"
+         <style>{STYLE}</style></head>\n<body><h1>Latitude under YCSB</h1>{about}{summary}{sections}</body></html>\n"
     )
 }
 
@@ -169,6 +172,7 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::about::tests::about;
     use super::super::outcome::tests::outcome;
     use super::*;
 
@@ -198,7 +202,11 @@ mod tests {
         if let Some((.., region)) = &mut strange.rows[0].class {
             *region = "</svg>".to_string();
         }
-        let html = html(&[outcome(), strange]);
+        let html = html(&about(), &[outcome(), strange]);
+        for fact in ["2024-02-29", "Latitude 1.2.3", "bench ycsb", "records: 500", "all 10 fields"]
+        {
+            assert!(html.contains(fact), "{fact} is not in the page");
+        }
         check(&html);
         for stray in ["http", "src=", "@import", "url(", "<script", "<b>", "NaN", "inf"] {
             assert!(!html.contains(stray), "{stray} is in the page");

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow};
 use latitude_client::{Client, Keyspace};
 use tokio::time::{Instant, interval_at};
 
+use super::about::{About, Invocation};
 use super::core::Core;
 use super::drive::load;
 use super::latitude::{Latitude, Shape, connect, prepare};
@@ -82,8 +83,9 @@ impl Phases {
 }
 
 /// The results of a run.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Report {
+    pub(crate) about: About,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
@@ -98,7 +100,11 @@ struct Place {
 /// # Errors
 /// If the cluster does not start or answer, or a file cannot be written. Operations that fail are counted, and are no
 /// error here.
-pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report> {
+pub async fn run(
+    options: &Options,
+    invocation: Invocation,
+    say: &mut dyn FnMut(&str),
+) -> Result<Report> {
     // Files come first: a run of an hour must not end with a path that cannot be written.
     let mut log = options.histogram.as_deref().map(Log::create).transpose()?;
     let page = options.page.as_deref().map(Page::create).transpose()?;
@@ -110,7 +116,9 @@ pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report>
     if options.phases != Phases::Run {
         load_all(options, &places, &records, say).await?;
     }
-    let mut report = Report::default();
+    let version = places[0].keyspaces[0].client().cluster().await?.version;
+    let about = About { invocation, version, records: options.records, shape: options.shape };
+    let mut report = Report { about, outcomes: Vec::new() };
     if options.phases != Phases::Load {
         for load in loads(options) {
             for clients in &options.clients {
@@ -122,7 +130,7 @@ pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report>
         }
     }
     if let Some(page) = page {
-        page.write(&report.outcomes)?;
+        page.write(&report.about, &report.outcomes)?;
     }
     Ok(report)
 }

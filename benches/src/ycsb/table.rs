@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value as Json, json};
 
+use super::about::About;
 use super::outcome::{Moment, Outcome, Row};
 use super::run::Report;
 use crate::report::{Style, table};
@@ -12,8 +13,13 @@ impl Report {
     /// Renders the report, without a final newline.
     pub fn render(&self, style: Style) -> String {
         let parts: Vec<String> = match style {
-            Style::Table => self.outcomes.iter().map(text).collect(),
-            Style::JsonLines => self.outcomes.iter().map(lines).collect(),
+            Style::Table => {
+                let about = self.about.fields().map(|(name, value)| format!("{name:<9}{value}"));
+                self.outcomes.iter().map(text).chain([about.join("\n")]).collect()
+            }
+            Style::JsonLines => {
+                self.outcomes.iter().map(|outcome| lines(outcome, &self.about)).collect()
+            }
         };
         parts.join(if style == Style::Table { "\n\n" } else { "\n" })
     }
@@ -83,7 +89,7 @@ pub(crate) fn remarks(outcome: &Outcome) -> Vec<String> {
 }
 
 /// A line for each moment, then for each operation, then for all.
-fn lines(outcome: &Outcome) -> String {
+fn lines(outcome: &Outcome, about: &About) -> String {
     let load = json!({
         "workload": outcome.mix.name,
         "level": outcome.levels.to_string(),
@@ -102,6 +108,7 @@ fn lines(outcome: &Outcome) -> String {
     let moments = outcome.moments.iter().map(|moment| line("moment", of_moment(moment)));
     let rows = outcome.rows.iter().map(|row| line("operation", of_row(row)));
     let mut total = of_row(&outcome.all);
+    total["run"] = about.json();
     total["seconds"] = json!(outcome.seconds);
     total["unsent"] = json!(outcome.unsent);
     total["server_cpu_us_per_operation"] = json!(outcome.cost.server_us);
@@ -143,30 +150,33 @@ fn of_row(row: &Row) -> Json {
 
 #[cfg(test)]
 mod tests {
+    use super::super::about::tests::about;
     use super::super::outcome::tests::outcome;
     use super::*;
 
     #[test]
     fn a_table_has_a_row_for_each_operation_and_one_for_all() {
-        let report = Report { outcomes: vec![outcome()] };
+        let report = Report { about: about(), outcomes: vec![outcome()] };
         let text = report.render(Style::Table);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "workload a, 500 requests/s, 64 clients, causal");
         assert!(lines[1].contains("OPERATION") && !lines[1].contains("REGION"), "{text}");
         assert_eq!(lines.iter().filter(|line| line.trim_start().starts_with("all ")).count(), 1);
         assert!(text.contains("failed: NO_QUORUM 1"), "{text}");
+        assert!(text.contains("date     2024-02-29") && text.contains("all 10 fields"), "{text}");
         assert!(text.contains("7 requests were due"), "{text}");
     }
 
     #[test]
     fn each_json_line_names_its_load() {
-        let report = Report { outcomes: vec![outcome(), outcome()] };
+        let report = Report { about: about(), outcomes: vec![outcome(), outcome()] };
         let text = report.render(Style::JsonLines);
         let lines: Vec<Json> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         assert!(lines.iter().all(|line| line["workload"] == "a" && line["clients"] == 64));
         let totals: Vec<_> = lines.iter().filter(|line| line["kind"] == "total").collect();
         assert_eq!(totals.len(), 2);
+        assert_eq!(totals[0]["run"]["records"], 500);
         assert_eq!((&totals[0]["unsent"], &totals[0]["operations"]), (&json!(7), &json!(2)));
     }
 }

@@ -79,7 +79,8 @@ pub async fn ask(
 ) -> Result<Exit, Failure> {
     let format = output.format();
     let why = waiting::why(waiting::known(&command), context);
-    waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format)).await
+    waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format))
+        .await
 }
 
 /// Fails if the cluster reports that the keyspace does not exist. Any other failure is left to the next request.

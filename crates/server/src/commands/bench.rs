@@ -2,18 +2,19 @@
 
 use std::future::pending;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{env, fs};
 
 use latitude_bench::{Idle, Load, Manner, Options, Own, Style, Target, WideArea, ycsb};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::interrupted;
+use super::{Context, interrupted};
 use crate::args::{BenchArgs, BenchCommand};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
+use crate::{message, text};
 
 /// Measures until it is done or told to stop. Either way its own cluster ends, and is removed.
 pub(super) async fn run(args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
@@ -51,7 +52,7 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
     if let Some(BenchCommand::Ycsb(args)) = args.command.take() {
         let options = args.options(own_program()?, tls.client()?).map_err(Failure::Usage)?;
         let mut say = |what: &str| drop(output.note(what));
-        let report = ycsb::run(&options, &mut say).await?;
+        let report = ycsb::run(&options, invocation(), &mut say).await?;
         output.line(&report.render(style))?;
         return Ok(Exit::Success);
     }
@@ -61,6 +62,13 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
     let report = latitude_bench::run(&options, &mut say).await?;
     output.line(&report.render(style))?;
     Ok(Exit::Success)
+}
+
+fn invocation() -> ycsb::Invocation {
+    #[expect(clippy::disallowed_methods, reason = "the report names the date of the run")]
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let command = message::command_line(&Context::of_command_line().typed());
+    ycsb::Invocation { date: text::date(now.as_millis() as u64), command }
 }
 
 fn own_program() -> Result<PathBuf, Failure> {
