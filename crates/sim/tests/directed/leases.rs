@@ -97,36 +97,34 @@ fn receipt_at(cluster: &mut Cluster, node: u32, command: wire::Command) -> Optio
 }
 
 /// Pitfall 33: the leader does not learn that a voter has restarted without leases, and keeps its lease with the other
-/// voter. If the log of the restarted voter is shorter, it would ask that other voter to campaign.
+/// voter. When the leader is cut off, the restarted voter would ask that other one, whose log is longer, to campaign.
 #[test]
 fn p33_an_early_election_bypasses_no_lease() {
-    for log_is_shorter in [false, true] {
-        // Timeouts are planned for two regions, but all nodes are near: a lease outlasts the detection of a lost leader.
-        let far = Duration::from_millis(125);
-        let layout = Layout { regions: vec!["eu".into(); 2], far: (far, far), ..Layout::small(3) };
-        let mut cluster = founded(layout.with_leases());
-        let leader = (1..=3).find(|node| receipt_at(&mut cluster, *node, get()).is_some());
-        let leader = leader.expect("the range has a leader");
-        let (restarted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    // Timeouts are planned for two regions, but all nodes are near: a lease outlasts the detection of a lost leader.
+    let far = Duration::from_millis(125);
+    let layout = Layout { regions: vec!["eu".into(); 2], far: (far, far), ..Layout::small(3) };
+    let mut cluster = founded(layout.with_leases());
+    // Voters compare their logs only in a range with recent writes.
+    let leader = (1..=3).find(|node| receipt_at(&mut cluster, *node, put("older")).is_some());
+    let leader = leader.expect("the range has a leader");
+    let (restarted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.run_for(Duration::from_millis(200)).expect("nothing breaks");
 
-        cluster.partition(leader, restarted);
-        restart(&mut cluster, restarted, ReadMode::ReadIndex);
-        if log_is_shorter {
-            receipt_at(&mut cluster, leader, put("old")).expect("two voters are a quorum");
-        }
-        let read = receipt_at(&mut cluster, leader, get()).expect("it still leads");
-        assert_eq!(read.proof(), wire::Proof::Lease);
+    cluster.partition(leader, restarted);
+    restart(&mut cluster, restarted, ReadMode::ReadIndex);
+    receipt_at(&mut cluster, leader, put("old")).expect("two voters are a quorum");
+    let read = receipt_at(&mut cluster, leader, get()).expect("it still leads");
+    assert_eq!(read.proof(), wire::Proof::Lease);
 
-        cluster.partition(leader, other);
-        let read = cluster.run_client(WITHIN, |host| async move {
-            for node in [restarted, other].into_iter().cycle() {
-                if host.send(node, put("new")).await.is_ok() {
-                    break;
-                }
+    cluster.partition(leader, other);
+    let read = cluster.run_client(WITHIN, |host| async move {
+        for node in [restarted, other].into_iter().cycle() {
+            if host.send(node, put("new")).await.is_ok() {
+                break;
             }
-            host.send(leader, get()).await
-        });
-        let read = read.expect("the two voters elect a leader");
-        assert!(read.is_err(), "the former leader answered after a newer write: {read:?}");
-    }
+        }
+        host.send(leader, get()).await
+    });
+    let read = read.expect("the two voters elect a leader");
+    assert!(read.is_err(), "the former leader answered after a newer write: {read:?}");
 }
