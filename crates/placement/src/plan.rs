@@ -8,7 +8,7 @@
 //!
 //! | reason | proposal |
 //! | --- | --- |
-//! | repair | replace a replica that is damaged, or on a dead or leaving node |
+//! | repair | rebuild a damaged replica; replace one on a dead node, then one on a leaving node |
 //! | policy | as many voters and learners in each region as the keyspace demands |
 //! | spread | fewer replicas of a range in one region, then in one zone |
 //! | space | off a disk that is nearly full |
@@ -27,6 +27,7 @@ mod even;
 mod explain;
 mod heat;
 mod lead;
+mod quorum;
 mod readers;
 mod required;
 
@@ -148,6 +149,9 @@ pub struct Blocked {
 pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     let mut board = Board::new(cluster, limits);
     required::propose(&mut board);
+    if quorum::is_lost_in_meta(cluster) {
+        return Plan { next: Vec::new(), ..board.into_plan() };
+    }
     even::spread(&mut board);
     even::space(&mut board);
     readers::propose(&mut board);

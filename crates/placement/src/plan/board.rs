@@ -246,6 +246,11 @@ impl<'a> Board<'a> {
         let is_there = |replica: &ReplicaId| replica.node == id;
         let at_rest = range.record.at_rest.iter().find(is_there);
         let size = tally.node.disk_size;
+        let is_full = match at_rest {
+            // A rebuild needs room only for the snapshot, which is stored twice while it is installed.
+            Some(_) => tally.disk_used + 2 * range.bytes > size,
+            None => tally.disk_used + range.bytes > size / 100 * DISK_TARGET,
+        };
         if tally.node.is_leaving {
             Err(Refusal::Leaving)
         } else if !tally.node.health.answers() {
@@ -254,7 +259,7 @@ impl<'a> Board<'a> {
             || range.record.leaving.iter().any(is_there)
         {
             Err(Refusal::HasOne)
-        } else if size > 0 && tally.disk_used + range.bytes > size / 100 * DISK_TARGET {
+        } else if size > 0 && is_full {
             Err(Refusal::Full)
         } else if tally.moves >= self.limits.per_node {
             Err(Refusal::Busy)

@@ -5,16 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_types::{NodeId, RangeId, ReplicaId};
 
 use super::board::{Board, Refusal};
-use super::{Health, Range, Reason, readers};
+use super::{Health, Range, Reason, quorum, readers};
 use crate::controller::{keeps_quorum, set};
 use crate::{Policy, REPLICAS_DEFAULT, Replicas, meta_replicas};
 
-/// Ranges with a lost replica come first.
+/// Ranges with a lost voter come first, then those with another replica to replace.
 pub(super) fn propose(board: &mut Board<'_>) {
     let cluster = board.cluster;
+    let mut available = Vec::new();
+    for (id, range) in &cluster.ranges {
+        let need = Need { board, range };
+        let Some(why) = quorum::why_lost(cluster, range) else {
+            available.push((id, range));
+            continue;
+        };
+        if range.record.next.is_some() && need.is_vain() {
+            board.cancel(*id);
+        }
+        board.block(*id, Reason::Repair, why);
+    }
     let is_sound = |range: &Range| range.record.at_rest.iter().all(|r| board.is_sound(range, r));
-    let (sound, lossy): (Vec<_>, Vec<_>) =
-        cluster.ranges.iter().partition(|(_, range)| is_sound(range));
+    let (sound, mut lossy): (Vec<_>, Vec<_>) =
+        available.into_iter().partition(|(_, range)| is_sound(range));
+    lossy.sort_by_key(|(_, range)| Need { board, range }.lost_voters(&range.record.at_rest) == 0);
     for (id, range) in lossy {
         propose_for(board, *id, range, Reason::Repair);
     }
@@ -46,17 +59,15 @@ fn propose_for(board: &mut Board<'_>, id: RangeId, range: &Range, reason: Reason
         Err(Lack::Nodes(why)) => Some(why.clone()),
         _ => None,
     };
-    // What can be replaced is, also while another region lacks a node.
-    let mut is_last = true;
-    let next = match wanted {
-        Ok(wanted) => {
-            let next = need.first_step(&wanted);
-            is_last = next == wanted;
-            Some(next)
-        }
-        Err(Lack::Nodes(_)) => need.replace_one(),
-        Err(Lack::Room) => None,
-    };
+    let step = wanted.as_ref().ok().map(|wanted| need.first_step(wanted));
+    // One replacement may be possible although the step towards the wanted replicas is not.
+    let is_urgent = blocked.is_some() || need.lost_voters(&range.record.at_rest) > 0;
+    let replacement = is_urgent.then(|| need.replace_one()).flatten();
+    let next = step
+        .into_iter()
+        .chain(replacement)
+        .min_by_key(|next| (need.lacks_quorum(next).is_some(), need.lost_voters(next)));
+    let is_last = blocked.is_some() || next.as_ref() == wanted.as_ref().ok();
     let is_waiting = next.is_none() && blocked.is_none();
     let next = next.filter(|next| *next != range.record.at_rest);
     let silent = next.as_ref().and_then(|next| need.lacks_quorum(next));
@@ -92,8 +103,8 @@ struct Need<'a> {
 }
 
 impl Need<'_> {
-    /// Whether the change that is under way should be taken back: its new node is silent, the node that it replaces has
-    /// returned, or another replica is lost, without which it cannot end.
+    /// Whether the change that is under way should be taken back: its new replica is silent or damaged, the node that
+    /// it replaces has returned, or another replica is lost, without which it cannot end.
     fn is_vain(&self) -> bool {
         let (old, new) = (&self.range.record.at_rest, self.range.target());
         let is_in = |replicas: &Replicas, one: ReplicaId| replicas.iter().any(|other| other == one);
@@ -102,7 +113,12 @@ impl Need<'_> {
             node.is_some_and(|node| node.health == Health::Back)
                 && self.board.is_sound(self.range, replica)
         };
-        new.iter().any(|joining| !is_in(old, joining) && !self.board.answers(joining))
+        let joining = new.iter().find(|replica| !is_in(old, *replica));
+        if let Some(rebuilt) = joining.filter(|new| old.iter().any(|old| old.node == new.node)) {
+            // The node may have deleted the old replica already, so there is nothing to go back to.
+            return !self.exists(rebuilt);
+        }
+        joining.is_some_and(|new| !self.board.answers(new) || !self.exists(new))
             || old.iter().any(|replaced| !is_in(new, replaced) && has_returned(replaced))
             || self.is_stuck(&set(&old.voters), &set(&new.voters))
     }
@@ -225,10 +241,10 @@ impl Need<'_> {
         if fit.is_empty() {
             return Err(Lack::Nodes(explain(region, &refusals)));
         }
-        if !self.range.record.at_rest.iter().all(|replica| self.exists(replica)) {
-            fit.retain(|(_, is_free)| *is_free);
-        }
         let is_other = |id| self.range.record.at_rest.iter().all(|old| old.node != id);
+        if !self.range.record.at_rest.iter().all(|replica| self.exists(replica)) {
+            fit.retain(|(id, is_free)| *is_free || !is_other(*id));
+        }
         let best = fit.into_iter().min_by(|(a, _), (b, _)| {
             let crowds = compare(self.crowd(*a, chosen), self.crowd(*b, chosen));
             is_other(*a).cmp(&is_other(*b)).then(crowds)
@@ -244,18 +260,32 @@ impl Need<'_> {
             && !self.range.damaged.contains(&replica)
     }
 
+    fn lost_voters(&self, replicas: &Replicas) -> usize {
+        replicas.voters.iter().filter(|voter| !self.exists(**voter)).count()
+    }
+
+    /// The order of replacement, lowest first. While a lost or silent voter remains, replacing a working one would
+    /// risk the quorum.
+    fn urgency(&self, old: ReplicaId) -> (bool, bool, bool) {
+        (self.exists(old), self.board.answers(old), self.board.is_sound(self.range, old))
+    }
+
     /// The way there, one new replica at a time: it takes the place of one that goes. If none does, it first follows
     /// without a vote, so that voters never become an even number on the way.
     fn first_step(&self, wanted: &Replicas) -> Replicas {
         let at_rest = &self.range.record.at_rest;
         let is_new = |one: &ReplicaId| at_rest.iter().all(|old| old != *one);
-        let new: Vec<_> = wanted.iter().filter(is_new).collect();
+        let mut new: Vec<_> = wanted.iter().filter(is_new).collect();
+        // Voters first, and among them one that rebuilds a damaged replica in place.
+        new.sort_by_key(|new| {
+            (!wanted.voters.contains(new), at_rest.iter().all(|old| old.node != new.node))
+        });
         let [first, _, ..] = new[..] else { return wanted.clone() };
         let votes = wanted.voters.contains(&first);
         let kind = if votes { &at_rest.voters } else { &at_rest.learners };
         let rank = |old: &ReplicaId| {
             let region = |id: NodeId| self.board.nodes.get(&id).map(|tally| tally.region);
-            (self.board.is_sound(self.range, *old), region(old.node) != region(first.node))
+            (self.urgency(*old), region(old.node) != region(first.node))
         };
         let goes = kind.iter().filter(|old| wanted.iter().all(|kept| kept != **old));
         let goes = goes.min_by_key(|old| rank(old)).copied();
@@ -268,28 +298,43 @@ impl Need<'_> {
         next
     }
 
-    /// A lost replica replaced where it may be, if one can be now.
+    /// Replaces the most urgent replica for which there is a node now.
     fn replace_one(&self) -> Option<Replicas> {
         let at_rest = &self.range.record.at_rest;
-        let voters = &self.board.cluster.keyspaces[&self.range.keyspace].voters;
-        let lost = at_rest.iter().filter(|old| !self.board.is_sound(self.range, *old));
-        lost.into_iter().find_map(|lost| {
-            let may_go_far = *voters == Policy::Spread && at_rest.voters.contains(&lost);
-            let region = match may_go_far {
-                true => None,
-                false => Some(self.board.nodes.get(&lost.node)?.node.region.as_str()),
-            };
-            let others: Vec<_> = at_rest.iter().filter(|other| *other != lost).collect();
-            let new = self.newcomer(region, &others, &[]).ok()?;
-            Some(self.range.with_moved(lost, new))
+        let mut unsound: Vec<_> =
+            at_rest.iter().filter(|old| !self.board.is_sound(self.range, *old)).collect();
+        unsound.sort_by_key(|old| (!at_rest.voters.contains(old), self.urgency(*old)));
+        unsound.into_iter().find_map(|old| {
+            let others: Vec<_> = at_rest.iter().filter(|other| *other != old).collect();
+            let mut regions = self.regions_to_replace(old).into_iter();
+            let new = regions.find_map(|region| self.newcomer(region, &others, &[]).ok())?;
+            Some(self.range.with_moved(old, new))
         })
+    }
+
+    /// The regions in which a replica may be replaced; `None` stands for any region.
+    fn regions_to_replace(&self, old: ReplicaId) -> Vec<Option<&str>> {
+        let keyspace = &self.board.cluster.keyspaces[&self.range.keyspace];
+        let at_rest = &self.range.record.at_rest;
+        let (demanded, present) = match (&keyspace.voters, at_rest.voters.contains(&old)) {
+            (Policy::Spread, true) => return vec![None],
+            (Policy::PerRegion(regions), true) => (regions, &at_rest.voters),
+            (_, false) => (&keyspace.learners, &at_rest.learners),
+        };
+        if self.exists(old) {
+            return vec![Some(self.region(old))];
+        }
+        // The region of a forgotten node is unknown, so any region that lacks a replica will do.
+        let count = |region: &str| {
+            present.iter().filter(|one| self.exists(**one) && self.region(**one) == region).count()
+        };
+        let lacking = demanded.iter().filter(|(region, wanted)| count(region) < *wanted as usize);
+        lacking.map(|(region, _)| Some(region)).collect()
     }
 
     /// Why the voters cannot become these now, if they cannot.
     fn lacks_quorum(&self, next: &Replicas) -> Option<String> {
-        let answers = |replica: ReplicaId| {
-            self.board.answers(replica) && !self.range.damaged.contains(&replica)
-        };
+        let answers = |replica| quorum::can_vote(self.board.cluster, self.range, replica);
         let old = &self.range.record.at_rest.voters;
         if keeps_quorum(&set(old), &set(&next.voters), answers) {
             return None;

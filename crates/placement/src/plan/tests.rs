@@ -6,6 +6,7 @@ use crate::load::{Kind, Rate, Traffic};
 
 mod load;
 mod properties;
+mod repair;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(16);
 

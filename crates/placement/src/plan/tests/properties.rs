@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{Policy, REPLICAS_DEFAULT};
 
-const REGIONS: [&str; 3] = ["eu", "us", "ap"];
+pub(super) const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
 fn node() -> impl Strategy<Value = Node> {
     let health = prop_oneof![
@@ -31,7 +31,7 @@ fn node() -> impl Strategy<Value = Node> {
 }
 
 /// Clusters of any shape, whose ranges are anywhere.
-fn clusters() -> impl Strategy<Value = Cluster> {
+pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
     let range = (1usize..=5, 0usize..=2, any::<u64>(), 0..4u64, 0..50u64, 0..20u32);
     let policies = prop::sample::select(vec![
         ("spread", ""),
@@ -94,7 +94,7 @@ fn clusters() -> impl Strategy<Value = Cluster> {
 }
 
 /// Whether the replicas that need not be replaced are what the keyspace demands, at least.
-fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
+pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
     let is_sound = |replica: &&ReplicaId| {
         let node = &cluster.nodes[&replica.node];
         node.health != Health::Dead && !node.is_leaving && !range.damaged.contains(*replica)

@@ -1,0 +1,55 @@
+//! Ranges that have lost their quorum. Their replicas cannot change, so the plan tells the operator what helps.
+
+use latitude_types::ReplicaId;
+
+use super::{Cluster, Range};
+
+/// Whether a replica is undamaged and its node answers.
+pub(super) fn can_vote(cluster: &Cluster, range: &Range, replica: ReplicaId) -> bool {
+    cluster.nodes.get(&replica.node).is_some_and(|node| node.health.answers())
+        && !range.damaged.contains(&replica)
+}
+
+/// Whether the meta range has lost its quorum. No record can change then.
+pub(super) fn is_lost_in_meta(cluster: &Cluster) -> bool {
+    let mut ranges = cluster.ranges.values();
+    ranges.any(|range| cluster.keyspaces[&range.keyspace].is_meta && is_lost(cluster, range))
+}
+
+/// During a change the log may name the old voters or the new ones, so both must lack a majority.
+fn is_lost(cluster: &Cluster, range: &Range) -> bool {
+    [&range.record.at_rest.voters, &range.target().voters].into_iter().all(|voters| {
+        voters.iter().filter(|voter| can_vote(cluster, range, **voter)).count() * 2 <= voters.len()
+    })
+}
+
+/// Why a range has no quorum, and what to do; `None` if it has one.
+pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
+    if !is_lost(cluster, range) {
+        return None;
+    }
+    let (mut missing, mut silent) = (Vec::new(), Vec::new());
+    for voter in range.record.at_rest.voters.iter().filter(|one| !can_vote(cluster, range, **one)) {
+        let node = voter.node;
+        if !cluster.nodes.contains_key(&node) {
+            missing.push(format!("{node} has left"));
+        } else if range.damaged.contains(voter) {
+            missing.push(format!("the replica on {node} is damaged"));
+        } else {
+            missing.push(format!("{node} does not answer"));
+            silent.push(node.to_string());
+        }
+    }
+    let (effect, last_resort) = match cluster.keyspaces[&range.keyspace].is_meta {
+        true => ("no range can be repaired or moved", "import a backup into a new cluster"),
+        false => ("its replicas cannot change", "drop the keyspace and import a backup"),
+    };
+    let remedy = match silent.is_empty() {
+        true => format!("Keep the stores, which hold the last copies, and {last_resort}"),
+        false => format!(
+            "Restart {} with the same store. If the stores are lost, {last_resort}",
+            silent.join(" or ")
+        ),
+    };
+    Some(format!("the range has no quorum ({}), so {effect}. {remedy}", missing.join(", ")))
+}
