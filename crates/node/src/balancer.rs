@@ -12,6 +12,7 @@ use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::node_info;
+use crate::condition::is_short_of_disk;
 use crate::liveness::is_live;
 use crate::range_handle::RangeHandle;
 use crate::shared::{NO_PANIC, Shared};
@@ -58,6 +59,13 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         if fenced {
             // Its clock is the odd one out, so it must not stamp: others can lead.
             hand_over(&shared, LOOK_EVERY).await;
+            continue;
+        }
+        if *shared.disk_full.borrow() {
+            // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
+            let mut led = shared.all_ranges();
+            led.retain(|handle| handle.leads());
+            transfer_all(led, |handle| heir(&shared, handle, |node| has_space(&shared, node))).await;
             continue;
         }
         resting.retain(|_, since| since.elapsed() < rest);
@@ -114,7 +122,7 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
         .nodes()
         .map(|record| {
             let mut info = node_info(record);
-            info.live = can_take_over(shared, record.id);
+            info.live = can_take_over(shared, record.id) && has_space(shared, record.id);
             info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
@@ -145,6 +153,10 @@ fn can_take_over(shared: &Shared, node: NodeId) -> bool {
     is_live(shared, node) && !shared.leases.may_be_silent(node)
 }
 
+fn has_space(shared: &Shared, node: NodeId) -> bool {
+    !is_short_of_disk(shared, node)
+}
+
 /// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
 pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
@@ -154,17 +166,23 @@ pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
         if led.is_empty() || Instant::now() >= deadline {
             return led.is_empty();
         }
-        let transfer = |handle: RangeHandle| async move {
-            // If no voter can take over yet, that may change.
-            if let Some(to) = heir(shared, &handle).filter(|_| Instant::now() < deadline)
-                && let Err(error) = handle.group.transfer_leader(to.node).await
-            {
-                tracing::debug!(range = %handle.id(), %error, "leader not handed over");
-            }
-        };
-        stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
+        // If no voter can take over yet, that may change.
+        transfer_all(led, |handle| heir(shared, handle, |_| Instant::now() < deadline)).await;
         sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Transfers each leadership to the voter that `choose` returns, if it returns one.
+async fn transfer_all(led: Vec<RangeHandle>, choose: impl Fn(&RangeHandle) -> Option<ReplicaId>) {
+    let choose = &choose;
+    let transfer = |handle: RangeHandle| async move {
+        if let Some(to) = choose(&handle)
+            && let Err(error) = handle.group.transfer_leader(to.node).await
+        {
+            tracing::debug!(range = %handle.id(), %error, "leader not handed over");
+        }
+    };
+    stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
 }
 
 /// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
@@ -173,16 +191,18 @@ fn another_voter_runs(shared: &Shared, handle: &RangeHandle) -> bool {
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
-/// The voter with the longest log among those that can take a range over.
-fn heir(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
+/// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
+/// with the longest log.
+fn heir(shared: &Shared, handle: &RangeHandle, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()
+            && is_fit(voter.node)
             && can_take_over(shared, voter.node)
             && group.keeps_up(&status, *voter)
     };
     let voters = status.voters.iter().copied().filter(can_lead);
     // Two targets of one leadership would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
-    begun.filter(can_lead).or(voters.max_by_key(|voter| group.matched(*voter)))
+    begun.filter(can_lead).or(voters.max_by_key(|voter| (has_space(shared, voter.node), group.matched(*voter))))
 }
