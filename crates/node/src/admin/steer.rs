@@ -1,19 +1,24 @@
 //! What an operator changes about the whole cluster: nodes that leave, the rebalancer, what keyspaces ask for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use latitude_directory::{ChangeError, KeyspaceRecord, key as directory_key};
+use latitude_directory::{ChangeError, Directory, KeyspaceRecord, key as directory_key};
 use latitude_placement::{Policy, place};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Level, NodeId, Reason};
-use tokio::time::Instant;
+use latitude_types::{Error, Level, NodeId, RangeId, Reason};
+use tokio::time::{Instant, sleep};
 
 use super::{done_but, from_wire, node_status, nodes_with_load, per_region, prefer, value_len_max};
-use crate::condition;
-use crate::liveness::{is_live, unheard};
+use crate::catalog;
+use crate::condition::{self, has_damaged_store};
+use crate::liveness::{is_live, patience, ping_interval, silence, unheard};
 use crate::moves;
 use crate::shared::Shared;
+
+/// How long a node may take to answer before its decommission is refused, beyond the timeout for liveness.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 fn invalid(message: String) -> Error {
     Error::new(Reason::ArgumentInvalid, message)
@@ -26,15 +31,21 @@ pub(crate) async fn set_node(
 ) -> Result<v1::SetNodeReply, Error> {
     let own = shared.node()?;
     let id = NodeId(request.node);
-    let directory = moves::newest(shared, Instant::now()).await?;
+    let directory = newest_with_quorum(shared).await?;
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
     let (level, oldest) = shared.peers().lowest_level(own);
     let changed = match request.wanted() {
         v1::NodeState::Unspecified => return Err(invalid("say what the node is to do".into())),
-        v1::NodeState::Leaving => record.leave(level),
+        v1::NodeState::Leaving => {
+            if !record.state.is_gone() && directory.replicas_on(id).next().is_some() {
+                check_can_leave(shared, id).await?;
+            }
+            // The node may have answered for the first time just now.
+            record.leave(shared.peers().lowest_level(own).0)
+        }
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
-        v1::NodeState::Gone if is_live(shared, id) => {
+        v1::NodeState::Gone if is_live(shared, id) && !has_damaged_store(shared, id) => {
             return Err(invalid(format!(
                 "{id} has answered in the last seconds, and only a node that is lost is forgotten: try again if it is; \
                  otherwise `latitude admin node decommission {id}` moves its replicas away first"
@@ -60,6 +71,50 @@ pub(crate) async fn set_node(
     }
     let held = directory.replicas_on(id).count();
     Ok(v1::SetNodeReply { node: Some(node_status(shared, &changed, held)) })
+}
+
+/// The current directory. It is not waited for while most voters of the meta range are down.
+async fn newest_with_quorum(shared: &Shared) -> Result<Arc<Directory>, Error> {
+    if catalog::refresh(shared).await {
+        return Ok(shared.catalog.current());
+    }
+    let directory = shared.catalog.current();
+    let voters = directory.range(RangeId::META).map_or(&[][..], |meta| &meta.voters[..]);
+    let is_down = |node: &NodeId| silence(shared, *node) > patience(shared);
+    let mut down: Vec<_> = voters.iter().map(|voter| voter.node).filter(is_down).collect();
+    if down.is_empty() || down.len() * 2 < voters.len() {
+        return moves::newest(shared, Instant::now()).await;
+    }
+    down.sort_unstable();
+    let down: Vec<_> = down.iter().map(NodeId::to_string).collect();
+    let message = format!(
+        "no node can be forgotten or decommissioned, because the meta range has no quorum (down: {}). Restart \
+         these nodes with their stores. If the stores are lost, import a backup into a new cluster",
+        down.join(", ")
+    );
+    Err(Error::new(Reason::NoQuorum, message))
+}
+
+/// Refuses the decommission of a node that cannot pass on its local writes, because it would never end.
+async fn check_can_leave(shared: &Shared, id: NodeId) -> Result<(), Error> {
+    let forget = format!("run `latitude admin node forget {id}`");
+    if has_damaged_store(shared, id) {
+        return Err(invalid(format!(
+            "{id} cannot be decommissioned, because its store is quarantined: {forget}"
+        )));
+    }
+    // Only an answer from now on counts: the node may have died a moment ago.
+    let asked = Instant::now();
+    while silence(shared, id) > asked.elapsed() {
+        if asked.elapsed() > ANSWERS_WITHIN + patience(shared) {
+            return Err(invalid(format!(
+                "{id} cannot be decommissioned, because it does not answer: restart it first, or {forget} if it \
+                 will not return"
+            )));
+        }
+        sleep(ping_interval(shared)).await;
+    }
+    Ok(())
 }
 
 /// Has the rebalancer pause, or go on.

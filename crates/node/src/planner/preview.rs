@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_directory::Directory;
-use latitude_placement::plan::{Action, Cluster, Health, Limits, Node, Proposal, preview};
+use latitude_placement::plan::{self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, RangeId, Reason};
 
@@ -34,10 +34,11 @@ pub(crate) async fn answer(
     }
     // What has just changed rests for a moment, and moves all the same.
     cluster.ranges.values_mut().for_each(|range| range.rests = false);
+    let stuck = stuck_departures(&cluster, &directory);
     let plan = preview(cluster, &Limits::default());
     let rate = shared.config.snapshots.bytes_per_second.max(1);
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
-    let blocked = plan.blocked.iter().map(|one| v1::BlockedMove {
+    let blocked = plan.blocked.iter().chain(&stuck).map(|one| v1::BlockedMove {
         range_id: one.range.0,
         keyspace: keyspace(one.range),
         reason: one.reason.to_string(),
@@ -49,6 +50,26 @@ pub(crate) async fn answer(
         moves: plan.next.iter().filter_map(|one| to_wire(one, keyspace(one.range))).collect(),
         new_nodes,
     })
+}
+
+/// The replicas on leaving nodes that do not answer. Only their nodes can seal them.
+fn stuck_departures(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
+    let is_stuck =
+        |node: &Node| node.is_leaving && matches!(node.health, Health::Silent | Health::Dead);
+    let mut stuck = Vec::new();
+    for (id, _) in cluster.nodes.iter().filter(|(_, node)| is_stuck(node)) {
+        let why = format!(
+            "{id} cannot finish leaving while it is down: restart it, or run `latitude admin node forget {id}` if it \
+             will not return"
+        );
+        let with_origins = directory.replicas_on(*id).filter(|(_, record)| !record.log_only);
+        stuck.extend(with_origins.map(|(_, record)| Blocked {
+            range: record.id,
+            reason: plan::Reason::Repair,
+            why: why.clone(),
+        }));
+    }
+    stuck
 }
 
 fn invalid(message: String) -> Error {
