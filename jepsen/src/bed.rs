@@ -57,6 +57,8 @@ pub struct Bed {
     /// As in [`Shape`].
     pub skips_syncs: bool,
     upgrade: Option<Upgrade>,
+    /// The file that the last `flip` or `truncate` has damaged.
+    pub(crate) damaged: Option<PathBuf>,
     /// The network of the clients that use the SDK.
     pub(crate) replies: Replies,
     /// Whether the kernel can drop a share of the packets.
@@ -112,6 +114,7 @@ impl Bed {
             regions,
             skips_syncs: shape.skips_syncs,
             upgrade,
+            damaged: None,
             replies,
             can_lose,
         })

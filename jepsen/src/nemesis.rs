@@ -73,9 +73,9 @@ pub enum Fault {
     Sync,
     /// Make each sync of a node take two seconds
     SlowDisk,
-    /// Flip bits in a file of a store; later the store is replaced by an empty one
+    /// Flip bits in a file of a store: the cluster must become whole again
     Flip,
-    /// Cut off the end of a file of a store; later the store is replaced by an empty one
+    /// Cut off the end of a file of a store: the cluster must become whole again
     Truncate,
     /// Copy a node's store, and put the old copy back later
     OldCopy,
@@ -255,7 +255,7 @@ impl Fault {
             Self::Full => stores::free(bed, nodes).await,
             Self::Sync => defects::replace_disks(bed, nodes).await,
             Self::SlowDisk => defects::quicken_syncs(bed, nodes),
-            Self::Flip | Self::Truncate => stores::replace_all(bed, nodes).await,
+            Self::Flip | Self::Truncate => stores::repair(bed, nodes).await,
             Self::OldCopy => copies::replace_refused(bed, nodes).await,
             Self::Leaders | Self::Move | Self::Rolling | Self::Upgrade | Self::Wipe => Ok(()),
         }

@@ -6,20 +6,24 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use latitude_testbed::Syncs;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
 
-use super::processes::{any, named, restart};
+use super::processes::{START_MAX, any, named, restart};
 use super::{all, defects};
 use crate::bed::Bed;
+use crate::target::eventually;
 
 /// The time before a power failure in which syncs do nothing, if that bug is injected. The kernel writes nothing
 /// back by itself so soon.
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
+
+/// The time limit for the rebuild of a node's quarantined replicas.
+const REBUILT_WITHIN: Duration = Duration::from_secs(300);
 
 /// The most bytes in a row that are damaged.
 const DAMAGED_MAX: u64 = 64;
@@ -51,10 +55,30 @@ pub(super) fn clear(store: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Ends [`damage`]: an operator would not keep a damaged store either.
-pub(super) async fn replace_all(bed: &Bed, nodes: &[String]) -> Result<()> {
+/// Ends [`damage`] as the manual says. A store is replaced if its node has stopped or asks for that. A single
+/// quarantined replica must be rebuilt without help.
+pub(super) async fn repair(bed: &Bed, nodes: &[String]) -> Result<()> {
+    // RocksDB finds damage in a table only when it reads that block, which could stop the node during a later fault.
+    let is_latent = bed.damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref()));
     for name in nodes {
-        replace(bed, name).await?;
+        let node = named(bed, name)?;
+        let address = node.address().to_string();
+        let needs_new_store = eventually("the damaged node is whole again", REBUILT_WITHIN, async || {
+            if node.pid().await.is_none() {
+                return Ok(true);
+            }
+            let status = bed.target().any().status_of(&address).await?;
+            if status.quarantine.contains("empty store") {
+                return Ok(true);
+            }
+            ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
+            let health = status.health.context("the node has not read the directory")?;
+            ensure!(health.under_replicated.is_empty(), "{health:?}");
+            Ok(false)
+        });
+        if is_latent || needs_new_store.await? {
+            replace(bed, name).await?;
+        }
     }
     Ok(())
 }
@@ -92,26 +116,36 @@ pub(super) async fn free(bed: &Bed, nodes: &[String]) -> Result<()> {
 
 /// Damages a file of a node that is down for a moment. The node may refuse to start.
 pub(super) async fn damage(
-    bed: &Bed,
+    bed: &mut Bed,
     random: &mut SmallRng,
     how: fn(&File, u64, &mut SmallRng) -> Result<()>,
 ) -> Result<Vec<String>> {
     let node = any(bed, random);
     let _held = bed.target().hold_local_writes().await;
-    node.kill9().await?;
+    // After a crash, damage in the journal affects the whole store. After a clean stop it affects single rows.
+    if random.random_bool(0.5) {
+        node.terminate(START_MAX).await?;
+    } else {
+        node.kill9().await?;
+    }
     let (path, len) = any_file(node.store(), random)?;
-    how(&OpenOptions::new().read(true).write(true).open(path)?, len, random)?;
+    how(&OpenOptions::new().read(true).write(true).open(&path)?, len, random)?;
     node.start().await?;
-    Ok(vec![node.name().to_owned()])
+    let name = node.name().to_owned();
+    bed.damaged = Some(path);
+    Ok(vec![name])
 }
 
 pub(super) fn flip(file: &File, len: u64, random: &mut SmallRng) -> Result<()> {
+    // Most of a new journal segment is zeros, which hold no data.
+    let mut content = vec![0; len as usize];
+    file.read_exact_at(&mut content, 0)?;
+    let len = content.iter().rposition(|byte| *byte != 0).map_or(len, |last| last as u64 + 1);
     let at = random.random_range(0..len);
     let count = random.random_range(1..=DAMAGED_MAX).min(len - at);
-    let mut bytes = vec![0; count as usize];
-    file.read_exact_at(&mut bytes, at)?;
+    let bytes = &mut content[at as usize..][..count as usize];
     bytes.iter_mut().for_each(|byte| *byte ^= random.random_range(1..=u8::MAX));
-    Ok(file.write_all_at(&bytes, at)?)
+    Ok(file.write_all_at(bytes, at)?)
 }
 
 pub(super) fn truncate(file: &File, len: u64, random: &mut SmallRng) -> Result<()> {
