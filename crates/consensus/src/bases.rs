@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 use latitude_range::{RangeMeta, Reader};
-use latitude_storage::{Batch, Column, Engine, View, key};
+use latitude_storage::{Batch, Column, Engine, Kind, View, key};
 use latitude_types::{KeySpan, RangeId};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
@@ -89,12 +89,13 @@ pub(crate) fn holder(view: &dyn View, keys: &RangeMeta) -> io::Result<Option<Ran
         let Some(range) = key::node::decode_replica(&row.map_err(io::Error::other)?.0) else {
             continue;
         };
-        let meta =
-            match view.get(Column::Base, &key::local::meta(range)).map_err(io::Error::other)? {
-                // A replica with damaged metadata never opens, and no rows of keys are deleted with it.
-                Some(row) => RangeMeta::decode(&row).ok(),
-                None => install::interrupted(view, range)?.map(|(header, _)| header.meta),
-            };
+        // A replica with damaged metadata never opens, and no rows of keys are deleted with it.
+        let meta = match view.get(Column::Base, &key::local::meta(range)) {
+            Ok(Some(row)) => RangeMeta::decode(&row).ok(),
+            Ok(None) => install::interrupted(view, range)?.map(|(header, _)| header.meta),
+            Err(error) if error.kind == Kind::Corrupt => None,
+            Err(error) => return Err(io::Error::other(error)),
+        };
         if meta.is_some_and(|meta| meta.overlaps(keys)) {
             return Ok(Some(range));
         }

@@ -65,7 +65,8 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
             let mut led = shared.all_ranges();
             led.retain(|handle| handle.leads());
-            transfer_all(led, |handle| heir(&shared, handle, |node| has_space(&shared, node))).await;
+            transfer_all(led, |handle| heir(&shared, handle, |node| has_space(&shared, node)))
+                .await;
             continue;
         }
         resting.retain(|_, since| since.elapsed() < rest);
@@ -193,7 +194,11 @@ fn another_voter_runs(shared: &Shared, handle: &RangeHandle) -> bool {
 
 /// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
 /// with the longest log.
-fn heir(shared: &Shared, handle: &RangeHandle, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+fn heir(
+    shared: &Shared,
+    handle: &RangeHandle,
+    is_fit: impl Fn(NodeId) -> bool,
+) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()
@@ -204,5 +209,7 @@ fn heir(shared: &Shared, handle: &RangeHandle, is_fit: impl Fn(NodeId) -> bool) 
     let voters = status.voters.iter().copied().filter(can_lead);
     // Two targets of one leadership would compete in the election.
     let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
-    begun.filter(can_lead).or(voters.max_by_key(|voter| (has_space(shared, voter.node), group.matched(*voter))))
+    begun
+        .filter(can_lead)
+        .or(voters.max_by_key(|voter| (has_space(shared, voter.node), group.matched(*voter))))
 }

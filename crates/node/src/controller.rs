@@ -112,7 +112,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         for handle in handles {
             let Some(record) = directory.range(handle.id()) else { continue };
             let Some(token) = handle.group.leadership().token else { continue };
-            if is_at_rest(record, &handle) {
+            if is_at_rest(record, &handle) && !has_lost_origin(&directory, &handle) {
                 continue;
             }
             handle.group.wake();
@@ -144,6 +144,15 @@ pub(crate) fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
     configuration.voters == [set(&record.voters)]
         && configuration.learners == set(&record.learners)
         && (!handle.has_streams() || record.replicas().all(serves))
+}
+
+/// Whether a node that has left for ever is not sealed yet. Its replica stays in the record while no node can replace
+/// it.
+fn has_lost_origin(directory: &Directory, handle: &RangeHandle) -> bool {
+    let origins = Arc::clone(&handle.group.origins().borrow());
+    origins.iter().any(|origin| {
+        origin.state < latitude_range::OriginState::Sealed && directory.is_gone(origin.node)
+    })
 }
 
 impl Changing {
@@ -241,6 +250,14 @@ impl Changing {
                 && self.answers.get(replica).is_some_and(|answer| !answer.exists)
         });
         steps.extend(missing.map(|(replica, _)| Step::SendSnapshot(*replica)));
+        // A damaged replica cannot leave, because it does not apply its seal. So it is rebuilt first.
+        let damaged = record.leaving().iter().filter(|old| {
+            record.replica_on(old.node) == Some(**old)
+                && configuration.learners.contains(*old)
+                && is_live(shared, old.node)
+                && self.answers.get(*old).is_some_and(|answer| !answer.exists)
+        });
+        steps.extend(damaged.map(|replica| Step::SendSnapshot(*replica)));
         for step in steps {
             let clock = self.latest_clock(shared);
             let (configuration, answers) = (&configuration, &self.answers);

@@ -50,6 +50,11 @@ const OWN_STREAM: u64 = 0x006c_6976_6573;
 /// How the refusal of a store begins that lacks what others know it had.
 const STORE_REFUSED: &str = "store refused: ";
 
+/// The remedy for a store that is damaged as a whole. Its stream may have gaps, so the node cannot keep its id.
+pub(crate) const REPLACE_STORE: &str = "Stop the node, move its store away, and start it at the same address with an \
+    empty store and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last \
+    copy of a range";
+
 /// Between the node that refuses a store and its reason.
 const SAYS: &str = " says: ";
 
@@ -360,7 +365,7 @@ impl Incarnations {
     pub(crate) fn trial(&self) -> Option<&'static str> {
         self.inner.on_trial.load(Ordering::Relaxed).then_some(
             "the store's files were copied since it was last in use: its replicas neither vote nor serve \
-             until enough other nodes have confirmed that it is no old copy",
+             until enough other nodes have confirmed that it is no old copy. Start the other nodes",
         )
     }
 
@@ -424,8 +429,13 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         let reason = left_behind.borrow_and_update().clone();
         if let Some(reason) = reason {
             let has_left = shared.node().is_ok_and(|own| has_left(own).ends_with(said(&reason)));
-            let reason =
-                format!("{reason}; its replicas neither vote nor serve until they are rebuilt");
+            let reason = match has_left {
+                true => format!("{reason}; its replicas neither vote nor serve"),
+                false => format!(
+                    "{reason}; its replicas neither vote nor serve. If another copy of this store is running, stop \
+                     this node and keep that one. Otherwise replace the store. {REPLACE_STORE}"
+                ),
+            };
             match has_left {
                 // An operator wanted that.
                 true => tracing::info!("the node has left the cluster: it can be stopped"),

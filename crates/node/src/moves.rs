@@ -208,6 +208,12 @@ pub(crate) async fn cancel(
             format!("too late: the new replica serves, and the old one leaves {}", old.node);
         return Err(invalid(message));
     }
+    if let Some(new) = record.joining().filter(|new| record.replica_on(new.node).is_some()) {
+        return Err(invalid(format!(
+            "the damaged replica of {range} on {} is being rebuilt, which cannot be cancelled: wait for it to finish",
+            new.node
+        )));
+    }
     let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
     write_record(shared, record, &cancelled).await?;
     tracing::info!(%range, "a move is taken back");

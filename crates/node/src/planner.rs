@@ -87,11 +87,14 @@ fn tell_blocked(blocked: &Blocked) {
     tracing::warn!(%range, %reason, why, "a replica cannot move");
 }
 
-/// While the rebalancer is off or paused, replicas only leave the nodes that an operator has told to leave.
+/// While the rebalancer is off or paused, replicas only leave the nodes that an operator has told to leave. A
+/// pause does not stop the rebuild of a damaged replica, which stays on its node.
 fn may_begin(shared: &Shared, directory: &Directory, proposal: &Proposal) -> bool {
     let is_on = shared.config.rebalance && !directory.is_paused();
     let leaves = |node| directory.node(node).is_some_and(|node| node.state.is_leaving());
-    is_on || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
+    let rebuilds =
+        shared.config.rebalance && proposal.from.is_some() && proposal.from == proposal.to;
+    is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
 }
 
 /// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have

@@ -8,7 +8,10 @@
 //!
 //! Every replica of a new range begins with the same rows, so it does not matter which comes first, nor
 //! whether one comes much later. Once the replicas of a range have changed, a new one begins with a snapshot.
-//! What an old directory may not change is told in [`replicas`](crate::replicas).
+//! What an old directory may not change is told in [`replicas`](crate::replicas). A damaged replica is replaced in
+//! place: see [`rebuild`].
+
+mod rebuild;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +23,7 @@ use latitude_range::RangeMeta;
 use latitude_storage::{Batch, Column, key};
 use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
 
+use self::rebuild::is_quarantined;
 use crate::closing::{Closing, gone};
 use crate::local;
 use crate::proposer::Proposer;
@@ -53,9 +57,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     if shared.identity.lock().expect(NO_PANIC).quarantine.is_some() {
         // It may have been found while they were open.
         for handle in shared.all_ranges() {
-            shared.ranges.write().expect(NO_PANIC).remove(&handle.id());
-            shared.registry.remove(handle.id());
-            handle.stop().await;
+            close(shared, handle.id()).await;
         }
         return Ok(());
     }
@@ -77,9 +79,19 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
         .filter(|(_, record)| own_meta.is_none() || record.id != RangeId::META);
 
     let unnamed = children.values().flatten().map(|(replica, record)| (*replica, record));
+    // A snapshot may replace the stored replica at any moment, so that one must not be opened.
+    let expected = shared.registry.expected();
+    let is_superseded = |range, replica| {
+        expected
+            .iter()
+            .any(|new| new.range() == range && new.replaces().is_some() && new.replica() != replica)
+    };
     let mut is_synced = false;
     for (replica, record) in unnamed.chain(named).chain(own_meta) {
-        if shared.range(record.id).is_some() || is_quarantined(shared, record.id) {
+        if shared.range(record.id).is_some()
+            || is_quarantined(shared, record.id)
+            || is_superseded(record.id, replica)
+        {
             continue;
         }
         if !shared.lives.may_open(node, record) {
@@ -111,6 +123,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     }
     // An old directory may not know yet what is to be here.
     if directory.version() > 0 && replicas.may_grow_by(&directory) {
+        rebuild::prepare(shared, &replicas, &directory).await?;
         let may_open = |keyspace, span: &KeySpan| {
             directory.ranges_in(keyspace, span).any(|record| {
                 replicas.has(record.id) || record.held().any(|held| held.node == node)
@@ -174,7 +187,7 @@ async fn give_up_expected(shared: &Shared, node: NodeId, directory: &Directory) 
     }
 }
 
-/// Lets the leader of a range make a replica here.
+/// Lets the leader of a range make a replica here, in the place of the stored one if there is one.
 fn expect(
     shared: &Arc<Shared>,
     replicas: &Replicas,
@@ -192,19 +205,34 @@ fn expect(
     replicas.stage_note(directory, &mut batch);
     shared.engine.write(batch).map_err(|error| error.to_string())?;
     let (range, of_made) = (record.id, Arc::downgrade(shared));
-    let note = move |batch: &mut Batch| stage_replica(range, replica, batch);
+    let of_note = Arc::downgrade(shared);
+    let note = move |batch: &mut Batch| {
+        // Before the batch is written: the new replica must never be reported as damaged.
+        if let Some(shared) = of_note.upgrade() {
+            rebuild::release(&shared, range);
+        }
+        stage_replica(range, replica, batch);
+    };
     let made = move || {
         if let Some(shared) = of_made.upgrade() {
             shared.reconcile.notify_one();
         }
     };
     let creation = Creation::new(&shared.group_context(), replica, meta_of(record), note, made);
-    shared.registry.expect(creation);
+    shared.registry.expect(match replicas.of(range) {
+        Some(old) => creation.replacing(old.generation),
+        None => creation,
+    });
     Ok(())
 }
 
-fn is_quarantined(shared: &Shared, range: RangeId) -> bool {
-    shared.quarantined.lock().expect(NO_PANIC).contains_key(&range)
+/// Stops a replica if it is open, and keeps its rows.
+async fn close(shared: &Shared, range: RangeId) {
+    let handle = shared.ranges.write().expect(NO_PANIC).remove(&range);
+    shared.registry.remove(range);
+    if let Some(handle) = handle {
+        handle.stop().await;
+    }
 }
 
 /// A range without entries, as its record describes it.
@@ -249,13 +277,8 @@ async fn open(
     let group = match Group::open(&shared.group_context(), record.id, replica).await {
         Ok(group) => group,
         Err(error) => {
-            // It may have acknowledged what it no longer has. The node's other replicas are not worse for it.
-            tracing::error!(%error, "replica quarantined: it neither votes nor serves until it is rebuilt");
-            shared.quarantined.lock().expect(NO_PANIC).insert(record.id, error.to_string());
-            shared.local().cannot_open(record.id);
-            if record.log_only {
-                shared.local().expect_no_streams(record.id);
-            }
+            // It may have acknowledged what it no longer has.
+            rebuild::quarantine(shared, record, &error.to_string());
             return Ok(());
         }
     };
@@ -340,6 +363,8 @@ async fn open(
     handle.know_members(shared.local());
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
+    // The range may have split since a replica that this one replaces claimed its keys.
+    shared.local().folded(record.id, &origins);
     shared.local().open_range(record.id, &origins, is_new);
     shared.ranges.write().expect(NO_PANIC).insert(record.id, handle.clone());
     // Ends with the group it follows.
@@ -399,7 +424,7 @@ async fn bury(
     for (column, rows) in large {
         shared.engine.reclaim(column, rows);
     }
-    shared.quarantined.lock().expect(NO_PANIC).remove(&range);
+    rebuild::release(shared, range);
     tracing::debug!(%range, %replica, "replica removed");
     Ok(())
 }

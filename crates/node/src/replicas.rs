@@ -18,7 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use latitude_directory::Directory;
+use latitude_directory::{Directory, RangeRecord};
 use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
 
@@ -74,13 +74,17 @@ impl Replicas {
         self.stored.get(&range).copied()
     }
 
+    /// Every stored replica, by range.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (RangeId, ReplicaId)> {
+        self.stored.iter().map(|(range, replica)| (*range, *replica))
+    }
+
     /// The replicas of ranges for which this directory has no record.
     pub(crate) fn unknown_to(
         &self,
         directory: &Directory,
     ) -> impl Iterator<Item = (RangeId, ReplicaId)> {
-        let stored = self.stored.iter().map(|(range, replica)| (*range, *replica));
-        stored.filter(|(range, _)| directory.range(*range).is_none())
+        self.iter().filter(|(range, _)| directory.range(*range).is_none())
     }
 
     /// Whether a replica of the range is there.
@@ -104,11 +108,10 @@ impl Replicas {
         if self.changed_by.is_none_or(|noted| directory.version() < noted) {
             return Vec::new();
         }
-        let stored = self.stored.iter().map(|(range, replica)| (*range, *replica));
         let is_wanted = |(range, replica): &(RangeId, ReplicaId)| {
-            directory.range(*range).is_some_and(|record| record.held().any(|held| held == *replica))
+            directory.range(*range).is_some_and(|record| is_kept(*replica, record))
         };
-        stored.filter(|stored| !is_wanted(stored)).collect()
+        self.iter().filter(|stored| !is_wanted(stored)).collect()
     }
 
     /// Notes that a replica is made by this directory.
@@ -137,6 +140,12 @@ impl Replicas {
             batch.put(Column::Node, key::node::directory(), version);
         }
     }
+}
+
+/// Whether a record names a stored replica, or the earlier one that it has replaced in a rebuild that was cancelled.
+/// In both cases the node may have unfolded writes of the range.
+pub(crate) fn is_kept(stored: ReplicaId, record: &RangeRecord) -> bool {
+    record.held().any(|held| held.node == stored.node && held.generation <= stored.generation)
 }
 
 /// Notes that a replica is there.
@@ -269,6 +278,14 @@ mod tests {
         assert!(!store.replicas(&directory(0, &[])).hold(NEW, REPLICA));
         assert!(!may_grow_by(&directory(105, &[NEW])));
         assert!(may_grow_by(&directory(110, &[])));
+    }
+
+    #[test]
+    fn a_rebuilt_replica_is_kept_while_the_record_names_its_predecessor() {
+        let rebuilt = ReplicaId { generation: Generation(2), ..REPLICA };
+        let before = record(NEW, KeyspaceId(3));
+        assert!(is_kept(rebuilt, &before));
+        assert!(!is_kept(REPLICA, &RangeRecord { voters: vec![rebuilt], ..before }));
     }
 
     #[test]

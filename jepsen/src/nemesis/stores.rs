@@ -59,23 +59,25 @@ pub(super) fn clear(store: &Path) -> Result<()> {
 /// quarantined replica must be rebuilt without help.
 pub(super) async fn repair(bed: &Bed, nodes: &[String]) -> Result<()> {
     // RocksDB finds damage in a table only when it reads that block, which could stop the node during a later fault.
-    let is_latent = bed.damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref()));
+    let is_latent =
+        bed.damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref()));
     for name in nodes {
         let node = named(bed, name)?;
         let address = node.address().to_string();
-        let needs_new_store = eventually("the damaged node is whole again", REBUILT_WITHIN, async || {
-            if node.pid().await.is_none() {
-                return Ok(true);
-            }
-            let status = bed.target().any().status_of(&address).await?;
-            if status.quarantine.contains("empty store") {
-                return Ok(true);
-            }
-            ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
-            let health = status.health.context("the node has not read the directory")?;
-            ensure!(health.under_replicated.is_empty(), "{health:?}");
-            Ok(false)
-        });
+        let needs_new_store =
+            eventually("the damaged node is whole again", REBUILT_WITHIN, async || {
+                if node.pid().await.is_none() {
+                    return Ok(true);
+                }
+                let status = bed.target().any().status_of(&address).await?;
+                if status.quarantine.contains("empty store") {
+                    return Ok(true);
+                }
+                ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
+                let health = status.health.context("the node has not read the directory")?;
+                ensure!(health.under_replicated.is_empty(), "{health:?}");
+                Ok(false)
+            });
         if is_latent || needs_new_store.await? {
             replace(bed, name).await?;
         }

@@ -168,7 +168,15 @@ impl Receiver {
         // The parts of another transfer are useless now.
         *incoming = None;
         let header = Header::decode(encoded)?;
-        let before = Header::read(*range, &*engine.snapshot())?;
+        let mut before = Header::read(*range, &*engine.snapshot());
+        if matches!(whom, For::New(creation) if creation.replaces().is_some()) {
+            // The node may have dropped deltas that the damaged base has folded. That base may also be unreadable.
+            if matches!(&before, Ok(Some(old)) if old.last.index > header.last.index) {
+                return Err(refused("it is older than the replica that it would replace"));
+            }
+            before = Ok(None);
+        }
+        let before = before?;
         let meta = match (&before, whom) {
             (None, For::New(creation)) => {
                 creation.check_keys(&header)?;

@@ -112,7 +112,8 @@ impl Logs {
             told.hear(*range, here, *noted);
         }
         let of = |range: &RangeId| {
-            let replicas = members.of(*range)?.iter().copied();
+            let replicas =
+                members.of(*range)?.iter().copied().filter(|node| !directory.is_gone(*node));
             Some((*range, told.by_all(*range, replicas)))
         };
         *by_all = Arc::new(AppliedByAll(noted.keys().filter_map(of).collect()));

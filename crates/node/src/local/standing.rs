@@ -51,6 +51,8 @@ pub(super) struct Standing {
     pub(super) members: Members,
     /// The other nodes among them; `None` while those of some range are unknown.
     sharers: Option<BTreeSet<NodeId>>,
+    /// Nodes that have left for ever. They serve no session, so they do not count even while they are members.
+    gone: BTreeSet<NodeId>,
     /// How far logs are applied, here and elsewhere.
     pub(super) logs: Logs,
 }
@@ -65,6 +67,7 @@ impl Standing {
             stable: OriginTimestamps::default(),
             members: Members::new(here),
             sharers: None,
+            gone: BTreeSet::new(),
             logs: Logs::load(engine)?,
         };
         let rows = |span: key::Span| engine.scan(Column::Node, span.into());
@@ -87,6 +90,11 @@ impl Standing {
         }
         standing.sharers = standing.members.sharers(|_| true);
         Ok(standing)
+    }
+
+    /// The nodes whose reports decide what is stable; `None` while some are unknown.
+    fn counted(&self) -> Option<impl Iterator<Item = NodeId>> {
+        Some(self.sharers.as_ref()?.difference(&self.gone).copied())
     }
 
     /// A delta of another node came.
@@ -140,6 +148,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = sleep(NOTE_EVERY) => {}
         }
         let directory = shared.catalog.current();
+        shared.local().state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
         let shares = |handle: &RangeHandle| handle.has_streams() && handle.replica_count() > 1;
         let here = visits.next(&shared).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
@@ -300,15 +309,11 @@ impl Local {
     /// How far every node shows a stream, as far as is known here.
     pub(crate) fn stable(&self, origin: NodeId) -> Timestamp {
         let state = self.state();
-        let Standing { stable, sharers, .. } = &state.standing;
-        match sharers {
-            _ if origin != self.inner.node => stable.of(origin),
-            Some(sharers) => state
-                .followers
-                .stable(sharers.iter().copied())
-                .min(state.visible.of(self.inner.node)),
-            None => Timestamp::ZERO,
+        if origin != self.inner.node {
+            return state.standing.stable.of(origin);
         }
+        let shown = state.standing.counted().map(|nodes| state.followers.stable(nodes));
+        shown.unwrap_or_default().min(state.visible.of(origin))
     }
 
     /// The same of all streams.
@@ -337,8 +342,8 @@ impl Local {
 impl State {
     /// How far all followers of this node's stream hold it.
     pub(super) fn held_by_all(&self) -> Timestamp {
-        match &self.standing.sharers {
-            Some(sharers) => self.followers.held_by_all(sharers.iter().copied()),
+        match self.standing.counted() {
+            Some(nodes) => self.followers.held_by_all(nodes),
             None => Timestamp::ZERO,
         }
     }

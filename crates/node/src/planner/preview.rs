@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_directory::Directory;
-use latitude_placement::plan::{self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview};
+use latitude_placement::plan::{
+    self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview,
+};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, RangeId, Reason};
 

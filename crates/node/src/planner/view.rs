@@ -8,9 +8,10 @@ use latitude_directory::{
 };
 use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Prefer, Range};
 use latitude_placement::{Desired, PerRegion, Policy, Replicas};
-use latitude_types::{Epoch, KeyspaceId, NodeId, RangeId};
+use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::admin::prefer::FOLLOW_LOAD;
+use crate::condition::{damaged_replicas, has_damaged_store};
 use crate::journal::now_ms;
 use crate::liveness::{is_live, silence};
 use crate::loads::Loads;
@@ -42,7 +43,9 @@ pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
             && record.id != RangeId::META
             && loads.bytes(record.id) > thresholds.bytes.max(DIVISIBLE_BYTES)
     };
+    let reported = damaged_replicas(shared);
     let range = |record: &RangeRecord| Range {
+        damaged: record.held().filter(|held| is_damaged(&reported, record.id, *held)).collect(),
         keyspace: record.keyspace,
         record: Desired {
             at_rest: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
@@ -66,6 +69,17 @@ pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
         thresholds,
         ranges: directory.ranges().map(|record| (record.id, range(record))).collect(),
     }
+}
+
+/// After a cancelled rebuild a node reports a later generation than the record names. A report of an earlier one is
+/// stale.
+fn is_damaged(
+    reported: &BTreeSet<(RangeId, ReplicaId)>,
+    range: RangeId,
+    replica: ReplicaId,
+) -> bool {
+    let last = ReplicaId { generation: Generation(u32::MAX), ..replica };
+    reported.range((range, replica)..=(range, last)).next().is_some()
 }
 
 fn is_unmeasured(record: &RangeRecord, loads: &Loads) -> bool {
@@ -94,7 +108,7 @@ impl Moves {
                 continue;
             }
             let stage = noted.stage(directory.range(noted.range).map(|record| &**record));
-            if stage == Stage::Joining && noted.reason == "repair" {
+            if stage == Stage::Joining && noted.reason == "repair" && noted.from != noted.to {
                 replaced.extend(noted.from);
             }
         }
@@ -104,6 +118,8 @@ impl Moves {
 
 fn health(shared: &Shared, node: NodeId, moves: &Moves) -> Health {
     match is_live(shared, node) {
+        // Its replicas never vote again, so there is nothing to wait for.
+        _ if has_damaged_store(shared, node) => Health::Dead,
         true if moves.replaced.contains(&node) => Health::Back,
         true => Health::Answers,
         false if silence(shared, node) >= shared.config.replace_after => Health::Dead,

@@ -15,6 +15,7 @@ mod leases;
 mod moves;
 mod nodes;
 mod quiet;
+mod repair;
 mod restarts;
 mod sequential;
 mod splits;

@@ -1,0 +1,83 @@
+//! Quarantines replicas that cannot be opened, and lets a snapshot from the range's leader replace them.
+//!
+//! ```text
+//!   quarantined ── the planner names the next generation on this node ──▶ snapshot expected ──▶ replaced, opened
+//! ```
+//!
+//! The damaged replica stays on the disk until the whole snapshot is durable. The node remains an origin of the range:
+//! it keeps its stream, so no unfolded write is lost.
+
+use std::sync::Arc;
+
+use latitude_directory::{Directory, RangeRecord};
+use latitude_types::{RangeId, ReplicaId};
+
+use super::expect;
+use crate::replicas::{Replicas, is_kept};
+use crate::shared::{NO_PANIC, Shared};
+
+pub(super) fn is_quarantined(shared: &Shared, range: RangeId) -> bool {
+    shared.quarantined.lock().expect(NO_PANIC).contains_key(&range)
+}
+
+/// Ends the quarantine of a replica that is deleted or replaced.
+pub(super) fn release(shared: &Shared, range: RangeId) {
+    shared.quarantined.lock().expect(NO_PANIC).remove(&range);
+}
+
+/// Quarantines a replica that is not open. The node's other replicas continue.
+pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
+    let remedy = match shared.config.rebalance {
+        true => {
+            "The cluster rebuilds it from the other replicas; if this message stays, run `latitude admin plan`"
+        }
+        false => "To rebuild it from the other replicas, restart all nodes with `--rebalance true`",
+    };
+    let reason = format!("{cause}. {remedy}");
+    tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
+    shared.quarantined.lock().expect(NO_PANIC).insert(record.id, reason);
+    shared.local().cannot_open(record.id);
+    if record.log_only {
+        shared.local().expect_no_streams(record.id);
+    }
+}
+
+/// Expects a snapshot for each stored replica that is to be replaced.
+pub(super) async fn prepare(
+    shared: &Arc<Shared>,
+    replicas: &Replicas,
+    directory: &Directory,
+) -> Result<(), String> {
+    let expected = shared.registry.expected();
+    for (range, stored) in replicas.iter() {
+        let Some(record) = directory.range(range) else { continue };
+        let Some(wanted) = wanted_instead(stored, record) else { continue };
+        let is_usable = wanted == stored && !is_quarantined(shared, range);
+        if is_usable || expected.iter().any(|creation| creation.range() == range) {
+            continue;
+        }
+        if !is_quarantined(shared, range) {
+            // The damage was transient, or a rebuild was cancelled after it had replaced the replica.
+            super::close(shared, range).await;
+            let cause = format!("replica {stored} of range {range} is superseded by {wanted}");
+            quarantine(shared, record, &cause);
+        }
+        if may_create(wanted, stored, record) {
+            expect(shared, replicas, directory, wanted, record)?;
+        }
+    }
+    Ok(())
+}
+
+/// The replica that the record wants in the place of the stored one, which may be the same. `None`: the stored one
+/// is to be deleted.
+fn wanted_instead(stored: ReplicaId, record: &RangeRecord) -> Option<ReplicaId> {
+    let joining = record.joining().filter(|replica| replica.node == stored.node);
+    joining.or_else(|| record.replica_on(stored.node)).filter(|_| is_kept(stored, record))
+}
+
+/// A voter never returns under an id that it has used, because it has forgotten its votes. A leaving replica does not
+/// vote, and must run once more to seal its origin.
+fn may_create(wanted: ReplicaId, stored: ReplicaId, record: &RangeRecord) -> bool {
+    wanted.generation > stored.generation || record.leaving().contains(&wanted)
+}
