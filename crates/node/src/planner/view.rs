@@ -58,7 +58,6 @@ pub(super) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
         traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
         is_unmeasured: is_unmeasured(record, loads),
         rests: moves.lately.contains(&record.id) || splits_first(record),
-        ..Range::default()
     };
     let mut keyspaces: BTreeMap<_, _> =
         directory.keyspaces().map(|record| (record.id, keyspace(directory, record))).collect();
