@@ -12,7 +12,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -47,12 +47,13 @@ pub struct Connection {
     io: Box<dyn Io>,
     opener: Identity,
     from: Arc<str>,
+    alive: Arc<()>,
 }
 
 impl Connection {
     /// A connection over these bytes.
     pub fn new(io: impl Io) -> Self {
-        Self { io: Box::new(io), opener: Identity::default(), from: "".into() }
+        Self { io: Box::new(io), opener: Identity::default(), from: "".into(), alive: Arc::new(()) }
     }
 
     /// The same connection, opened by `opener`.
@@ -75,6 +76,11 @@ impl Connection {
     /// The address that it was opened from; empty if the network has none.
     pub fn from(&self) -> &Arc<str> {
         &self.from
+    }
+
+    /// Returns a handle that has strong references until the connection is dropped.
+    pub fn watch(&self) -> Weak<()> {
+        Arc::downgrade(&self.alive)
     }
 }
 
@@ -150,6 +156,32 @@ pub trait Net: Send + Sync + 'static {
     fn warnings(&self, _address: &str) -> Vec<String> {
         Vec::new()
     }
+
+    /// The certificates in use: this end's chain and every trusted authority.
+    fn certificates(&self) -> Vec<CertificateExpiry> {
+        Vec::new()
+    }
+
+    /// The common name that marks a certificate as a node's.
+    fn node_name(&self) -> &str {
+        NODE_NAME
+    }
+}
+
+/// The default common name in the certificates of nodes.
+pub const NODE_NAME: &str = "node";
+
+/// A certificate in use, and when it expires.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateExpiry {
+    /// The common name of its subject.
+    pub subject: String,
+    /// `node`, `intermediate` or `authority`.
+    pub role: &'static str,
+    /// The serial number, in hexadecimal.
+    pub serial: String,
+    /// The end of its validity, in seconds since the Unix epoch.
+    pub expires_unix_seconds: u64,
 }
 
 /// After this time without data, either end of a connection sends a ping. If the network drops all packets,
