@@ -16,7 +16,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::admin::Admin;
-use crate::ids::Ids;
+use crate::connection::OwnCluster;
+use crate::ids::{Ids, system_rng};
 use crate::keyspace::Keyspace;
 use crate::link::Link;
 use crate::lock;
@@ -24,7 +25,7 @@ use crate::race::race;
 use crate::routes::Routes;
 use crate::run::patience;
 use crate::session::Session;
-use crate::transport::Transport;
+use crate::transport::{Transport, may_hold_password};
 
 /// How long an operation may take, all attempts included, unless set otherwise.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -100,9 +101,17 @@ impl Client {
         Admin::new(self.clone())
     }
 
-    /// The id of this client, part of the id of each of its writes.
+    /// The id of this client, part of the id of each of its writes. It changes in the child process of a fork.
     pub fn id(&self) -> ClientId {
         self.inner.ids.client()
+    }
+
+    /// The regions of the cluster's nodes, in alphabetical order, from the routing cache. Sends no request, and is
+    /// empty until a data request has located a range.
+    pub fn known_regions(&self) -> Vec<String> {
+        let routes = lock(&self.inner.routes);
+        let regions: BTreeSet<_> = routes.places().map(|place| place.region.clone()).collect();
+        regions.into_iter().collect()
     }
 
     /// Which cluster this is, as the first node that answers says.
@@ -153,15 +162,13 @@ impl Client {
     /// The status of the node at `host:port`.
     pub async fn status_of(&self, address: &str) -> Result<v1::StatusReply> {
         let link = self.inner.link(address)?;
-        let mut admin = link.admin();
-        let reply = link.unary(patience(&link, 0), admin.status(v1::StatusRequest {})).await;
-        reply.map_err(IntoRead::into_read)
+        link.status(patience(&link, 0)).await.map_err(IntoRead::into_read)
     }
 
     /// The local writes that one node holds and that are not in the log there yet; of all keyspaces if the name is
     /// empty.
     pub async fn deltas_at(&self, address: &str, keyspace: &str) -> Result<v1::ListDeltasReply> {
-        let link = self.inner.link(address)?;
+        let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
         let request = v1::ListDeltasRequest { keyspace: keyspace.to_string() };
         let reply = link.unary(patience(&link, 0), admin.list_deltas(request)).await;
@@ -170,7 +177,7 @@ impl Client {
 
     /// Who takes local writes of the ranges that one node has replicas of; of all keyspaces if the name is empty.
     pub async fn origins_at(&self, address: &str, keyspace: &str) -> Result<v1::ListOriginsReply> {
-        let link = self.inner.link(address)?;
+        let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
         let request = v1::ListOriginsRequest { keyspace: keyspace.to_string() };
         let reply = link.unary(patience(&link, 0), admin.list_origins(request)).await;
@@ -229,7 +236,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Some nodes of the cluster, as `host:port`. One that answers is enough: it names the others.
+    /// Some nodes of the cluster, as `host:port`. One that answers is enough: it names the others, and forwards
+    /// commands if the client cannot reach them. The client stays with the cluster of the first seed that answers.
     #[must_use]
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.seeds.extend(seeds.into_iter().map(Into::into));
@@ -290,14 +298,18 @@ impl Builder {
     pub fn build(self) -> Client {
         let mut rng = match self.random_seed {
             Some(seed) => SmallRng::seed_from_u64(seed),
-            None => rand::make_rng(),
+            None => system_rng(),
         };
         let ids = Arc::new(Ids::new(ClientId(rng.random())));
         let inner = Inner {
             seeds: self.seeds,
             region: self.region,
             timeout: self.timeout,
-            transport: Transport { net: self.net, credentials: self.credentials },
+            transport: Transport {
+                net: self.net,
+                credentials: self.credentials,
+                cluster: OwnCluster::default(),
+            },
             ids,
             rng: Mutex::new(rng),
             routes: Mutex::default(),
@@ -313,7 +325,7 @@ impl Builder {
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Builder")
-            .field("seeds", &self.seeds)
+            .field("seeds", &redacted(&self.seeds))
             .field("region", &self.region)
             .field("timeout", &self.timeout)
             .finish_non_exhaustive()
@@ -341,8 +353,12 @@ pub(crate) struct Inner {
 
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Client").field("seeds", &self.seeds).finish_non_exhaustive()
+        f.debug_struct("Client").field("seeds", &redacted(&self.seeds)).finish_non_exhaustive()
     }
+}
+
+fn redacted(seeds: &[String]) -> Vec<&str> {
+    seeds.iter().map(|seed| if may_hold_password(seed) { "(a URL)" } else { seed.as_str() }).collect()
 }
 
 impl Inner {
@@ -354,7 +370,8 @@ impl Inner {
         }
         let seed = lock(&self.rng).random();
         let (transport, ids) = (self.transport.clone(), Arc::clone(&self.ids));
-        let link = Arc::new(Link::start(transport, address, &self.region, ids, seed)?);
+        let is_seed = self.seeds.iter().any(|given| given == address);
+        let link = Arc::new(Link::start(transport, address, is_seed, &self.region, ids, seed)?);
         links.insert(address.to_string(), Arc::clone(&link));
         Ok(link)
     }
@@ -363,7 +380,11 @@ impl Inner {
         lock(&self.links).get(address).cloned()
     }
 
-    /// The link to a node.
+    pub(crate) fn seed_links(&self) -> Vec<Arc<Link>> {
+        self.seeds.iter().filter_map(|seed| self.link(seed).ok()).collect()
+    }
+
+    /// The link to the address that a node advertises.
     pub(crate) fn link_of(&self, node: NodeId) -> Result<Arc<Link>> {
         let address = lock(&self.routes).place(node).map(|place| place.address.clone());
         let address = address.ok_or_else(|| {

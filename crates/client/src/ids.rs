@@ -20,6 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_types::{ClientId, Error, Reason, Result, Timestamp};
+use rand::rngs::{SmallRng, SysRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
 use crate::lock;
@@ -40,12 +42,14 @@ const IDLE_MAX: Duration = Duration::from_secs(300);
 /// The source of a client's ids.
 #[derive(Debug)]
 pub(crate) struct Ids {
-    client: ClientId,
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
+    client: ClientId,
+    /// The id of the process that drew `client`.
+    process: u32,
     /// A clock of the cluster and when it was seen; `None` before the first reply.
     anchor: Option<(Timestamp, Instant)>,
     /// When a clock was last told that is not far above the estimate.
@@ -59,6 +63,18 @@ struct State {
 }
 
 impl State {
+    /// Draws a new client id in the child of a fork. With the parent's id and sequence numbers, the cluster would take
+    /// the child's writes for retries of the parent's, and drop them.
+    fn detect_fork(&mut self) {
+        let process = std::process::id();
+        if process != self.process {
+            self.process = process;
+            self.client = ClientId(system_rng().random());
+            // The parent's writes in flight would never finish here.
+            self.outstanding.clear();
+        }
+    }
+
     fn estimate(&self, now: Instant) -> Option<Timestamp> {
         let (clock, seen) = self.anchor?;
         Some(clock.plus_ms(now.saturating_duration_since(seen).as_millis() as u64))
@@ -68,6 +84,8 @@ impl State {
 impl Ids {
     pub(crate) fn new(client: ClientId) -> Self {
         let state = State {
+            client,
+            process: std::process::id(),
             anchor: None,
             agreed: None,
             leapt: None,
@@ -75,12 +93,14 @@ impl Ids {
             next_sequence: 1,
             outstanding: BTreeSet::new(),
         };
-        Self { client, state: Mutex::new(state) }
+        Self { state: Mutex::new(state) }
     }
 
     /// The client all ids belong to.
     pub(crate) fn client(&self) -> ClientId {
-        self.client
+        let mut state = lock(&self.state);
+        state.detect_fork();
+        state.client
     }
 
     /// Takes in the clock that a node (named by its address) told. The largest wins, so that a node that
@@ -137,6 +157,7 @@ impl Ids {
     /// this client would be, too.
     pub(crate) fn begin(self: &Arc<Self>, above: Timestamp) -> Result<Ticket> {
         let mut state = lock(&self.state);
+        state.detect_fork();
         let Some(estimate) = state.estimate(Instant::now()) else {
             let message = "no node has told its clock yet, which a write is named by";
             return Err(Error::new(Reason::ClockUnsynced, message));
@@ -154,8 +175,13 @@ impl Ids {
         state.last_birth = birth;
         state.next_sequence += 1;
         state.outstanding.insert(sequence);
-        Ok(Ticket { ids: Arc::clone(self), birth, sequence })
+        Ok(Ticket { ids: Arc::clone(self), client: state.client, birth, sequence })
     }
+}
+
+/// A generator seeded by the operating system. The thread's own generator would repeat itself after a fork.
+pub(crate) fn system_rng() -> SmallRng {
+    SmallRng::try_from_rng(&mut SysRng).expect("the operating system provides random numbers")
 }
 
 /// How far a clock told by one node may be above the estimate.
@@ -175,6 +201,7 @@ fn leap(estimate: Timestamp) -> Timestamp {
 #[derive(Debug)]
 pub(crate) struct Ticket {
     ids: Arc<Ids>,
+    client: ClientId,
     birth: Timestamp,
     sequence: u64,
 }
@@ -186,9 +213,9 @@ impl Ticket {
         let answered_below = lock(&self.ids.state).outstanding.first().copied();
         v1::OperationId {
             birth: self.birth.0,
-            client: Bytes::copy_from_slice(&self.ids.client.0),
+            client: Bytes::copy_from_slice(&self.client.0),
             sequence: self.sequence,
-            answered_below: answered_below.unwrap_or(self.sequence),
+            answered_below: answered_below.map_or(self.sequence, |first| first.min(self.sequence)),
         }
     }
 }
@@ -219,6 +246,26 @@ mod tests {
         assert_eq!(begin(&ids).unwrap_err().reason, Reason::ClockUnsynced);
         ids.observe("a", Timestamp::from_ms(1));
         assert_eq!(begin(&ids).unwrap().to_wire().sequence, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_child_of_a_fork_gets_its_own_client_id() {
+        let child = || {
+            let ids = ids();
+            ids.observe("a", Timestamp::from_ms(1000));
+            let inherited = begin(&ids).unwrap();
+            lock(&ids.state).process ^= 1;
+            let ticket = begin(&ids).unwrap();
+            let own = ticket.to_wire();
+            assert_eq!(own.client[..], ids.client().0);
+            assert_eq!(own.answered_below, own.sequence);
+            // A retry of the parent's write must remain the same write.
+            let retry = inherited.to_wire();
+            assert_eq!((&retry.client[..], retry.answered_below), (&[7; 16][..], 1));
+            ids.client()
+        };
+        let all = BTreeSet::from([ClientId([7; 16]), child(), child()]);
+        assert_eq!(all.len(), 3);
     }
 
     #[tokio::test(start_paused = true)]

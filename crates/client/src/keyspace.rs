@@ -1,12 +1,12 @@
 //! A keyspace: where operations start.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Level, Reason, Result, WriteTime};
+use latitude_types::{Error, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
 use crate::answer::{Answer, CasOutcome, Outcome, Value, unfitting};
@@ -48,6 +48,8 @@ pub(crate) struct Options {
     pub(crate) accept: Arc<[Level]>,
     /// A write is acknowledged once so many replicas have it on disk; 0: as many as its level demands.
     pub(crate) ack_replicas: u32,
+    /// Set for a pinned handle: the keyspace that answered its first request.
+    pub(crate) pin: Option<Arc<OnceLock<KeyspaceId>>>,
 }
 
 impl Options {
@@ -81,6 +83,7 @@ impl Keyspace {
             staleness_max: None,
             accept: Arc::new([]),
             ack_replicas: 0,
+            pin: None,
         };
         Self { client, name: name.into(), options }
     }
@@ -171,6 +174,21 @@ impl Keyspace {
         self
     }
 
+    /// Binds this handle and its clones to the keyspace that answers their first request. Use it for a job of many
+    /// requests, such as an import: if the keyspace is dropped, they fail with [`Reason::KeyspaceUnknown`], or with
+    /// [`Reason::KeyspaceChanged`] once another keyspace has its name. An unpinned handle follows the name.
+    #[must_use]
+    pub fn pinned(mut self) -> Self {
+        self.options.pin.get_or_insert_default();
+        self
+    }
+
+    /// The same handle, bound to the keyspace with this id.
+    pub(crate) fn pinned_to(mut self, id: KeyspaceId) -> Self {
+        self.options.pin = Some(Arc::new(OnceLock::from(id)));
+        self
+    }
+
     /// Checks what can be checked before anything is asked.
     pub(crate) fn check(&self) -> Result<()> {
         self.options.check()?;
@@ -228,7 +246,7 @@ impl Keyspace {
 
     /// Reads a span of keys in order, across ranges, until the scan's limit or its end. The parts of
     /// different ranges are read one after another, not at one moment; the answer's receipt is the last
-    /// part's.
+    /// part's. All parts and pages come from one keyspace: if it is dropped meanwhile, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {
         scan::run(&self.client.inner, self, scan).await
     }

@@ -18,6 +18,8 @@
 //! - An operation ends by its deadline. One silent node does not use it up.
 //! - A level is never weakened behind the caller's back.
 //! - A session never loses what one of its replies knew.
+//! - A client stays with the cluster of the first seed that answers, and checks every connection against it.
+//! - One reachable seed is enough: it forwards commands if the addresses that nodes advertise fail.
 //!
 //! Connections come from the port [`Net`], time from tokio's clock and randomness from one seed, so the
 //! SDK runs unchanged inside a simulation. It knows nothing of how a server works: only `/proto`, and how
@@ -30,8 +32,10 @@
 mod admin;
 mod answer;
 mod client;
+mod connection;
 #[cfg(test)]
 mod fuzz;
+mod gateway;
 mod ids;
 mod keyspace;
 mod limit;

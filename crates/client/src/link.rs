@@ -26,7 +26,7 @@ use latitude_rpc::pb::v1::admin_client::AdminClient;
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_rpc::pb::v1::limiter_client::LimiterClient;
 use latitude_rpc::{MESSAGE_LEN_MAX, error_from_status};
-use latitude_types::{Error, Kind, Outcome, Reason, Result, Timestamp};
+use latitude_types::{Error, Kind, NodeId, Outcome, Reason, Result, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
@@ -34,9 +34,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Streaming;
 use tracing::debug;
 
+use crate::connection::Connection;
 use crate::ids::Ids;
 use crate::lock;
-use crate::transport::{Channel, Transport};
+use crate::transport::{Channel, OPEN_TIMEOUT, Transport};
 
 /// The most commands in a frame.
 const FRAME_COMMANDS_MAX: usize = 512;
@@ -50,8 +51,6 @@ const COMMAND_WEIGHT_MAX: usize = MESSAGE_LEN_MAX - 1024;
 const IN_FLIGHT_MAX: usize = 8192;
 /// The most commands waiting to be put in a frame; more wait in their callers.
 const QUEUE_MAX: usize = 1024;
-/// How long a connection may take to come about, stream included.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a probe may take before the connection counts as dead.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a link in use looks after itself.
@@ -70,6 +69,25 @@ const RECONNECTS_MAX: u32 = 30;
 pub(crate) struct Link {
     jobs: mpsc::Sender<Job>,
     shared: Arc<Shared>,
+    /// The process that runs the event loop and owns the sockets.
+    process: u32,
+}
+
+/// Whether an address leads to a given node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Untried,
+    Works,
+    Fails,
+}
+
+/// The result of the last contact with an address.
+#[derive(Clone, Copy)]
+enum Contact {
+    Untried,
+    /// This node of the client's cluster answered.
+    Node(NodeId),
+    Failed,
 }
 
 impl Link {
@@ -78,12 +96,18 @@ impl Link {
     pub(crate) fn start(
         transport: Transport,
         address: &str,
+        is_seed: bool,
         region: &str,
         ids: Arc<Ids>,
         seed: u64,
     ) -> Result<Self> {
+        let connection = Connection::new(&transport, address)?;
         let shared = Arc::new(Shared {
-            channel: Mutex::new(transport.channel(address, OPEN_TIMEOUT)?),
+            greeted: Mutex::new(connection.channel()),
+            connection: Mutex::new(connection),
+            contact: Mutex::new(Contact::Untried),
+            checked_at: Mutex::default(),
+            is_seed,
             transport,
             address: address.to_string(),
             region: region.to_string(),
@@ -95,7 +119,7 @@ impl Link {
         });
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(run(Arc::clone(&shared), queue, SmallRng::seed_from_u64(seed)));
-        Ok(Self { jobs, shared })
+        Ok(Self { jobs, shared, process: std::process::id() })
     }
 
     /// Where the node is.
@@ -103,9 +127,40 @@ impl Link {
         &self.shared.address
     }
 
-    /// Whether the event loop is gone, because the runtime that ran it is.
+    /// Whether the event loop is gone, because its runtime has ended or the process has forked.
     pub(crate) fn is_dead(&self) -> bool {
-        self.jobs.is_closed()
+        self.jobs.is_closed() || self.process != std::process::id()
+    }
+
+    /// The node that answered the last contact, if that succeeded.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        match *lock(&self.shared.contact) {
+            Contact::Node(node) => Some(node),
+            Contact::Untried | Contact::Failed => None,
+        }
+    }
+
+    /// Whether the address leads to `node`.
+    pub(crate) fn reach(&self, node: NodeId) -> Reach {
+        match *lock(&self.shared.contact) {
+            _ if self.is_doubtful() => Reach::Fails,
+            Contact::Untried => Reach::Untried,
+            Contact::Node(found) if found == node => Reach::Works,
+            Contact::Node(_) | Contact::Failed => Reach::Fails,
+        }
+    }
+
+    /// Sends `Hello` in the background to update [`Link::reach`], unless it did so recently.
+    pub(crate) fn check_soon(&self) {
+        let mut checked_at = lock(&self.shared.checked_at);
+        if checked_at.is_some_and(|at| at.elapsed() < MEASURE_INTERVAL) {
+            return;
+        }
+        *checked_at = Some(Instant::now());
+        let (shared, patience) = (Arc::clone(&self.shared), crate::run::patience(self, 0));
+        tokio::spawn(async move {
+            let _ = shared.hello(&shared.connection(), patience).await;
+        });
     }
 
     /// The smallest recent round trip, if any was measured.
@@ -127,10 +182,11 @@ impl Link {
     ///
     /// The outcome of an error is exact: `Unknown` only if the command was in a frame. A reply that says
     /// the command failed is a reply. A command that no frame can carry is refused: to try would end the stream, and
-    /// all that is on it.
+    /// all that is on it. A command `for_node` is sent to no other node.
     pub(crate) async fn send(
         &self,
         command: v1::Command,
+        for_node: Option<NodeId>,
         patience: Duration,
         deadline: Instant,
     ) -> Result<v1::Reply> {
@@ -138,7 +194,7 @@ impl Link {
         let give_up = (Instant::now() + patience).min(deadline);
         let claim = Claim::default();
         let (reply, answer) = oneshot::channel();
-        let job = Job { command, claim: claim.clone(), reply };
+        let job = Job { command, for_node, claim: claim.clone(), reply };
         let weight = job.weight();
         if weight > COMMAND_WEIGHT_MAX {
             let message = format!(
@@ -178,7 +234,18 @@ impl Link {
 
     /// Asks the node who it is; takes in its clock and the round trip.
     pub(crate) async fn hello(&self, patience: Duration) -> Result<v1::HelloReply> {
-        self.shared.hello(self.shared.client(), patience).await
+        self.shared.hello(&self.shared.connection(), patience).await
+    }
+
+    /// Requests the node's status. The reply names its cluster, so no `Hello` precedes it: a node that is full or has
+    /// left the cluster refuses `Hello` and still reports its status.
+    pub(crate) async fn status(&self, patience: Duration) -> Result<v1::StatusReply> {
+        let mut admin = admin_client(self.shared.connection().channel());
+        let reply = self.shared.unary(patience, admin.status(v1::StatusRequest {})).await?;
+        if !reply.cluster_id.is_empty() {
+            self.shared.transport.cluster.check(self.address(), &reply.cluster_id)?;
+        }
+        Ok(reply)
     }
 
     /// Asks the node where ranges are.
@@ -187,8 +254,12 @@ impl Link {
         request: v1::LocateRequest,
         patience: Duration,
     ) -> Result<v1::LocateReply> {
-        let mut client = self.shared.client();
-        self.shared.unary(patience, client.locate(request)).await
+        let connection = self.shared.connection();
+        self.shared.check(&connection, patience).await?;
+        let reply = self.shared.unary(patience, client(&connection).locate(request)).await?;
+        // A node that was in no cluster a moment ago has joined one.
+        self.shared.check(&connection, patience).await?;
+        Ok(reply)
     }
 
     /// Takes tokens of a rate limit.
@@ -197,8 +268,12 @@ impl Link {
         request: v1::TakeRequest,
         patience: Duration,
     ) -> Result<v1::TakeReply> {
-        let mut client = LimiterClient::new(lock(&self.shared.channel).clone());
-        let reply = self.shared.unary(patience, client.take(request)).await;
+        let connection = self.shared.connection();
+        let mut client = LimiterClient::new(connection.channel());
+        let reply = match self.shared.check(&connection, patience).await {
+            Ok(()) => self.shared.unary(patience, client.take(request)).await,
+            Err(error) => Err(error),
+        };
         if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
             // Not the nearest any more, until it is measured again.
             lock(&self.shared.round_trips).clear();
@@ -206,10 +281,9 @@ impl Link {
         reply
     }
 
-    /// A client of the node's administration.
+    /// A client of the node's administration, on the connection that last answered `Hello`. Call [`Link::hello`] first.
     pub(crate) fn admin(&self) -> AdminClient<Channel> {
-        AdminClient::new(lock(&self.shared.channel).clone())
-            .max_decoding_message_size(MESSAGE_LEN_MAX)
+        admin_client(lock(&self.shared.greeted).clone())
     }
 
     /// Runs a unary call. One that is not answered in time makes the next call open a new connection.
@@ -243,6 +317,7 @@ impl Claim {
 #[derive(Debug)]
 struct Job {
     command: v1::Command,
+    for_node: Option<NodeId>,
     claim: Claim,
     reply: oneshot::Sender<Result<v1::Reply>>,
 }
@@ -289,10 +364,17 @@ impl Job {
 struct Shared {
     transport: Transport,
     address: String,
+    /// Whether the caller gave this address. Only a seed decides the client's cluster.
+    is_seed: bool,
     region: String,
     ids: Arc<Ids>,
     /// The connection for the next call; replaced when it is found dead.
-    channel: Mutex<Channel>,
+    connection: Mutex<Connection>,
+    /// The channel of the last connection whose `Hello` was accepted.
+    greeted: Mutex<Channel>,
+    contact: Mutex<Contact>,
+    /// When the last check in the background began.
+    checked_at: Mutex<Option<Instant>>,
     round_trips: Mutex<VecDeque<Duration>>,
     /// Counts signs of life.
     frames_heard: AtomicU64,
@@ -309,16 +391,21 @@ impl fmt::Debug for Shared {
 }
 
 impl Shared {
-    fn client(&self) -> LatitudeClient<Channel> {
-        LatitudeClient::new(lock(&self.channel).clone())
-            .max_decoding_message_size(MESSAGE_LEN_MAX)
-            .max_encoding_message_size(MESSAGE_LEN_MAX)
+    /// The connection for the next call. It may be unchecked.
+    fn connection(&self) -> Connection {
+        let mut current = lock(&self.connection);
+        if current.is_closed()
+            && let Ok(connection) = Connection::new(&self.transport, &self.address)
+        {
+            *current = connection;
+        }
+        current.clone()
     }
 
     /// Leaves the connection to those who still use it; the next call opens a new one.
     fn renew(&self) {
-        if let Ok(channel) = self.transport.channel(&self.address, OPEN_TIMEOUT) {
-            *lock(&self.channel) = channel;
+        if let Ok(connection) = Connection::new(&self.transport, &self.address) {
+            *lock(&self.connection) = connection;
         }
     }
 
@@ -365,14 +452,16 @@ impl Shared {
         Error { message, ..error }
     }
 
-    async fn hello(
-        &self,
-        mut client: LatitudeClient<Channel>,
-        patience: Duration,
-    ) -> Result<v1::HelloReply> {
+    /// Sends `Hello`, and fails if the node belongs to another cluster.
+    async fn hello(&self, connection: &Connection, patience: Duration) -> Result<v1::HelloReply> {
         let asked = Instant::now();
         let request = v1::HelloRequest { region: self.region.clone() };
-        let reply = self.unary(patience, client.hello(request)).await?;
+        let reply = self.unary(patience, client(connection).hello(request)).await;
+        let reply = reply.and_then(|reply| self.identify(connection, &reply).map(|()| reply));
+        let node = connection.node().filter(|_| reply.is_ok());
+        *lock(&self.contact) = node.map_or(Contact::Failed, Contact::Node);
+        let reply = reply?;
+        *lock(&self.greeted) = connection.channel();
         let mut round_trips = lock(&self.round_trips);
         round_trips.push_back(asked.elapsed());
         if round_trips.len() > ROUND_TRIPS_KEPT {
@@ -383,15 +472,60 @@ impl Shared {
         Ok(reply)
     }
 
-    /// Opens the stream.
+    /// Checks the node that answered `Hello`. The connection stays unchecked while the node or the client has no cluster.
+    fn identify(&self, connection: &Connection, reply: &v1::HelloReply) -> Result<()> {
+        let cluster = &self.transport.cluster;
+        if reply.node == 0 {
+            return Ok(());
+        }
+        if self.is_seed {
+            cluster.adopt(&reply.cluster_id);
+        }
+        if !cluster.is_known() {
+            return Ok(());
+        }
+        cluster.check(&self.address, &reply.cluster_id)?;
+        if connection.confirm(NodeId(reply.node)) {
+            return Ok(());
+        }
+        Err(Error::new(Reason::Unreachable, format!("{} closed the connection", self.address)))
+    }
+
+    /// Sends `Hello` unless the connection is checked already.
+    async fn check(&self, connection: &Connection, patience: Duration) -> Result<()> {
+        match connection.node() {
+            Some(_) => Ok(()),
+            None => self.hello(connection, patience).await.map(drop),
+        }
+    }
+
+    /// Opens the stream. It carries no command yet, so the check runs beside it and costs no extra round trip.
     async fn open(&self) -> Result<Stream> {
         // One frame ahead: commands that come while the connection is busy go into the next frame.
         let (outgoing, mut frames) = mpsc::channel(1);
         let frames = futures::stream::poll_fn(move |cx| frames.poll_recv(cx));
-        let mut client = self.client();
-        let incoming = self.unary(OPEN_TIMEOUT, client.stream(frames)).await?;
-        Ok(Stream { client, outgoing, incoming })
+        let connection = self.connection();
+        let mut client = client(&connection);
+        let checked = self.check(&connection, OPEN_TIMEOUT);
+        let opened = self.unary(OPEN_TIMEOUT, client.stream(frames));
+        let ((), incoming) = futures::future::try_join(checked, opened).await?;
+        let node = connection.node().ok_or_else(|| {
+            let message = format!("the node at {} has not joined the cluster", self.address);
+            Error::new(Reason::Unreachable, message)
+        })?;
+        *lock(&self.contact) = Contact::Node(node);
+        Ok(Stream { connection, node, outgoing, incoming })
     }
+}
+
+fn client(connection: &Connection) -> LatitudeClient<Channel> {
+    LatitudeClient::new(connection.channel())
+        .max_decoding_message_size(MESSAGE_LEN_MAX)
+        .max_encoding_message_size(MESSAGE_LEN_MAX)
+}
+
+fn admin_client(channel: Channel) -> AdminClient<Channel> {
+    AdminClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX)
 }
 
 /// Why another attempt to connect will most likely fail too.
@@ -417,8 +551,9 @@ fn refusal(cause: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
 }
 
 struct Stream {
-    /// A client of the stream's own connection: the link may have opened another one since.
-    client: LatitudeClient<Channel>,
+    /// The stream's own connection: the link may have opened another one since.
+    connection: Connection,
+    node: NodeId,
     outgoing: mpsc::Sender<v1::CommandFrame>,
     incoming: Streaming<v1::ReplyFrame>,
 }
@@ -498,9 +633,9 @@ impl<'a> Pump<'a> {
 
     /// Moves commands and replies until the stream breaks, and says why; `None` if the link was dropped.
     async fn run(&mut self, stream: Stream, jobs: &mut mpsc::Receiver<Job>) -> Option<Error> {
-        let Stream { client, outgoing, mut incoming } = stream;
+        let Stream { connection, node, outgoing, mut incoming } = stream;
         self.shared.heard();
-        let mut probe: Option<BoxFuture<'static, Result<()>>> = Some(self.probe(&client));
+        let mut probe: Option<BoxFuture<'static, Result<()>>> = None;
         let mut probed_at = Instant::now();
         let mut heard = self.shared.frames_heard.load(Ordering::Relaxed);
         let mut used = false;
@@ -538,7 +673,7 @@ impl<'a> Pump<'a> {
                         check_at = Instant::now() + CHECK_INTERVAL;
                         heard = self.shared.frames_heard.load(Ordering::Relaxed);
                     }
-                    let frame = self.frame();
+                    let frame = self.frame(node);
                     if !frame.commands.is_empty() {
                         used = true;
                         permit.send(frame);
@@ -561,7 +696,7 @@ impl<'a> Pump<'a> {
                     self.pending.retain(|_, reply| !reply.is_closed());
                     if probe.is_none() && (silent || probed_at.elapsed() >= MEASURE_INTERVAL) {
                         probed_at = Instant::now();
-                        probe = Some(self.probe(&client));
+                        probe = Some(self.probe(&connection));
                         used = false;
                     }
                 }
@@ -569,13 +704,13 @@ impl<'a> Pump<'a> {
         }
     }
 
-    fn probe(&self, client: &LatitudeClient<Channel>) -> BoxFuture<'static, Result<()>> {
-        let (shared, client) = (Arc::clone(self.shared), client.clone());
-        Box::pin(async move { shared.hello(client, PROBE_TIMEOUT).await.map(drop) })
+    fn probe(&self, connection: &Connection) -> BoxFuture<'static, Result<()>> {
+        let (shared, connection) = (Arc::clone(self.shared), connection.clone());
+        Box::pin(async move { shared.hello(&connection, PROBE_TIMEOUT).await.map(drop) })
     }
 
     /// The next frame: what is ready, as far as it fits. Empty if all of it had been withdrawn.
-    fn frame(&mut self) -> v1::CommandFrame {
+    fn frame(&mut self, node: NodeId) -> v1::CommandFrame {
         let mut bytes = 0;
         let mut fits = 0;
         for job in self.backlog.iter().take(FRAME_COMMANDS_MAX) {
@@ -587,6 +722,13 @@ impl<'a> Pump<'a> {
         }
         let mut commands = Vec::with_capacity(fits);
         for job in self.backlog.drain(..fits) {
+            if let Some(meant) = job.for_node.filter(|meant| *meant != node) {
+                *lock(&self.shared.contact) = Contact::Node(node);
+                let address = &self.shared.address;
+                let message = format!("{meant} advertises {address}, but {node} answers there");
+                job.refuse(&Error::new(Reason::Unreachable, message));
+                continue;
+            }
             if job.reply.is_closed() || !job.claim.send() {
                 continue;
             }
@@ -615,6 +757,7 @@ impl<'a> Pump<'a> {
     fn fail(&mut self, why: &Error) {
         // First, so that a command that fails here does not come straight back.
         self.shared.doubtful.store(true, Ordering::Relaxed);
+        *lock(&self.shared.contact) = Contact::Failed;
         for (_, waiting) in std::mem::take(&mut self.pending) {
             let error = Error::unknown(Reason::Unreachable, why.message.clone());
             let _ = waiting.send(Err(error));

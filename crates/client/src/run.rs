@@ -27,14 +27,14 @@ use bytes::Bytes;
 use latitude_probe::Mark;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, Kind, Level, NodeId, Outcome, Reason, Result, Timestamp};
+use latitude_types::{Error, KeyspaceId, Kind, Level, NodeId, Outcome, Reason, Result, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
 use crate::client::{Inner, IntoRead};
 use crate::ids::Ticket;
 use crate::keyspace::Keyspace;
-use crate::link::Link;
+use crate::link::{Link, Reach};
 use crate::lock;
 use crate::race::race;
 use crate::receipt::ReceiptDetail;
@@ -111,6 +111,8 @@ struct Run<'a> {
     call: &'a Call<'a>,
     started: Instant,
     deadline: Instant,
+    /// Whether the caller accepts a weaker level than this one.
+    may_fall_back: bool,
     /// The write's id, from its first attempt on.
     ticket: Option<Ticket>,
     attempts: u32,
@@ -125,6 +127,10 @@ struct Run<'a> {
     waits: u32,
     given_up: u32,
     keyspace_changes: u32,
+    /// The keyspace in which an attempt of a write may have happened.
+    written_to: Option<KeyspaceId>,
+    /// How many attempts went through a gateway.
+    detours: usize,
     /// Whether the write was given a second id.
     renamed: bool,
     /// How often the operation had the range located.
@@ -172,7 +178,8 @@ impl Inner {
     ) -> Result<Served> {
         let accept = call.accepted_for_a_write();
         if accept.is_empty() {
-            return self.run_at_level(call, started, deadline).await;
+            let may_fall_back = !call.write && !call.keyspace.options().accept.is_empty();
+            return self.run_at_level(call, started, deadline, may_fall_back).await;
         }
         // No attempt has been made yet.
         call.keyspace.check()?;
@@ -186,7 +193,7 @@ impl Inner {
             // What is left must be enough for the weaker level.
             let until = if next.is_some() { deadline - left / 4 } else { deadline };
             let at = Call { keyspace: &keyspace, target: call.target.clone(), ..*call };
-            let error = match self.run_at_level(&at, began, until).await {
+            let error = match self.run_at_level(&at, began, until, next.is_some()).await {
                 Ok(mut served) => {
                     if let (Some(why), Some(receipt)) = (gave_way, &mut served.reply.receipt) {
                         let asked = call.keyspace.options().level.or(served.route.default_level);
@@ -212,12 +219,14 @@ impl Inner {
         call: &Call<'_>,
         started: Instant,
         deadline: Instant,
+        may_fall_back: bool,
     ) -> Result<Served> {
         let mut run = Run {
             client: self,
             call,
             started,
             deadline,
+            may_fall_back,
             ticket: None,
             attempts: 0,
             unknown: false,
@@ -227,6 +236,8 @@ impl Inner {
             waits: 0,
             given_up: 0,
             keyspace_changes: 0,
+            written_to: None,
+            detours: 0,
             renamed: false,
             located: 0,
             next: None,
@@ -296,12 +307,20 @@ impl Run<'_> {
                     .map_err(|error| (error.into_read(), Place::Seeds))?
             }
         };
-        let next = self.choose(&route);
-        let link = self.client.link_of(next.node).map_err(|error| {
+        self.check_keyspace(&route).map_err(|error| (error, Place::Seeds))?;
+        let mut next = self.choose(&route);
+        let mut link = self.client.link_of(next.node).map_err(|error| {
             // The next answer may say where the node is.
             lock(&self.client.routes).forget_range(keyspace, &route);
             (error, Place::Seeds)
         })?;
+        let mut for_node = Some(next.node);
+        if link.reach(next.node) != Reach::Works
+            && let Some(gateway) = self.client.gateway(&route, self.detours)
+        {
+            self.detours += 1;
+            (link, for_node, next.forward) = (gateway, None, true);
+        }
         let options = self.call.keyspace.options();
         // Before the write is named: it is born above all that is said.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
@@ -362,7 +381,7 @@ impl Run<'_> {
             Mark::RetriedUnknown.hit();
         }
         let place = Place::Node { node: next.node, route: Arc::clone(&route) };
-        let mut reply = match link.send(command, patience, self.deadline).await {
+        let mut reply = match link.send(command, for_node, patience, self.deadline).await {
             Ok(reply) => reply,
             Err(error) => return Err((error, place)),
         };
@@ -379,12 +398,45 @@ impl Run<'_> {
                 Err((if may_pass_on { error } else { of_this_attempt(error) }, place))
             }
             _ => {
+                // Concurrent first requests of a pinned handle may find different keyspaces.
+                let pinned = options.pin.as_ref().map(|pin| *pin.get_or_init(|| route.keyspace));
+                if pinned.is_some_and(|pinned| pinned != route.keyspace) {
+                    self.unknown = self.call.write;
+                    return Err((self.keyspace_changed(), place));
+                }
                 if options.receipt == ReceiptDetail::None {
                     reply.receipt = None;
                 }
                 Ok(Served { reply, route, attempts: self.attempts })
             }
         }
+    }
+
+    /// The keyspace that the operation must stay with, if it may not follow the name.
+    fn bound_to(&self) -> Option<KeyspaceId> {
+        let pin = self.call.keyspace.options().pin.as_ref();
+        pin.and_then(|pin| pin.get().copied()).or(self.written_to)
+    }
+
+    /// Refuses a route into another keyspace than the one that the operation is bound to.
+    fn check_keyspace(&self, route: &Route) -> Result<()> {
+        match self.bound_to() {
+            // Ids increase, so this route is from a node that lags.
+            Some(id) if route.keyspace < id => {
+                lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
+                Err(Error::new(Reason::RangeMoved, "a node reported the ranges of a dropped keyspace"))
+            }
+            Some(id) if route.keyspace > id => Err(self.keyspace_changed()),
+            _ => Ok(()),
+        }
+    }
+
+    fn keyspace_changed(&self) -> Error {
+        let name = self.call.keyspace.name();
+        let message = format!(
+            "the keyspace {name:?} was dropped and created again during the operation: start the operation again"
+        );
+        Error::new(Reason::KeyspaceChanged, message)
     }
 
     /// The write's id. Without one the server would make one, which no retry could repeat.
@@ -462,8 +514,10 @@ impl Run<'_> {
         if self.unasked(route).next().is_none() {
             self.asked.clear();
         }
-        // The preferred leader, if no leader is known.
-        let leader = route.leader.or(route.replicas.first().copied());
+        // The preferred leader, if no leader is known. An operation that may fall back starts at the nearest replica
+        // instead: there may be no quorum, and the preferred leader may be unreachable.
+        let preferred = route.replicas.first().copied().filter(|_| !self.may_fall_back);
+        let leader = route.leader.or(preferred);
         let leader = leader.filter(|_| self.wants_leader(route));
         let leads = |node: NodeId| leader == Some(node);
         // Nearly always so, and cheaper than comparing distances.
@@ -482,8 +536,12 @@ impl Run<'_> {
     /// Notes a failure and decides what follows.
     fn judge(&mut self, error: Error, place: Place) -> Step {
         debug!(operation = self.call.name, attempt = self.attempts, %error, at = %place, "attempt failed");
-        if self.call.write && error.may_have_applied() && !matches!(place, Place::Seeds) {
+        if self.call.write
+            && error.may_have_applied()
+            && let Place::Node { route, .. } = &place
+        {
             self.unknown = true;
+            self.written_to = Some(route.keyspace);
         }
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
@@ -491,7 +549,12 @@ impl Run<'_> {
         if answered {
             self.told = Some((error.clone(), place.to_string()));
         }
-        self.last = Some((error, place.to_string()));
+        // An attempt that the deadline cut short must not hide why the previous one could not connect.
+        let is_cut_short = error.reason == Reason::Unreachable && Instant::now() >= self.deadline;
+        let has_cause = |(last, _): &(Error, String)| last.reason == Reason::Unreachable;
+        if !(is_cut_short && self.last.as_ref().is_some_and(has_cause)) {
+            self.last = Some((error, place.to_string()));
+        }
         step
     }
 
@@ -533,7 +596,7 @@ impl Run<'_> {
                 if error.reason == Reason::KeyspaceChanged {
                     routes().forget_keyspace(keyspace);
                     self.keyspace_changes += 1;
-                    if !self.unknown && self.keyspace_changes <= 2 {
+                    if !self.unknown && self.bound_to().is_none() && self.keyspace_changes <= 2 {
                         return Step::AtOnce;
                     }
                 }
@@ -574,7 +637,14 @@ impl Run<'_> {
                     if !behind && route.leader == Some(*node) {
                         routes().set_leader(keyspace, route, None);
                     }
-                    if !self.wants_leader(route) && self.unasked(route).next().is_some() {
+                    // `Inner::run` sends the write again at the next level.
+                    let falls_back = self.may_fall_back && self.call.write && !self.unknown;
+                    if falls_back && error.reason == Reason::NoQuorum {
+                        return Step::Fail(error.clone());
+                    }
+                    let any_replica = !self.wants_leader(route)
+                        || self.may_fall_back && error.reason == Reason::Unreachable;
+                    if any_replica && self.unasked(route).next().is_some() {
                         return Step::AtOnce;
                     }
                     if !behind {
@@ -790,7 +860,9 @@ impl Inner {
         let link = self.link_if_started(&place.address);
         let measured = link.as_ref().and_then(|link| link.round_trip());
         Distance {
-            doubtful: link.is_some_and(|link| link.is_doubtful()),
+            doubtful: link.is_some_and(|link| {
+                link.is_doubtful() || link.node().is_some_and(|found| found != node)
+            }),
             elsewhere,
             round_trip: measured.unwrap_or(if elsewhere { FAR } else { NEAR }),
         }
@@ -870,6 +942,7 @@ impl Inner {
             let reply = link.locate(request, patience).await?;
             let reached = reply.ranges.last().and_then(|range| range.end.clone());
             lock(&self.routes).learn(keyspace, reply)?;
+            self.check_alias(link);
             if let Some(route) = lock(&self.routes).find(keyspace, target) {
                 return Ok(route);
             }

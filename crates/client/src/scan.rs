@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeySpan, Level, Reason, Result, WriteTime};
+use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
 use crate::answer::{Answer, unfitting};
@@ -29,7 +29,21 @@ pub struct Scan {
     page_bytes: usize,
     reverse: bool,
     keys_only: bool,
+    origin: Origin,
 }
+
+/// The name and id of the keyspace that earlier pages came from, if there were any.
+#[derive(Debug, Clone, Default)]
+struct Origin(Option<(String, KeyspaceId)>);
+
+/// Scans are equal if they request the same rows, wherever they came from.
+impl PartialEq for Origin {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Origin {}
 
 impl Scan {
     /// All keys.
@@ -57,6 +71,7 @@ impl Scan {
             page_bytes: usize::MAX,
             reverse: false,
             keys_only: false,
+            origin: Origin::default(),
         }
     }
 
@@ -179,6 +194,11 @@ impl Row {
 pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Result<Answer<Page>> {
     let started = Instant::now();
     let deadline = keyspace.deadline(started);
+    let pinned = match &scan.origin.0 {
+        Some((name, id)) if name == keyspace.name() => keyspace.clone().pinned_to(*id),
+        _ => keyspace.clone().pinned(),
+    };
+    let keyspace = &pinned;
     // Its parts are reads one after another, so they are in one session, the scan's own if it has no other. At causal
     // level a part may have causes that this region lacks in the next range: then they are not closed, and say so.
     let may_be_local = |level: &Level| matches!(level, Level::Causal | Level::Eventual);
@@ -238,6 +258,8 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         let next = rest.after(&rest.part(&served.route, wanted), result.resume)?;
         let page_ends = rows.len() == limit || bytes >= page_bytes || next.is_none();
         if page_ends {
+            let origin = Origin(Some((keyspace.name().to_owned(), served.route.keyspace)));
+            let next = next.map(|next| Scan { origin, ..next });
             return Ok(Answer {
                 value: Page { rows, next },
                 receipt: so_far.filter(|_| is_asked_for),

@@ -11,6 +11,11 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
 
+use crate::connection::OwnCluster;
+
+/// How long it may take to connect.
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A channel to one node.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
 
@@ -19,13 +24,19 @@ pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authoriz
 pub(crate) struct Transport {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) credentials: Option<Credentials>,
+    pub(crate) cluster: OwnCluster,
 }
 
 impl Transport {
-    /// A channel that connects when it is first used.
-    pub(crate) fn channel(&self, address: &str, connect_timeout: Duration) -> Result<Channel> {
+    /// A channel that connects through `dialer` when it is first used.
+    pub(crate) fn channel(&self, dialer: Arc<dyn Net>, address: &str) -> Result<Channel> {
+        if may_hold_password(address) {
+            return Err(invalid(
+                "write the address of a node as host:port, without a scheme or a user: parse a URL with `Url`",
+            ));
+        }
         let authorization = Authorization(self.header()?);
-        let channel = net::channel(Arc::clone(&self.net), address, connect_timeout);
+        let channel = net::channel(dialer, address, OPEN_TIMEOUT);
         let channel = channel.map_err(|error| {
             invalid(format!("{address:?} is not an address (host:port): {error}"))
         })?;
@@ -44,6 +55,11 @@ impl Transport {
         header.set_sensitive(true);
         Ok(Some(header))
     }
+}
+
+/// Whether a text that should be `host:port` looks like a URL. No message may quote it.
+pub(crate) fn may_hold_password(address: &str) -> bool {
+    address.contains(['@', '/'])
 }
 
 fn invalid(message: impl Into<String>) -> Error {
