@@ -19,11 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
 
-use crate::certificate::Certificate;
-use crate::explain::{Explained, explained};
+use crate::explain::explained;
 use crate::net::Inner;
+use crate::stream::Stream;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -105,7 +104,7 @@ impl Door {
 }
 
 /// The connection, once its opener has proved who it is. `None` if it has said nothing.
-async fn greet(inner: &Inner, mut stream: TcpStream) -> io::Result<Option<Connection>> {
+async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<Connection>> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Ok(None);
@@ -117,12 +116,17 @@ async fn greet(inner: &Inner, mut stream: TcpStream) -> io::Result<Option<Connec
         refuse(&mut stream, first[0]).await?;
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS"));
     }
-    let server = inner.keeper.configs().server;
+    let configs = inner.keeper.configs();
+    let server = configs.server.clone();
     let server =
         server.ok_or_else(|| io::Error::other("there is no certificate to listen with"))?;
     let stream = TlsAcceptor::from(server).accept(stream).await.map_err(explained)?;
-    let opener = opener(&stream, &inner.node_name)?;
-    Ok(Some(Connection::new(Explained(stream)).opened_by(opener)))
+    let opener = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
+        Some(certificate) => configs.verifier.identity(certificate).map_err(io::Error::other)?,
+        None => Identity::Anonymous,
+    };
+    let stream = Stream::new(stream, Arc::clone(inner), None, configs);
+    Ok(Some(Connection::new(stream).opened_by(opener)))
 }
 
 /// Answers a client that does not speak TLS in its own terms.
@@ -138,16 +142,6 @@ async fn refuse(stream: &mut TcpStream, first: u8) -> io::Result<()> {
         .is_ok_and(|read| read.is_ok_and(|len| len > 0))
     {}
     Ok(())
-}
-
-/// The identity that the opener's certificate proves.
-fn opener(stream: &TlsStream<TcpStream>, node_name: &str) -> io::Result<Identity> {
-    let (_, session) = stream.get_ref();
-    let Some(certificate) = session.peer_certificates().and_then(<[_]>::first) else {
-        return Ok(Identity::Anonymous);
-    };
-    let name = Certificate::from_der(certificate).map_err(io::Error::other)?.name;
-    Ok(if name == node_name { Identity::Node } else { Identity::Client(name.into()) })
 }
 
 /// Failed handshakes, of which one a minute is logged.

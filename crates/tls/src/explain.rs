@@ -1,17 +1,22 @@
 //! Why a connection failed, in words that name the cause and what to do.
 
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
-/// The same error, with a message that names the cause, if it is about certificates.
+/// The same error, with a message that names the cause, if it is about TLS.
 pub(crate) fn explained(error: io::Error) -> io::Error {
-    let known = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()).and_then(cause);
-    match known {
-        Some(cause) => io::Error::new(io::ErrorKind::PermissionDenied, cause),
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(of_tls) => match cause(of_tls) {
+            Some(cause) => io::Error::new(io::ErrorKind::PermissionDenied, cause),
+            None => {
+                let message = format!("TLS failed ({of_tls}): check any proxy between the two ends");
+                io::Error::new(error.kind(), message)
+            }
+        },
+        None if error.kind() == io::ErrorKind::UnexpectedEof => {
+            io::Error::new(error.kind(), "the other end closed the connection")
+        }
         None => error,
     }
 }
@@ -22,92 +27,107 @@ pub(crate) fn is_plaintext(error: &io::Error) -> bool {
     matches!(inner, Some(Error::InvalidMessage(_))) || error.kind() == io::ErrorKind::UnexpectedEof
 }
 
+const VERSION: &str = "the two ends share no TLS version or cipher: Latitude needs TLS 1.3";
+const PROTOCOL: &str = "the two ends share no protocol over TLS: Latitude needs HTTP/2 (ALPN h2)";
+const NAME_RULES: &str = "a certificate has one common name, and a node's certificate needs the name in \
+                          --node-cert-name, the usage serverAuth and a host name";
+
 fn cause(error: &Error) -> Option<String> {
     match error {
-        Error::InvalidCertificate(theirs) => Some(of_theirs(theirs)),
-        Error::AlertReceived(alert) => of_ours(*alert).map(str::to_owned),
+        Error::InvalidCertificate(theirs) => Some(format!("its certificate {}", defect(theirs))),
+        Error::AlertReceived(alert) => of_ours(*alert),
         Error::InvalidMessage(_) => {
             Some("it does not speak TLS: is it a node without --certs?".to_owned())
         }
+        Error::PeerIncompatible(_) => Some(VERSION.to_owned()),
+        Error::NoApplicationProtocol => Some(PROTOCOL.to_owned()),
         _ => None,
     }
 }
 
-fn of_theirs(error: &CertificateError) -> String {
-    match error {
+/// The defect of a certificate, as the rest of a sentence that begins with "the certificate".
+pub(crate) fn defect(error: &CertificateError) -> String {
+    let text = match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "its certificate has expired, or the clock of this machine is wrong".to_owned()
+            "has expired, or the clock of this machine is wrong"
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "its certificate is not valid yet: the clock of this machine, or of the one that made it, is wrong"
-                .to_owned()
+            "is not valid yet: the clock of this machine, or of the one that made it, is wrong"
         }
-        // Two authorities that `latitude certs init` made have the same name.
+        // Two authorities may have the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "its certificate is signed by another authority than the one given here".to_owned()
+            "is signed by another authority than the one given here, or its file lacks an intermediate certificate"
         }
-        CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "its certificate is not for {}, only for {}",
-            expected.to_str(),
-            presented.join(", ")
-        ),
-        other => format!("its certificate is refused: {other}"),
+        CertificateError::Revoked => "is revoked: issue a new one",
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            let hosts: Vec<_> = presented.iter().map(|host| bare_host(host)).collect();
+            return not_for(&expected.to_str(), &hosts.join(", "));
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "lacks an extended key usage: a node needs serverAuth and clientAuth, a client needs clientAuth"
+        }
+        CertificateError::ApplicationVerificationFailure => {
+            return format!("has a name that is not allowed: {NAME_RULES}");
+        }
+        CertificateError::BadEncoding => "is malformed: issue it again",
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "has an unsupported signature, such as SHA-1: issue it again with SHA-256"
+        }
+        // rustls passes these on from its verifier, without a type that could be matched here.
+        other => match format!("{other:?}") {
+            name if name.contains("CaUsedAsEndEntity") => {
+                "is that of an authority: use one that the authority has signed"
+            }
+            name if name.contains("UnsupportedCertVersion") => {
+                "is not of X.509 version 3: issue it again with an extension such as subjectAltName"
+            }
+            name if name.contains("CriticalExtension") => {
+                "has an unknown critical extension: issue it again without that extension"
+            }
+            _ => "breaks a rule of X.509: `openssl verify -x509_strict` shows which one",
+        },
+    };
+    text.to_owned()
+}
+
+/// The defect of a certificate that lacks `host`.
+pub(crate) fn not_for(host: &str, hosts: &str) -> String {
+    match hosts {
+        "" => format!("is not for {host}: it has no host name (subjectAltName)"),
+        hosts => format!("is not for {host}, only for {hosts}"),
     }
 }
 
-fn of_ours(alert: AlertDescription) -> Option<&'static str> {
-    match alert {
-        AlertDescription::CertificateExpired => Some("it says that our certificate has expired"),
+/// Reduces `DnsName("a")` and `IpAddress(::1)`, as rustls reports them, to the host.
+fn bare_host(name: &str) -> &str {
+    let inside = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
+    inside.unwrap_or(name).trim_matches('"')
+}
+
+fn of_ours(alert: AlertDescription) -> Option<String> {
+    let text = match alert {
+        AlertDescription::CertificateExpired => {
+            "it says that our certificate has expired, or is not valid yet"
+        }
+        AlertDescription::CertificateRevoked => {
+            "it says that our certificate is revoked: issue a new one"
+        }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            Some("it says that another authority signed our certificate")
+            "it says that another authority signed our certificate"
         }
-        AlertDescription::BadCertificate
-        | AlertDescription::CertificateUnknown
-        | AlertDescription::UnsupportedCertificate => Some("it refuses our certificate"),
-        _ => None,
-    }
-}
-
-/// A connection whose errors are explained. With TLS 1.3 a client learns only with the first answer that its
-/// certificate was refused.
-pub(crate) struct Explained<T>(pub(crate) T);
-
-impl<T: AsyncRead + Unpin> AsyncRead for Explained<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf).map_err(explained)
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for Explained<T> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
+        AlertDescription::AccessDenied => {
+            return Some(format!("it refuses the name in our certificate: {NAME_RULES}"));
+        }
+        AlertDescription::UnsupportedCertificate => {
+            "it refuses our certificate, which lacks the extended key usage clientAuth or serverAuth"
+        }
+        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
+            "it refuses our certificate: its log says why"
+        }
+        AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => VERSION,
+        AlertDescription::NoApplicationProtocol => PROTOCOL,
+        _ => return None,
+    };
+    Some(text.to_owned())
 }

@@ -2,19 +2,22 @@
 //!
 //! ```text
 //!   DIR/ca.crt                  the authorities that sign nodes and clients
+//!   DIR/ca.crl                  the certificates that they have revoked; optional
 //!   DIR/node.crt, node.key      this node; tls.crt and tls.key, as Kubernetes names them, will do
 //! ```
 
-use std::fs;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The names of a node's certificate and key, the preferred ones first.
 const OF_NODE: [(&str, &str); 2] = [("node.crt", "node.key"), ("tls.crt", "tls.key")];
+
+/// The largest file that is read, in bytes: enough to revoke over 200,000 certificates.
+const FILE_LEN_MAX: u64 = 16 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -65,24 +68,21 @@ impl Files {
         }
     }
 
+    /// The file of revocation lists: that of the authorities, with the extension `crl`. It need not exist.
+    pub fn revocations(&self) -> PathBuf {
+        self.authority.with_extension("crl")
+    }
+
     pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
         let own = self.own.iter().flat_map(|(certificate, key)| [certificate, key]);
         std::iter::once(&self.authority).chain(own).map(PathBuf::as_path)
     }
 }
 
-pub(crate) fn authorities(path: &Path) -> Result<RootCertStore, FileError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| FileError::new(path, error))?;
-    }
-    Ok(roots)
-}
-
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let text = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found.map_err(|error| damaged(path, &error))?;
+    let found = found.map_err(|_| damaged(path))?;
     if found.is_empty() {
         return Err(FileError::new(path, "there is no certificate in it: it must be in PEM"));
     }
@@ -95,19 +95,29 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
             path,
             "there is no private key in it: it must be in PEM, without a password",
         ),
-        error => damaged(path, &error),
+        _ => damaged(path),
     })
 }
 
 /// The bytes of a file, without the byte order mark that some editors put first.
-fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    let text = fs::read(path).map_err(|error| match error.kind() {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    let mut text = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut text));
+    let len = read.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::new(path, "the file is missing"),
-        _ => FileError::new(path, error),
+        io::ErrorKind::PermissionDenied => FileError::new(
+            path,
+            "permission denied: let the user of this process read the file",
+        ),
+        _ => FileError::new(path, format!("the file cannot be read: {error}")),
     })?;
-    Ok(text.strip_prefix("\u{feff}".as_bytes()).map_or(text.clone(), <[u8]>::to_vec))
+    if len as u64 > FILE_LEN_MAX {
+        let message = format!("it has more than {} MiB: name a file in PEM", FILE_LEN_MAX >> 20);
+        return Err(FileError::new(path, message));
+    }
+    Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())
 }
 
-fn damaged(path: &Path, error: &pem::Error) -> FileError {
-    FileError::new(path, format!("it is damaged, or has a password: {error}"))
+fn damaged(path: &Path) -> FileError {
+    FileError::new(path, "it is damaged, or has a password: it must be in PEM, without a password")
 }

@@ -10,12 +10,18 @@
 //! This crate proves identities. What an identity may do is decided in `latitude-node`.
 
 mod certificate;
+mod configs;
 mod door;
 mod explain;
 mod files;
 mod keeper;
 mod net;
+mod revocation;
+mod stream;
+mod verifier;
+mod warnings;
 
-pub use certificate::Certificate;
+pub use certificate::{Certificate, is_host};
 pub use files::{FileError, Files};
 pub use net::{Options, Tls};
+pub use revocation::RevocationList;

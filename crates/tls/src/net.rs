@@ -3,17 +3,23 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use futures::future::BoxFuture;
-use latitude_rpc::net::{Connection, Incoming, Net, Tcp};
+use latitude_rpc::net::{CertificateExpiry, Connection, Incoming, Net, Tcp};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::server::ParsedCertificate;
 
+use crate::certificate::Certificate;
 use crate::door::Door;
-use crate::explain::{Explained, explained, is_plaintext};
+use crate::explain::{explained, is_plaintext, not_for};
 use crate::files::{FileError, Files};
 use crate::keeper::Keeper;
+use crate::stream::Stream;
+use crate::warnings;
 
 /// How connections are encrypted.
 #[derive(Clone, Debug)]
@@ -29,7 +35,7 @@ pub struct Options {
 
 impl Options {
     /// The name in a node's certificate, unless another one is chosen.
-    pub const NODE_NAME: &str = "node";
+    pub const NODE_NAME: &str = latitude_rpc::net::NODE_NAME;
 
     /// The options of a client.
     pub fn of_client(files: Files) -> Self {
@@ -45,7 +51,6 @@ pub struct Tls {
 
 pub(crate) struct Inner {
     pub(crate) keeper: Keeper,
-    pub(crate) node_name: String,
     pub(crate) allow_plaintext: bool,
 }
 
@@ -56,8 +61,48 @@ impl Tls {
     /// If one cannot be used.
     pub fn open(options: Options) -> Result<Self, FileError> {
         let Options { files, node_name, allow_plaintext } = options;
-        let inner = Inner { keeper: Keeper::open(files)?, node_name, allow_plaintext };
+        let inner = Inner { keeper: Keeper::open(files, node_name)?, allow_plaintext };
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Reads the files again now. Changed files are also noticed without this call, within a second.
+    ///
+    /// # Errors
+    /// If one cannot be used. The former certificates then stay in use.
+    pub fn reload(&self) -> Result<(), FileError> {
+        self.inner.keeper.reload()
+    }
+
+    /// Checks that this end's certificate is a node's: it has the nodes' name as its only common name, allows
+    /// `serverAuth`, and has a host name.
+    ///
+    /// # Errors
+    /// If other nodes would refuse it for one of these reasons.
+    pub fn check_node(&self) -> Result<(), FileError> {
+        self.inner.keeper.check_node(&self.inner.keeper.configs())
+    }
+
+    /// Checks that this end's certificate is valid for the host of `host:port`.
+    ///
+    /// # Errors
+    /// If nodes and clients that dial this address would refuse it.
+    pub fn check_address(&self, address: &str) -> Result<(), FileError> {
+        let (keeper, host) = (&self.inner.keeper, host_of(address));
+        let configs = keeper.configs();
+        let (Some((path, _)), Some(own)) = (&keeper.files.own, configs.chain.first()) else {
+            return keeper.check_node(&configs);
+        };
+        if let (Ok(name), Ok(parsed)) = (server_name(address), ParsedCertificate::try_from(own.der()))
+            && verify_server_name(&parsed, &name).is_ok()
+        {
+            return Ok(());
+        }
+        let message = format!(
+            "the certificate {}, so nodes and clients cannot connect to the advertised address {address}: issue it \
+             with `latitude certs node {host}`, or --advertise one of its hosts",
+            not_for(host, &own.hosts.join(", "))
+        );
+        Err(FileError::new(path, message))
     }
 }
 
@@ -86,11 +131,12 @@ impl Net for Tls {
         let (inner, address) = (Arc::clone(&self.inner), address.to_owned());
         Box::pin(async move {
             let name = server_name(&address)?;
-            let connector = TlsConnector::from(inner.keeper.configs().client);
+            let configs = inner.keeper.configs();
+            let connector = TlsConnector::from(Arc::clone(&configs.client));
             let stream = TcpStream::connect(&address).await?;
             stream.set_nodelay(true)?;
-            match connector.connect(name, stream).await {
-                Ok(stream) => Ok(Connection::new(Explained(stream))),
+            match connector.connect(name.clone(), stream).await {
+                Ok(stream) => Ok(Connection::new(Stream::new(stream, inner, Some(name), configs))),
                 Err(error) if inner.allow_plaintext && is_plaintext(&error) => {
                     Tcp.dial(&address).await
                 }
@@ -120,14 +166,35 @@ impl Net for Tls {
     fn warnings(&self, _address: &str) -> Vec<String> {
         let open = "connections without TLS are accepted (--allow-plaintext): every client can read and change everything";
         let open = self.inner.allow_plaintext.then(|| open.to_owned());
-        open.into_iter().chain(self.inner.keeper.warning()).collect()
+        open.into_iter().chain(warnings::all(&self.inner.keeper)).collect()
     }
+
+    fn certificates(&self) -> Vec<CertificateExpiry> {
+        let configs = self.inner.keeper.configs();
+        let roles = std::iter::once("node").chain(std::iter::repeat("intermediate"));
+        let authorities = configs.authorities.iter().map(|of| (of, "authority"));
+        let expiry = |(of, role): (&Certificate, &'static str)| CertificateExpiry {
+            subject: of.name.clone(),
+            role,
+            serial: of.serial_text(),
+            expires_unix_seconds: of.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+        };
+        configs.chain.iter().zip(roles).chain(authorities).map(expiry).collect()
+    }
+
+    fn node_name(&self) -> &str {
+        &self.inner.keeper.node_name
+    }
+}
+
+fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// The name that the certificate of `host:port` must have.
 fn server_name(address: &str) -> io::Result<ServerName<'static>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = host_of(address);
     ServerName::try_from(host.to_owned()).map_err(|_| {
         io::Error::new(
             io::ErrorKind::InvalidInput,

@@ -9,8 +9,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use latitude_rpc::net::{Connection, Net, Tcp};
-use latitude_tls::{Files, Options, Tls};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+use latitude_tls::{Certificate, Files, Options, Tls};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -51,15 +54,45 @@ impl Authority {
 
     /// Writes a certificate and its key.
     fn sign(&self, wanted: &Wanted) {
+        self.sign_with(wanted, |_| {});
+    }
+
+    fn sign_with(&self, wanted: &Wanted, change: fn(&mut CertificateParams)) {
         let hosts: Vec<String> = wanted.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, wanted.name);
         params.not_before = date_time_ymd(wanted.years.0, 1, 1);
         params.not_after = date_time_ymd(wanted.years.1, 1, 1);
+        change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         fs::write(self.file(wanted.file, "key"), key.serialize_pem()).unwrap();
         fs::write(self.file(wanted.file, "crt"), certificate.pem()).unwrap();
+    }
+
+    /// The end with the files that were last written for `wanted`.
+    fn signed(&self, wanted: &Wanted) -> Tls {
+        self.end(Some((self.file(wanted.file, "crt"), self.file(wanted.file, "key"))))
+    }
+
+    /// Writes ca.crl with this one certificate.
+    fn revoke(&self, wanted: &Wanted) {
+        let certificate = Certificate::from_file(&self.file(wanted.file, "crt")).unwrap().remove(0);
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2021, 1, 1),
+            crl_number: 1u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number: certificate.serial.into(),
+                revocation_time: date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = list.signed_by(&self.issuer).unwrap();
+        fs::write(self.file("ca", "crl"), list.pem().unwrap()).unwrap();
     }
 
     fn file(&self, name: &str, extension: &str) -> PathBuf {
@@ -162,7 +195,7 @@ async fn a_client_names_what_is_wrong_with_a_servers_certificate() {
     assert!(error.contains("not valid yet"), "{error}");
     let error = of(Wanted { hosts: &["eu1.example"], ..NODE }).await;
     assert!(
-        error.contains("is not for 127.0.0.1, only for") && error.contains("eu1.example"),
+        error.ends_with("is not for 127.0.0.1, only for eu1.example"),
         "{error}"
     );
     let foreign = serve(&Authority::new().node(&NODE)).await;
@@ -182,6 +215,105 @@ async fn a_client_is_told_what_is_wrong_with_its_own_certificate() {
     let foreign = open(&authority.authority(), Authority::new().own(&ADA), false);
     let error = refusal(&foreign, &address).await;
     assert!(error.contains("another authority signed our certificate"), "{error}");
+}
+
+#[tokio::test]
+async fn a_clients_certificate_cannot_pass_as_a_node_or_as_root() {
+    let authority = Authority::new();
+    let node = authority.node(&NODE);
+    let address = serve(&node).await;
+    node.check_node().unwrap();
+    let second_name: fn(&mut CertificateParams) = |params| {
+        params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "ada");
+    };
+    let for_clients: fn(&mut CertificateParams) =
+        |params| params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    for (wanted, change, why) in [
+        (Wanted { name: "root", ..ADA }, second_name, "2 common names"),
+        (Wanted { file: "ada", ..NODE }, second_name, "2 common names"),
+        (Wanted { file: "ada", ..NODE }, for_clients, "serverAuth"),
+        (Wanted { name: "node", ..ADA }, |_| {}, "no host name"),
+    ] {
+        authority.sign_with(&wanted, change);
+        let client = authority.signed(&wanted);
+        let error = refusal(&client, &address).await;
+        assert!(error.contains("refuses the name in our certificate"), "{why}: {error}");
+        let error = client.check_node().unwrap_err().to_string();
+        assert!(error.contains(why), "{error}");
+    }
+    // Nor does a node connect to a client that listens.
+    let listening = serve(&authority.node(&Wanted { hosts: NODE.hosts, ..ADA })).await;
+    let error = refusal(&node, &listening).await;
+    assert!(error.contains("has a name that is not allowed"), "{error}");
+}
+
+/// Waits until a connection no longer echoes.
+async fn closed(mut connection: Connection) {
+    let echoes = async {
+        while connection.write_u8(7).await.is_ok() && connection.read_u8().await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), echoes).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_ones() {
+    // Both have the same name, like all authorities of earlier releases.
+    let (authority, second) = (Authority::new(), Authority::new());
+    let both = [authority.authority(), second.authority()].map(|path| fs::read(path).unwrap());
+    fs::write(authority.authority(), both.concat()).unwrap();
+    let server = authority.node(&NODE);
+    let address = serve(&server).await;
+    let ada = authority.end(authority.own(&ADA));
+    let (_, connection) = meet(&ada, &address).await.unwrap();
+    authority.revoke(&ADA);
+    closed(connection).await;
+    let error = refusal(&ada, &address).await;
+    assert!(error.contains("our certificate is revoked"), "{error}");
+    assert_eq!(identity(&authority.end(second.own(&ADA)), &address).await, "Client(\"ada\")");
+    assert_eq!(server.warnings(&address), Vec::<String>::new());
+
+    authority.revoke(&NODE);
+    let error = refusal(&authority.end(None), &address).await;
+    assert!(error.contains("its certificate is revoked"), "{error}");
+    server.reload().unwrap();
+    assert!(server.warnings(&address).concat().contains("node.crt, which is revoked"));
+    // A list that is being written revokes no less than the last one.
+    fs::write(authority.file("ca", "crl"), "").unwrap();
+    assert!(server.reload().unwrap_err().to_string().contains("ca.crl: it is damaged"));
+    assert!(server.warnings(&address).concat().contains("which is revoked"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_reload_is_reported_until_a_later_one_succeeds() {
+    let authority = Authority::new();
+    let node = authority.node(&NODE);
+    let first = node.certificates();
+    let roles: Vec<_> = first.iter().map(|of| (of.role, of.subject.as_str())).collect();
+    assert_eq!(roles, [("node", "node"), ("authority", "a test's authority")]);
+
+    authority.sign(&Wanted { file: "node", ..ADA });
+    tokio::time::advance(Duration::from_secs(1)).await;
+    let warnings = node.warnings("").concat();
+    assert!(warnings.contains("cannot be reloaded") && warnings.contains("\"ada\""), "{warnings}");
+    assert_eq!(node.certificates(), first);
+
+    authority.sign(&NODE);
+    tokio::time::advance(Duration::from_secs(1)).await;
+    assert_eq!(node.warnings(""), Vec::<String>::new());
+    assert_ne!(node.certificates()[0].serial, first[0].serial);
+}
+
+#[test]
+fn a_node_checks_its_certificate_against_an_address() {
+    let authority = Authority::new();
+    let node = authority.node(&Wanted { hosts: &["*.db.example", "::1"], ..NODE });
+    for address in ["eu1.db.example:7400", "EU1.db.example:1", "[::1]:7400"] {
+        node.check_address(address).unwrap();
+    }
+    let error = node.check_address("10.0.0.1:7400").unwrap_err().to_string();
+    assert!(error.contains("is not for 10.0.0.1, only for *.db.example, ::1"), "{error}");
 }
 
 /// A resumed session would skip the check of a certificate that has expired since.

@@ -1,0 +1,73 @@
+//! Problems with a node's certificates that an operator must fix, now or soon.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::{CertificateError, Error};
+
+use crate::certificate::Certificate;
+use crate::configs::Configs;
+use crate::explain;
+use crate::keeper::Keeper;
+
+const DAY: u64 = 24 * 3600;
+/// Warnings start this long before a certificate expires.
+const SOON: Duration = Duration::from_secs(30 * DAY);
+
+pub(crate) fn all(keeper: &Keeper) -> Vec<String> {
+    let (configs, files) = (keeper.configs(), &keeper.files);
+    let mut warnings = Vec::new();
+    if let Some(failure) = keeper.failure() {
+        warnings.push(format!("the certificates cannot be reloaded, and the former ones stay in use: {failure}"));
+    }
+    let in_file = |of: &Certificate, path: &Path| {
+        expiry(of, &format!("{:?} in {}", of.name, path.display()))
+    };
+    if let (Some((path, _)), Some((own, rest))) = (&files.own, configs.chain.split_first()) {
+        warnings.extend(expiry(own, &path.display().to_string()));
+        warnings.extend(rest.iter().filter_map(|of| in_file(of, path)));
+        warnings.extend(refusal(&configs, path));
+    }
+    warnings.extend(configs.authorities.iter().filter_map(|of| in_file(of, &files.authority)));
+    let known = || configs.authorities.iter().chain(&configs.chain);
+    if configs.verifier.revocations.iter().any(|list| !known().any(|of| list.is_signed_by(of))) {
+        warnings.push(format!(
+            "{} contains a list that no authority in {} signed: copy it again from the current authority, or remove it",
+            files.revocations().display(),
+            files.authority.display()
+        ));
+    }
+    warnings
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "rustls judges certificates by the system's clock, too"
+)]
+fn expiry(certificate: &Certificate, which: &str) -> Option<String> {
+    let on = &certificate.expires_text;
+    let advice = "replace the file; the node reads it again while it runs";
+    match certificate.expires.duration_since(SystemTime::now()) {
+        Err(_) => Some(format!("the certificate {which} expired on {on}: {advice}")),
+        Ok(left) if left < SOON => {
+            let days = left.as_secs() / DAY;
+            Some(format!("the certificate {which} expires in {days} days, on {on}: {advice}"))
+        }
+        Ok(_) => None,
+    }
+}
+
+/// Why nodes with the same `ca.crt` and `ca.crl` refuse this node's certificate. Expiry has its own warning.
+fn refusal(configs: &Configs, path: &Path) -> Option<String> {
+    let chain: Vec<_> = configs.chain.iter().map(|of| of.der().clone()).collect();
+    match configs.verifier.verify(&chain, None, UnixTime::now()).err()? {
+        Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => None,
+        Error::InvalidCertificate(error) => Some(format!(
+            "other nodes refuse the certificate {}, which {}",
+            path.display(),
+            explain::defect(&error)
+        )),
+        _ => None,
+    }
+}
