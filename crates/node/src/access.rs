@@ -124,6 +124,11 @@ pub(crate) async fn check(
     Ok(asker)
 }
 
+/// Whether a path belongs to a call of this version. Only nodes learn which calls between nodes exist.
+pub(crate) fn is_known_call(path: &str) -> bool {
+    Door::of(path) != Door::Peer || path.starts_with("/latitude.peer.")
+}
+
 /// Whether a call needs the right to administer.
 pub(crate) fn is_administration(path: &str) -> bool {
     Door::of(path) == Door::Admin
@@ -313,6 +318,13 @@ mod tests {
         for (path, _) in DOORS.iter().filter(|(path, _)| path.starts_with("/latitude.")) {
             assert!(calls.iter().any(|call| call == path), "there is no {path}");
         }
+    }
+
+    #[test]
+    fn only_calls_that_do_not_exist_are_unknown() {
+        assert!(calls().iter().all(|call| is_known_call(call)));
+        assert!(is_known_call("/metrics"));
+        assert!(!is_known_call("/latitude.v1.Latitude/Watch") && !is_known_call("/no/such"));
     }
 
     #[test]

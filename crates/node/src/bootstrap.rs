@@ -19,7 +19,7 @@ use latitude_directory::{
 };
 use latitude_placement::{PerRegion, Policy, place};
 use latitude_range::ValueType;
-use latitude_rpc::pb::peer::peer_client::PeerClient;
+use latitude_rpc::error_from_status;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_storage::Batch;
 use latitude_types::{
@@ -28,7 +28,6 @@ use latitude_types::{
 };
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::transport::Channel;
 
 use crate::admin;
 use crate::identity::{Membership, Plan};
@@ -37,6 +36,7 @@ use crate::lives;
 use crate::moves;
 use crate::node;
 use crate::peers::{address_from, region_addresses};
+use crate::repeated::Repeated;
 use crate::router::execute_meta;
 use crate::shared::{Beginning, NO_PANIC, Shared};
 use crate::wall_clock;
@@ -169,7 +169,7 @@ async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Err
         let who = loop {
             match ask_who(shared, address).await {
                 Ok(who) => break who,
-                Err(error) if Instant::now() >= deadline => {
+                Err(error) if Instant::now() + ASK_EVERY >= deadline => {
                     let message = format!(
                         "{address} does not answer ({error}): start every node of the join list first"
                     );
@@ -237,7 +237,7 @@ async fn init_elsewhere(
     let reply = reply.map_err(|_| unreachable("no answer within the deadline".into()))?;
     reply
         .map(tonic::Response::into_inner)
-        .map_err(|status| latitude_rpc::error_from_status(&status))
+        .map_err(|status| error_from_status(&status))
 }
 
 async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, String> {
@@ -246,7 +246,7 @@ async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, St
     reply
         .map_err(|_| "no answer".to_string())?
         .map(tonic::Response::into_inner)
-        .map_err(|status| status.message().into())
+        .map_err(|status| error_from_status(&status).message)
 }
 
 async fn adopt_elsewhere(
@@ -264,25 +264,23 @@ async fn adopt_elsewhere(
         nodes: plan.founders.iter().map(|founder| founder.encode().into()).collect(),
     };
     let address = founder.address.seen_from(&shared.config.region);
+    let mut last = "it does not answer".to_owned();
     loop {
         let attempt = async {
             let mut client = node::unary_peer(shared, address)?;
-            client.adopt(request.clone()).await.map_err(|status| status.message().to_string())
+            client.adopt(request.clone()).await.map_err(|status| error_from_status(&status).message)
         };
         match timeout_at(deadline, attempt).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(_)) if Instant::now() < deadline => sleep(ASK_EVERY).await,
-            Ok(Err(message)) => {
-                return Err(Error::new(
-                    Reason::Unreachable,
-                    format!("{address} cannot be made a founder: {message}"),
-                ));
-            }
-            Err(_) => {
-                return Err(Error::new(Reason::Unreachable, format!("{address} does not answer")));
-            }
+            Ok(Err(message)) => last = message,
+            Err(_) => break,
         }
+        if Instant::now() + ASK_EVERY >= deadline {
+            break;
+        }
+        sleep(ASK_EVERY).await;
     }
+    Err(Error::new(Reason::Unreachable, format!("{address} cannot be made a founder: {last}")))
 }
 
 /// Becomes a founder, as another node has decided.
@@ -550,16 +548,31 @@ pub(crate) async fn look_for_others(shared: Arc<Shared>) {
     }
 }
 
+/// Failures to join are not logged for this long: the other nodes may be starting too.
+const QUIET_FOR: Duration = Duration::from_secs(2);
+
 /// Looks for a cluster until this node is in one.
 pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
     let mut joined = shared.joined.subscribe();
+    let (started, failures) = (Instant::now(), Repeated::default());
     loop {
         let mut is_there = false;
         for address in &shared.config.join {
-            if let Some((member, who)) = find_member(&shared, address).await {
-                is_there = true;
-                wall_clock::join(&shared, &who);
-                take_place(&shared, member, address).await;
+            let tried = match ask_who(&shared, address).await {
+                // It waits for `init`, too. It may be this node.
+                Ok(who) if who.cluster_id.is_empty() => Ok(()),
+                Ok(who) => {
+                    is_there = true;
+                    wall_clock::join(&shared, &who);
+                    take_place(&shared, address).await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = tried
+                && started.elapsed() >= QUIET_FOR
+                && failures.is_news((address, error.clone()))
+            {
+                tracing::warn!(address, error, "cannot join a cluster through this address: retrying");
             }
             // Another member would not know yet that there is a place.
             if shared.membership().is_some() {
@@ -577,42 +590,24 @@ pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
     }
 }
 
-/// The node at an address, if it is in a cluster. That is not this one.
-async fn find_member(
-    shared: &Shared,
-    address: &str,
-) -> Option<(PeerClient<Channel>, pb::IdentifyReply)> {
-    let mut client = node::unary_peer(shared, address).ok()?;
-    let who = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()?;
-    let who = who.into_inner();
-    (!who.cluster_id.is_empty()).then_some((client, who))
-}
-
 /// Asks a node for a place in its cluster, and takes it.
-async fn take_place(shared: &Arc<Shared>, client: PeerClient<Channel>, address: &str) {
-    let asked = timeout(ADMISSION_PATIENCE, ask_for_place(shared, client)).await;
-    if let Ok(Some(membership)) = asked
-        && let Err(error) = become_member(shared, membership).await
-    {
-        tracing::warn!(%error, address, "the place in a cluster could not be taken");
-    }
+async fn take_place(shared: &Arc<Shared>, address: &str) -> Result<(), String> {
+    let mut client = node::unary_peer(shared, address)?;
+    let asked = client.join(pb::JoinRequest { who: Some(identify(shared)) });
+    let reply = timeout(ADMISSION_PATIENCE, asked).await.map_err(|_| "no answer".to_owned())?;
+    let reply = reply.map_err(|status| error_from_status(&status).message)?.into_inner();
+    let membership = membership_of(&reply).map_err(|error| error.message)?;
+    become_member(shared, membership).await.map_err(|error| error.message)
 }
 
-async fn ask_for_place(shared: &Shared, mut client: PeerClient<Channel>) -> Option<Membership> {
-    let reply =
-        client.join(pb::JoinRequest { who: Some(identify(shared)) }).await.ok()?.into_inner();
-    Some(Membership {
+fn membership_of(reply: &pb::JoinReply) -> Result<Membership, Error> {
+    Ok(Membership {
         cluster: ClusterIdentity {
-            id: ClusterId(sixteen(&reply.cluster_id, "a cluster id").ok()?),
+            id: ClusterId(sixteen(&reply.cluster_id, "a cluster id")?),
             incarnation: reply.cluster_incarnation,
         },
         node: NodeId(reply.node),
-        meta: decode_range(&reply.meta_descriptor).ok()?,
-        founders: reply
-            .nodes
-            .iter()
-            .map(|node| decode_node(node))
-            .collect::<Result<_, _>>()
-            .ok()?,
+        meta: decode_range(&reply.meta_descriptor)?,
+        founders: reply.nodes.iter().map(|node| decode_node(node)).collect::<Result<_, _>>()?,
     })
 }

@@ -1,13 +1,17 @@
 //! Passwords and tokens: making them, and checking them at a bounded cost.
 //!
 //! ```text
-//!   password ─▶ accepted on this connection? ─▶ one at a time: too many failures? ─▶ accepted here? ─▶ Argon2id
+//!   password ─▶ accepted on this connection? ─▶ one at a time:
+//!                   too many failures? ─▶ rejected before? ─▶ accepted here? ─▶ Argon2id
 //! ```
 //!
 //! Failures are looked at before the node's cache: else a guess would be answered without being counted. A token has
 //! 256 random bits, so it needs neither a slow hash nor a limit on guesses.
+//!
+//! A repeated wrong password is no new guess and is not counted. Otherwise one client with an old password would lock
+//! out every other client of its host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -24,6 +28,8 @@ use crate::shared::NO_PANIC;
 const FAILURES_FOR_USER: Rate = Rate::per_second(1, 10);
 /// Wrong passwords from one host for all users.
 const FAILURES_OF_HOST: Rate = Rate::per_second(3, 30);
+/// How many wrong passwords are remembered. A forgotten one counts once more.
+const REJECTED_MAX: usize = 1024;
 /// How long a check waits for its turn. The SDK gives up on a node after a second.
 const TURN_WITHIN: Duration = Duration::from_millis(700);
 
@@ -55,6 +61,8 @@ struct Checker {
     started: Instant,
     /// By user.
     accepted: BTreeMap<String, Fingerprint>,
+    /// Digests of the host, user and fingerprint of recent wrong passwords, the oldest first.
+    rejected: VecDeque<[u8; 32]>,
     /// By host, and by host and user. Each costs a slow hash and is gone after seconds, so they are few.
     failures: BTreeMap<(String, Option<String>), Bucket>,
 }
@@ -65,6 +73,7 @@ impl Logins {
             secrets: Arc::clone(&secrets),
             started: Instant::now(),
             accepted: BTreeMap::new(),
+            rejected: VecDeque::new(),
             failures: BTreeMap::new(),
         };
         Self { secrets, checker: Arc::new(checker.into()) }
@@ -81,7 +90,8 @@ impl Logins {
         hash.ok_or_else(|| Error::new(Reason::Internal, "the password could not be hashed"))
     }
 
-    /// Whether the password is right.
+    /// Whether the password is right. A repeated wrong one is an error instead of `false`: its rate is not limited, so
+    /// it must not be logged each time.
     pub(crate) async fn check(&self, attempt: Attempt, line: &Remembered) -> Result<bool, Error> {
         let hash = Sha256::digest(attempt.hash.as_deref().unwrap_or_default());
         let fingerprint = Sha256::new().chain_update(hash).chain_update(&attempt.password);
@@ -120,6 +130,12 @@ impl Checker {
                 format!("too many wrong passwords came from {host}: check the password, and wait");
             return Err(Error::new(Reason::RateLimited, message).retry_after(wait));
         }
+        // After the limits: else they would not slow a search for the old password of another client.
+        let guess = Sha256::new().chain_update(fingerprint).chain_update(format!("{host} {user}"));
+        let guess: [u8; 32] = guess.finalize().into();
+        if self.rejected.contains(&guess) {
+            return Err(wrong_password());
+        }
         let is_right = match hash {
             Some(_) if self.accepted.get(&user) == Some(&fingerprint) => true,
             Some(hash) => self.secrets.verify(password, hash).await,
@@ -132,6 +148,10 @@ impl Checker {
         if is_right {
             self.accepted.insert(user, fingerprint);
         } else {
+            if self.rejected.len() == REJECTED_MAX {
+                self.rejected.pop_front();
+            }
+            self.rejected.push_back(guess);
             self.failures.retain(|_, bucket| !bucket.full_after(now).is_zero());
             for (of, rate) in limits {
                 self.failures.entry(of).or_insert_with(|| Bucket::new(rate)).charge(now, 1);
@@ -139,6 +159,11 @@ impl Checker {
         }
         Ok(is_right)
     }
+}
+
+/// The error for a wrong password or an unknown user.
+pub(crate) fn wrong_password() -> Error {
+    Error::new(Reason::Unauthenticated, "the user or the password is wrong")
 }
 
 /// What the cluster keeps of a token.
@@ -227,7 +252,7 @@ mod tests {
         let open = Remembered::default();
         assert_eq!(logins.check(attempt("a:1", "ada", "right"), &open).await, Ok(true));
         for port in 0..10 {
-            let guess = check(&logins, attempt(&format!("a:{port}"), "ada", "wrong"));
+            let guess = check(&logins, attempt(&format!("a:{port}"), "ada", &format!("wrong {port}")));
             assert_eq!(guess.now_or_never(), None);
             sleep(Duration::from_millis(10)).await;
         }
@@ -237,6 +262,22 @@ mod tests {
         assert_eq!(check(&logins, attempt("a:1", "bob", "right")).await, Ok(true));
         sleep(Duration::from_secs(1)).await;
         assert_eq!(check(&logins, attempt("a:1", "ada", "right")).await, Ok(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_wrong_password_costs_one_attempt_and_locks_nobody_out() {
+        let counted = Arc::new(Counted::default());
+        let logins = Logins::new(counted.clone());
+        assert_eq!(check(&logins, attempt("a:0", "ada", "old")).await, Ok(false));
+        for port in 1..100 {
+            let again = attempt(&format!("a:{port}"), "ada", "old");
+            assert_eq!(check(&logins, again).await, Err(Reason::Unauthenticated));
+        }
+        assert_eq!(counted.0.load(Ordering::Relaxed), 1);
+        assert_eq!(check(&logins, attempt("a:1", "ada", "right")).await, Ok(true));
+        // The operator makes it the password again.
+        let restored = Attempt { hash: Some("old".into()), ..attempt("a:1", "ada", "old") };
+        assert_eq!(check(&logins, restored).await, Ok(true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
-use axum::http::header::AUTHORIZATION;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use axum::middleware::Next;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -100,8 +100,14 @@ async fn on_its_connection(
     };
     let path = request.uri().path();
     let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    let format = request.headers().get(CONTENT_TYPE);
+    let is_grpc = format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"));
     let asker = match access::check(shared, &line, path, credentials).await {
         Ok(asker) => asker,
+        // A newer client detects an older node by this code, whatever its rights are.
+        Err(_) if is_grpc && !access::is_known_call(path) => {
+            return Status::unimplemented("this node has no such method").into_http();
+        }
         Err(error) => return http::refusal(&request, error),
     };
     // Without a seat an anonymous client gives way when the node is full.

@@ -77,6 +77,10 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
     it.root("admin user create ada --role app", "")?;
     refused(by_new_token.get("k").await, Unauthenticated, "")?;
 
+    for line in ["admin user create node", "admin user set ada --cert-subject node"] {
+        let error = it.root(line, "").err().context("a user has the nodes' name")?;
+        ensure!(error.to_string().contains("certificates of nodes"), "{error}");
+    }
     ensure!(it.root("admin user revoke ada ap", "").is_err(), "a mistyped role is revoked");
 
     let log = std::fs::read_to_string(it.bed.cluster().node(0).log())?;

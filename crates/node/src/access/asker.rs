@@ -10,7 +10,7 @@ use latitude_types::{Error, Reason};
 use super::{expiry, is_known, not_known};
 use crate::access_log;
 use crate::connections::Line;
-use crate::login::{Attempt, token_hash};
+use crate::login::{Attempt, token_hash, wrong_password};
 use crate::shared::Shared;
 
 /// The sender of a call. Cheap to clone.
@@ -92,7 +92,7 @@ impl Asker {
                     return Ok(asker);
                 }
                 access_log::wrong_password(&asker);
-                Err(unproved("the user or the password is wrong"))
+                Err(wrong_password())
             }
         }
     }

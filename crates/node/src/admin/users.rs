@@ -28,6 +28,10 @@ fn invalid(message: String) -> Error {
     Error::new(Reason::ArgumentInvalid, message)
 }
 
+fn name_of_nodes(name: &str) -> Error {
+    invalid(format!("{name:?} is the name in the certificates of nodes: choose another one"))
+}
+
 /// Makes, changes or removes a user.
 pub(crate) async fn set_user(
     shared: &Arc<Shared>,
@@ -51,6 +55,9 @@ pub(crate) async fn set_user(
     let mut user = match (change, known) {
         (Change::Unspecified, _) => return Err(invalid("say what is to change".into())),
         (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} exists"))),
+        (Change::Create, None) if name == shared.net.node_name() => {
+            return Err(name_of_nodes(&name));
+        }
         (Change::Create, None) => User {
             name: name.clone(),
             operations: (name == ANONYMOUS).then_some(ANONYMOUS_OPERATIONS),
@@ -112,6 +119,9 @@ async fn set_credentials(
             return Err(invalid(format!(
                 "a subject has at most {SUBJECT_LEN_MAX} bytes, and is not {ROOT:?}"
             )));
+        }
+        if subject == shared.net.node_name() {
+            return Err(name_of_nodes(subject));
         }
         user.cert_subject = Some(subject.clone()).filter(|subject| !subject.is_empty());
     }
