@@ -1,5 +1,6 @@
 //! Encrypted clusters: who is accepted, and how a running cluster goes over to TLS.
 
+use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,6 +84,17 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
     let refused = PeerClient::new(channel).identify(IdentifyRequest::default()).await;
     let refused = refused.err().context("a client was served as a node")?;
     ensure!(error_from_status(&refused).reason == Reason::PermissionDenied, "{refused:?}");
+    // An unknown method is no question of rights.
+    for name in [None, Some("root")] {
+        let channel = net::channel(Arc::new(tls_of(&certs, name)?), &address, PATIENCE)?;
+        let mut grpc = tonic::client::Grpc::new(channel);
+        grpc.ready().await?;
+        let request = tonic::Request::new(wire::HelloRequest::default());
+        let codec = tonic_prost::ProstCodec::<wire::HelloRequest, wire::HelloReply>::default();
+        let called = grpc.unary(request, "/latitude.v1.Latitude/Watch".parse()?, codec).await;
+        let code = called.map(drop).map_err(|status| status.code());
+        ensure!(code == Err(tonic::Code::Unimplemented), "{name:?}: {code:?}");
+    }
     users_may_do_what_their_roles_say(&bed, &certs).await?;
     bed.passed();
     Ok(())
@@ -133,6 +145,65 @@ async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<(
         Ok(())
     })
     .await
+}
+
+/// The steps of docs/security.md.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an_error()
+-> Result<()> {
+    let dirs = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
+    let live = Certs::make(&binary()?, dirs[0].path(), &[]).await?;
+    let new = Certs::make(&binary()?, dirs[1].path(), &[]).await?;
+    let bed = Bed::start("authority", |builder| builder.certs(&live)).await?;
+    let tls = tls_of(&live, Some("root"))?;
+    let mut load = Steady::with_clients(|region| client(&bed, region, tls.clone()), "default");
+    load.advance(20).await?;
+
+    // Clients that show how far the nodes have come.
+    let kept = |name: &str| dirs[2].path().join(name);
+    let (certificate, key) = live.client("root");
+    fs::copy(certificate, kept("old.crt"))?;
+    fs::copy(key, kept("old.key"))?;
+    let both = [fs::read(live.authority())?, fs::read(new.authority())?].concat();
+    fs::write(kept("both.crt"), &both)?;
+    let old_root = Tls::client(kept("both.crt"), Some((kept("old.crt"), kept("old.key"))))?;
+    let new_root = Tls::client(kept("both.crt"), Some(new.client("root")))?;
+    let every_node = async |tls: &Tls, serves: bool| {
+        for node in bed.cluster().nodes() {
+            let address = node.address().to_string();
+            eventually("the node has read its files", async || {
+                let status = client(&bed, "eu", tls.clone()).status_of(&address).await;
+                ensure!(status.is_ok() == serves, "{status:?}");
+                Ok(())
+            })
+            .await?;
+        }
+        anyhow::Ok(())
+    };
+    let trust = |authorities: &[u8]| {
+        let beside = live.dir().join("ca.next");
+        fs::write(&beside, authorities)?;
+        fs::rename(beside, live.authority())
+    };
+
+    trust(&both)?;
+    every_node(&new_root, true).await?;
+    for words in [&["node"][..], &["client", "root"]] {
+        let mut issue = std::process::Command::new(binary()?);
+        issue.arg("certs").args(words).arg("--overwrite");
+        let issued = issue.arg("--certs").arg(new.dir()).arg("--out").arg(live.dir()).output()?;
+        ensure!(issued.status.success(), "{issued:?}");
+    }
+    every_node(&tls_of(&new, Some("root"))?, true).await?;
+    every_node(&old_root, true).await?;
+    load.advance(20).await?;
+
+    trust(&fs::read(new.authority())?)?;
+    every_node(&old_root, false).await?;
+    load.advance(100).await?;
+    load.finish().await?;
+    bed.passed();
+    Ok(())
 }
 
 #[test]

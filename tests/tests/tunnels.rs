@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use latitude_client::{Client, Error, Keyspace, Level, Rate, Reason, Scan, wire};
 use latitude_rpc::net::{Connection, Incoming, Net, Tcp};
 use latitude_tests::bed::PATIENCE;
-use latitude_tests::{Bed, Single, eventually};
+use latitude_tests::single::Single;
+use latitude_tests::{Bed, eventually};
 use tempfile::TempDir;
 
 /// The address that clients are given.
@@ -123,7 +124,8 @@ async fn one_tunnel_is_enough_when_every_advertised_address_fails() -> Result<()
     let nodes = bed.client("eu").admin().nodes().await?;
     let entry = bed.cluster().node(0).address().to_string();
     // The last path is a load balancer that every node advertises, and that picks the same node each time.
-    for (round, path) in [Path::Refused, Path::Dropped, Path::To(entry.clone())].iter().enumerate() {
+    for (round, path) in [Path::Refused, Path::Dropped, Path::To(entry.clone())].iter().enumerate()
+    {
         let view = View::with_tunnel(&entry);
         for node in &nodes {
             view.set(&node.address, path.clone());

@@ -358,7 +358,10 @@ impl fmt::Debug for Inner {
 }
 
 fn redacted(seeds: &[String]) -> Vec<&str> {
-    seeds.iter().map(|seed| if may_hold_password(seed) { "(a URL)" } else { seed.as_str() }).collect()
+    seeds
+        .iter()
+        .map(|seed| if may_hold_password(seed) { "(a URL)" } else { seed.as_str() })
+        .collect()
 }
 
 impl Inner {

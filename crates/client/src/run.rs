@@ -424,7 +424,10 @@ impl Run<'_> {
             // Ids increase, so this route is from a node that lags.
             Some(id) if route.keyspace < id => {
                 lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
-                Err(Error::new(Reason::RangeMoved, "a node reported the ranges of a dropped keyspace"))
+                Err(Error::new(
+                    Reason::RangeMoved,
+                    "a node reported the ranges of a dropped keyspace",
+                ))
             }
             Some(id) if route.keyspace > id => Err(self.keyspace_changed()),
             _ => Ok(()),

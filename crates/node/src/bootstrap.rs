@@ -235,9 +235,7 @@ async fn init_elsewhere(
     let mut admin = v1::admin_client::AdminClient::new(channel);
     let reply = timeout_at(deadline, admin.init(request)).await;
     let reply = reply.map_err(|_| unreachable("no answer within the deadline".into()))?;
-    reply
-        .map(tonic::Response::into_inner)
-        .map_err(|status| error_from_status(&status))
+    reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
 }
 
 async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, String> {
@@ -572,7 +570,11 @@ pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
                 && started.elapsed() >= QUIET_FOR
                 && failures.is_news((address, error.clone()))
             {
-                tracing::warn!(address, error, "cannot join a cluster through this address: retrying");
+                tracing::warn!(
+                    address,
+                    error,
+                    "cannot join a cluster through this address: retrying"
+                );
             }
             // Another member would not know yet that there is a place.
             if shared.membership().is_some() {

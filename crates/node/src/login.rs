@@ -252,7 +252,8 @@ mod tests {
         let open = Remembered::default();
         assert_eq!(logins.check(attempt("a:1", "ada", "right"), &open).await, Ok(true));
         for port in 0..10 {
-            let guess = check(&logins, attempt(&format!("a:{port}"), "ada", &format!("wrong {port}")));
+            let guess =
+                check(&logins, attempt(&format!("a:{port}"), "ada", &format!("wrong {port}")));
             assert_eq!(guess.now_or_never(), None);
             sleep(Duration::from_millis(10)).await;
         }

@@ -46,7 +46,7 @@ impl Certificate {
     /// If the bytes are not a certificate.
     pub fn from_der(der: &[u8]) -> Result<Self, String> {
         let (_, parsed) = X509Certificate::from_der(der)
-.map_err(|_| "a certificate in it is malformed: copy or issue it again".to_owned())?;
+            .map_err(|_| "a certificate in it is malformed: copy or issue it again".to_owned())?;
         let name = parsed.subject().iter_common_name().next();
         let name = name.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned();
         let hosts = match parsed.subject_alternative_name() {

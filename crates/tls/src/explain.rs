@@ -10,7 +10,8 @@ pub(crate) fn explained(error: io::Error) -> io::Error {
         Some(of_tls) => match cause(of_tls) {
             Some(cause) => io::Error::new(io::ErrorKind::PermissionDenied, cause),
             None => {
-                let message = format!("TLS failed ({of_tls}): check any proxy between the two ends");
+                let message =
+                    format!("TLS failed ({of_tls}): check any proxy between the two ends");
                 io::Error::new(error.kind(), message)
             }
         },

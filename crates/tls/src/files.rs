@@ -105,10 +105,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let read = File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut text));
     let len = read.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => FileError::new(path, "the file is missing"),
-        io::ErrorKind::PermissionDenied => FileError::new(
-            path,
-            "permission denied: let the user of this process read the file",
-        ),
+        io::ErrorKind::PermissionDenied => {
+            FileError::new(path, "permission denied: let the user of this process read the file")
+        }
         _ => FileError::new(path, format!("the file cannot be read: {error}")),
     })?;
     if len as u64 > FILE_LEN_MAX {

@@ -92,7 +92,8 @@ impl Tls {
         let (Some((path, _)), Some(own)) = (&keeper.files.own, configs.chain.first()) else {
             return keeper.check_node(&configs);
         };
-        if let (Ok(name), Ok(parsed)) = (server_name(address), ParsedCertificate::try_from(own.der()))
+        if let (Ok(name), Ok(parsed)) =
+            (server_name(address), ParsedCertificate::try_from(own.der()))
             && verify_server_name(&parsed, &name).is_ok()
         {
             return Ok(());
@@ -177,7 +178,11 @@ impl Net for Tls {
             subject: of.name.clone(),
             role,
             serial: of.serial_text(),
-            expires_unix_seconds: of.expires.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            expires_unix_seconds: of
+                .expires
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs(),
         };
         configs.chain.iter().zip(roles).chain(authorities).map(expiry).collect()
     }

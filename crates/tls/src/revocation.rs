@@ -40,7 +40,8 @@ impl RevocationList {
             true => Self::from_der(&bytes).map(|list| vec![list]),
             false => in_pem.into_iter().map(|der| Self::from_der(&der.ok()?)).collect(),
         };
-        let message = "it is damaged, or is not a revocation list: copy it again from the authority";
+        let message =
+            "it is damaged, or is not a revocation list: copy it again from the authority";
         lists.ok_or_else(|| FileError::new(path, message))
     }
 

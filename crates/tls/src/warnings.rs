@@ -19,11 +19,12 @@ pub(crate) fn all(keeper: &Keeper) -> Vec<String> {
     let (configs, files) = (keeper.configs(), &keeper.files);
     let mut warnings = Vec::new();
     if let Some(failure) = keeper.failure() {
-        warnings.push(format!("the certificates cannot be reloaded, and the former ones stay in use: {failure}"));
+        warnings.push(format!(
+            "the certificates cannot be reloaded, and the former ones stay in use: {failure}"
+        ));
     }
-    let in_file = |of: &Certificate, path: &Path| {
-        expiry(of, &format!("{:?} in {}", of.name, path.display()))
-    };
+    let in_file =
+        |of: &Certificate, path: &Path| expiry(of, &format!("{:?} in {}", of.name, path.display()));
     if let (Some((path, _)), Some((own, rest))) = (&files.own, configs.chain.split_first()) {
         warnings.extend(expiry(own, &path.display().to_string()));
         warnings.extend(rest.iter().filter_map(|of| in_file(of, path)));

@@ -194,10 +194,7 @@ async fn a_client_names_what_is_wrong_with_a_servers_certificate() {
     let error = of(Wanted { years: (2090, 2100), ..NODE }).await;
     assert!(error.contains("not valid yet"), "{error}");
     let error = of(Wanted { hosts: &["eu1.example"], ..NODE }).await;
-    assert!(
-        error.ends_with("is not for 127.0.0.1, only for eu1.example"),
-        "{error}"
-    );
+    assert!(error.ends_with("is not for 127.0.0.1, only for eu1.example"), "{error}");
     let foreign = serve(&Authority::new().node(&NODE)).await;
     let error = refusal(&client, &foreign).await;
     assert!(error.contains("another authority"), "{error}");

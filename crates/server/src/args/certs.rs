@@ -15,7 +15,10 @@ Examples:
 
   For nodes on other machines, each with a directory to copy there:
     latitude certs node eu1.example.com 10.0.0.1 --out eu1
-    latitude certs node us1.example.com 10.1.0.1 --out us1";
+    latitude certs node us1.example.com 10.1.0.1 --out us1
+
+  Revoke a certificate whose key was stolen, then copy certs/ca.crl to every node:
+    latitude certs revoke certs/client.root.crt";
 
 /// The arguments of `latitude certs`.
 #[derive(Args, Debug)]
@@ -39,6 +42,18 @@ pub enum CertsCommand {
     ///
     /// `root` may do everything. Any other name needs a user, see `latitude help admin user`.
     Client(ClientCertArgs),
+    /// Revoke certificates by adding them to ca.crl
+    ///
+    /// Copy ca.crl next to the ca.crt of every node. Within two seconds, the node refuses the certificates and closes
+    /// their connections. Revoke a certificate before you replace its file with --overwrite.
+    Revoke {
+        /// The file of a certificate, or the name of a client
+        #[arg(value_name = "CERT", required_unless_present = "serial")]
+        certificates: Vec<PathBuf>,
+        /// Revoke the certificate with this serial number, in hexadecimal
+        #[arg(long, value_name = "HEX")]
+        serial: Vec<String>,
+    },
     /// List certificates with their names and the end of their validity
     List,
 }
@@ -71,7 +86,7 @@ pub struct ClientCertArgs {
 /// How and where to write a certificate.
 #[derive(Args, Debug)]
 pub struct IssueArgs {
-    /// Write into DIR, with a copy of ca.crt [default: the authority's directory]
+    /// Write into DIR, with copies of ca.crt and ca.crl [default: the authority's directory]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// How long it is valid

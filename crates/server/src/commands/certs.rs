@@ -1,12 +1,17 @@
 //! Certificates: `certs`.
 
+mod revoke;
+
 use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
-use latitude_tls::Certificate;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use latitude_directory::ROOT;
+use latitude_tls::{Certificate, is_host};
 
 use crate::args::{CertsArgs, CertsCommand, ClientCertArgs, IssueArgs, NodeCertArgs};
 use crate::authority::{Authority, Pair};
@@ -22,6 +27,9 @@ pub(super) fn run(args: &CertsArgs, output: &mut Output<'_>) -> Result<Exit, Fai
         CertsCommand::Init => init(dir, output)?,
         CertsCommand::Node(args) => node(dir, args, output)?,
         CertsCommand::Client(args) => client(dir, args, output)?,
+        CertsCommand::Revoke { certificates, serial } => {
+            revoke::run(dir, certificates, serial, output)?;
+        }
         CertsCommand::List => list(dir, output)?,
     }
     Ok(Exit::Success)
@@ -44,11 +52,34 @@ fn init(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
 }
 
 fn node(dir: &Path, args: &NodeCertArgs, output: &mut Output<'_>) -> Result<(), Failure> {
-    let pair = authority(dir)?.node(&args.node_cert_name, &args.hosts, args.issue.days);
-    let pair = pair.map_err(|error| {
-        Failure::Usage(format!("{} cannot be in a certificate: {error}", args.hosts.join(", ")))
-    })?;
+    let name = &args.node_cert_name;
+    if name.is_empty() || name == ROOT || dir.join(format!("client.{name}.crt")).exists() {
+        let message = format!(
+            "{name:?} cannot be the name of nodes, because it is empty or a client's: choose another --node-cert-name"
+        );
+        return Err(Failure::Usage(message));
+    }
+    let hosts: Vec<_> = args.hosts.iter().map(|text| host(text)).collect::<Result<_, _>>()?;
+    let pair = authority(dir)?.node(name, &hosts, args.issue.days);
+    let pair = pair.map_err(|error| anyhow!("no certificate can be made: {error}"))?;
     issue(dir, &args.issue, "node", &pair, output)
+}
+
+/// A host as a certificate has it: without the brackets of an IPv6 address, or the final dot of a name.
+fn host(text: &str) -> Result<String, Failure> {
+    let in_brackets = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let host = in_brackets.or(text.strip_suffix('.')).unwrap_or(text);
+    if is_host(host) {
+        return Ok(host.to_owned());
+    }
+    // It may be a URL with a password.
+    let shown = text.rsplit('@').next().unwrap_or_default();
+    Err(Failure::Advised {
+        message: format!("{shown:?} cannot be in a certificate: it matches no address that a client dials"),
+        hint: "give the host of --advertise, such as eu1.example.com or 10.0.0.1, without a port or a scheme, and \
+               separate several hosts with spaces"
+            .to_owned(),
+    })
 }
 
 fn client(dir: &Path, args: &ClientCertArgs, output: &mut Output<'_>) -> Result<(), Failure> {
@@ -89,12 +120,8 @@ fn issue(
                 .to_owned(),
         });
     }
+    share_authority(dir, out)?;
     at.write(pair, args.overwrite)?;
-    if out != dir {
-        let copy = out.join(AUTHORITY.0);
-        fs::copy(dir.join(AUTHORITY.0), &copy)
-            .with_context(|| format!("{} cannot be written", copy.display()))?;
-    }
     let until = certificates(&at.certificate)?.into_iter().next().map(|own| own.expires_text);
     let (certificate, key) = (at.certificate.display(), at.key.display());
     output.line(&format!(
@@ -104,12 +131,46 @@ fn issue(
     Ok(())
 }
 
+/// Copies ca.crt and ca.crl from `dir` to `out`. A ca.crt that has these authorities already is kept: it may be the
+/// same file under another path, or also trust a second authority while the cluster changes over.
+fn share_authority(dir: &Path, out: &Path) -> Result<(), Failure> {
+    let (source, copy) = (dir.join(AUTHORITY.0), out.join(AUTHORITY.0));
+    let (ours, theirs) = (certificates(&source)?, certificates(&copy).unwrap_or_default());
+    if !ours.iter().all(|authority| theirs.contains(authority)) {
+        let key = key_of(dir).ok();
+        if key_of(out).is_ok_and(|other| Some(other) != key) {
+            return Err(Failure::Advised {
+                message: format!(
+                    "{} is the directory of another certificate authority",
+                    out.display()
+                ),
+                hint: "its ca.crt would be replaced: name another directory with --out".to_owned(),
+            });
+        }
+        let text: String = ours.iter().map(|of| pem("CERTIFICATE", of.der())).collect();
+        write(&copy, &text, 0o644, true)?;
+    }
+    revoke::share(dir, out, &ours)
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
 fn list(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
     let entries = fs::read_dir(dir).with_context(|| format!("{} cannot be read", dir.display()))?;
     let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
     let mut paths: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|extension| extension == "crt")).collect();
     paths.sort();
+    let revocations = match revoke::lists(dir) {
+        Ok(lists) => lists,
+        Err(failure) => {
+            output.error_line(&format!("error: {failure}"))?;
+            Vec::new()
+        }
+    };
     for path in paths {
         let found = match certificates(&path) {
             Ok(found) => found,
@@ -124,8 +185,10 @@ fn list(dir: &Path, output: &mut Output<'_>) -> Result<(), Failure> {
             } else {
                 format!(" ({})", of.hosts.join(", "))
             };
+            let is_revoked = revocations.iter().any(|list| list.revokes(&of));
+            let state = if is_revoked { "revoked, was valid" } else { "valid" };
             output.line(&format!(
-                "{}: {}{hosts}, valid until {}",
+                "{}: {}{hosts}, {state} until {}",
                 path.display(),
                 of.name,
                 of.expires_text
@@ -140,20 +203,24 @@ fn certificates(path: &Path) -> Result<Vec<Certificate>, Failure> {
 }
 
 fn authority(dir: &Path) -> Result<Authority, Failure> {
-    let read = |name: &str| {
-        let path = dir.join(name);
-        fs::read_to_string(&path).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => Failure::Advised {
-                message: format!("{} is missing", path.display()),
-                hint: "make a certificate authority with `latitude certs init`, or name its directory with --certs"
-                    .to_owned(),
-            },
-            _ => Failure::Other(anyhow!("{} cannot be read: {error}", path.display())),
-        })
-    };
-    let pair = Pair { certificate: read(AUTHORITY.0)?, key: read(AUTHORITY.1)? };
-    let read = Authority::read(&pair);
+    let (certificate, key) = (dir.join(AUTHORITY.0), dir.join(AUTHORITY.1));
+    if let Some(path) =
+        [&certificate, &key].into_iter().find(|path| matches!(path.try_exists(), Ok(false)))
+    {
+        return Err(Failure::Advised {
+            message: format!("{} is missing", path.display()),
+            hint: "make a certificate authority with `latitude certs init`, or name its directory with --certs"
+                .to_owned(),
+        });
+    }
+    let key = key_of(dir).with_context(|| format!("{} cannot be read", key.display()))?;
+    let read = Authority::read(certificates(&certificate)?, &key);
     Ok(read.map_err(|error| anyhow!("{} has no usable authority: {error}", dir.display()))?)
+}
+
+/// The text of the authority's key in `dir`.
+fn key_of(dir: &Path) -> io::Result<String> {
+    crate::input::text_file(&dir.join(AUTHORITY.1), 1 << 20)
 }
 
 /// Where a certificate and its key are written.
@@ -196,6 +263,6 @@ fn write(path: &Path, text: &str, mode: u32, overwrite: bool) -> anyhow::Result<
         .mode(mode)
         .open(&beside)
         .with_context(failed)?;
-    file.write_all(text.as_bytes()).with_context(failed)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).with_context(failed)?;
     fs::rename(&beside, path).with_context(failed)
 }

@@ -1,0 +1,128 @@
+//! `certs revoke`, and the file `ca.crl`. It holds one list for each authority that has revoked a certificate.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use latitude_tls::{Certificate, RevocationList};
+
+use super::{AUTHORITY, authority, certificates, pem, write};
+use crate::failure::Failure;
+use crate::output::Output;
+
+const FILE: &str = "ca.crl";
+/// RFC 5280 limits a serial number to 20 bytes.
+const SERIAL_DIGITS_MAX: usize = 40;
+
+pub(super) fn run(
+    dir: &Path,
+    targets: &[PathBuf],
+    serials: &[String],
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let authority = authority(dir)?;
+    let own = authority.certificate();
+    let (mut revoked, mut lines) = (Vec::new(), Vec::new());
+    for target in targets {
+        let certificate = find(dir, target, own)?;
+        lines.push(format!("revoked {:?}, serial {}", certificate.name, certificate.serial_text()));
+        revoked.push(certificate.serial);
+    }
+    for text in serials {
+        revoked.push(serial(text)?);
+        lines.push(format!("revoked serial {text}"));
+    }
+    // Two commands at once would each drop the entries of the other.
+    let key = dir.join(AUTHORITY.1);
+    let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
+    let _lock = lock.with_context(|| format!("{} cannot be locked", key.display()))?;
+    let (previous, mut all): (Vec<_>, Vec<_>) =
+        lists(dir)?.into_iter().partition(|list| list.is_signed_by(own));
+    all.push(authority.revoke(&previous, revoked)?);
+    save(dir, &all)?;
+    for line in lines {
+        output.line(&line)?;
+    }
+    let path = dir.join(FILE);
+    output.note(&format!(
+        "copy {} next to the ca.crt of every node: until then, the node accepts the certificate",
+        path.display()
+    ))?;
+    Ok(())
+}
+
+/// Copies the lists of `dir` to `out`, where they replace the older lists of the same `authorities`.
+pub(super) fn share(dir: &Path, out: &Path, authorities: &[Certificate]) -> Result<(), Failure> {
+    let before = lists(out)?;
+    let mut all = before.clone();
+    for list in lists(dir)?.into_iter().filter(|list| !before.contains(list)) {
+        if let Some(signer) = authorities.iter().find(|of| list.is_signed_by(of)) {
+            all.retain(|other| !other.is_signed_by(signer) || other.number > list.number);
+        }
+        all.push(list);
+    }
+    if all == before { Ok(()) } else { save(out, &all) }
+}
+
+pub(super) fn lists(dir: &Path) -> Result<Vec<RevocationList>, Failure> {
+    Ok(RevocationList::from_file(&dir.join(FILE)).map_err(anyhow::Error::from)?)
+}
+
+fn save(dir: &Path, lists: &[RevocationList]) -> Result<(), Failure> {
+    let text: String = lists.iter().map(|list| pem("X509 CRL", list.der())).collect();
+    Ok(write(&dir.join(FILE), &text, 0o644, true)?)
+}
+
+/// The certificate that a file or a client's name stands for. `authority` must have signed it.
+fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificate, Failure> {
+    let name = target.display();
+    let in_dir = [format!("client.{name}.crt"), format!("{name}.crt")].map(|file| dir.join(file));
+    let path = std::iter::once(target.to_path_buf()).chain(in_dir).find(|path| path.is_file());
+    let path = path.ok_or_else(|| Failure::Advised {
+        message: format!("{target:?} is neither a file nor a client in {}", dir.display()),
+        hint: "name the file of the certificate, or give its number with --serial".to_owned(),
+    })?;
+    let certificate = certificates(&path)?.swap_remove(0);
+    if certificate.public_key() == authority.public_key() {
+        return Err(Failure::Advised {
+            message: format!("{} is the authority itself, which cannot be revoked", path.display()),
+            hint: "change to a new authority, as docs/security.md describes".to_owned(),
+        });
+    }
+    if !certificate.is_signed_by(authority) {
+        return Err(Failure::Advised {
+            message: format!("the authority in {} did not sign {}", dir.display(), path.display()),
+            hint: "name the directory of its authority with --certs".to_owned(),
+        });
+    }
+    Ok(certificate)
+}
+
+/// Parses a serial number as OpenSSL prints it, with or without colons.
+fn serial(text: &str) -> Result<Vec<u8>, Failure> {
+    let digits: Option<Vec<u32>> =
+        text.chars().filter(|c| *c != ':').map(|c| c.to_digit(16)).collect();
+    let digits: Vec<u32> = digits.into_iter().flatten().skip_while(|digit| *digit == 0).collect();
+    if !(1..=SERIAL_DIGITS_MAX).contains(&digits.len()) {
+        return Err(Failure::Usage(format!(
+            "{text:?} is not a serial number: write 1 to {SERIAL_DIGITS_MAX} hexadecimal digits"
+        )));
+    }
+    let byte = |pair: &[u32]| pair.iter().fold(0, |byte, digit| byte * 16 + digit) as u8;
+    Ok(digits.rchunks(2).rev().map(byte).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serial_numbers_are_read_as_openssl_prints_them() {
+        for text in ["0A1B", "a1b", "00:0a:1b"] {
+            assert_eq!(serial(text).unwrap(), [0x0a, 0x1b], "{text}");
+        }
+        for text in ["", "0", "root", "0x1b", &"f".repeat(41)] {
+            assert!(serial(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! `latitude certs`, and what running nodes do with its files.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use latitude_client::{Client, Tls};
+use latitude_tests::bed::{PATIENCE, binary};
+use latitude_tests::eventually;
+use latitude_tests::single::Single;
+use tempfile::TempDir;
+
+/// A working directory with an authority in `certs`.
+struct Desk(TempDir);
+
+impl Desk {
+    fn new() -> Result<Self> {
+        let desk = Self(tempfile::tempdir()?);
+        desk.run("certs init")?;
+        Ok(desk)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Runs a command line. Returns its stdout, or fails with its stderr.
+    fn run(&self, line: &str) -> Result<String> {
+        let ran = Command::new(binary()?).args(line.split(' ')).current_dir(&self.0).output()?;
+        ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+        Ok(String::from_utf8(ran.stdout)?)
+    }
+
+    fn refuses(&self, line: &str, why: &str) -> Result<()> {
+        let error = self.run(line).err().with_context(|| format!("`{line}` succeeded"))?;
+        ensure!(error.to_string().contains(why), "{line}: {error}");
+        Ok(())
+    }
+
+    /// Starts a node with the certificates in `dir`.
+    fn node(&self, dir: &str, flags: &[&str]) -> Result<Single> {
+        let certs = self.path(dir).display().to_string();
+        let flags = [&["--certs", certs.as_str()][..], flags].concat();
+        Single::start(&self.path(&format!("{dir}-store")), Single::free_address()?, &flags)
+    }
+
+    /// A client with the files of root in `dir`.
+    fn root(&self, dir: &str, node: &Single) -> Result<Client> {
+        let file = |name: &str| self.path(dir).join(name);
+        let own = (file("client.root.crt"), file("client.root.key"));
+        let tls = Tls::client(file("ca.crt"), Some(own))?;
+        Ok(Client::builder().seeds([node.address().to_string()]).tls(tls).timeout(PATIENCE).build())
+    }
+}
+
+#[test]
+fn no_command_damages_an_authority() -> Result<()> {
+    let desk = Desk::new()?;
+    desk.run("certs init --certs other")?;
+    let read =
+        || anyhow::Ok([fs::read(desk.path("certs/ca.crt"))?, fs::read(desk.path("other/ca.crt"))?]);
+    let before = read()?;
+    std::os::unix::fs::symlink("certs", desk.path("link"))?;
+    for out in ["./certs", "certs/../certs", "link"] {
+        desk.run(&format!("certs client ada --overwrite --out {out}"))?;
+        desk.run(&format!("certs node --overwrite --out {out}"))?;
+    }
+    desk.refuses("certs client ada --out other", "another certificate authority")?;
+    ensure!(read()? == before);
+    fs::copy(desk.path("other/ca.key"), desk.path("certs/ca.key"))?;
+    desk.refuses("certs client bob", "ca.key belongs to no certificate")
+}
+
+#[test]
+fn a_certificate_has_usable_names_and_identifies_its_authority() -> Result<()> {
+    let desk = Desk::new()?;
+    for host in
+        ["", "eu1:7400", "https://eu1", "eu1,us1", "0.0.0.0", "[::]", "10.0.0.256", "*", "*.com"]
+    {
+        desk.refuses(&format!("certs node eu1 {host}"), "matches no address")?;
+    }
+    desk.refuses("certs node --node-cert-name root", "cannot be the name of nodes")?;
+    desk.refuses("certs client node", "the name of nodes")?;
+    desk.run("certs node eu1.example.com. *.db.example.com [fd00::1] 10.0.0.1")?;
+    let listed = desk.run("certs list")?;
+    ensure!(listed.contains("(eu1.example.com, *.db.example.com, fd00::1, 10.0.0.1, "), "{listed}");
+
+    desk.run("certs client ada")?;
+    const AUTHORITY_KEY_IDENTIFIER: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x23];
+    for file in ["certs/node.crt", "certs/client.ada.crt"] {
+        let text = fs::read_to_string(desk.path(file))?;
+        let der = STANDARD
+            .decode(text.lines().filter(|line| !line.starts_with('-')).collect::<String>())?;
+        ensure!(der.windows(5).any(|bytes| bytes == AUTHORITY_KEY_IDENTIFIER), "{file}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()> {
+    let desk = Desk::new()?;
+    for line in ["node --out eu1", "node --out us1", "client root", "client root --out stolen"] {
+        desk.run(&format!("certs {line}"))?;
+    }
+    let node = desk.node("eu1", &[])?;
+    let (root, thief) = (desk.root("certs", &node)?, desk.root("stolen", &node)?);
+    eventually("the node serves", async || Ok(thief.keyspace("default").put("k", "v").await?))
+        .await?;
+
+    desk.run("certs init --certs other")?;
+    desk.refuses("certs revoke eu1/node.crt --certs other", "did not sign")?;
+    desk.refuses("certs revoke certs/ca.crt", "the authority itself")?;
+    desk.refuses("certs revoke nobody", "neither a file nor a client")?;
+    desk.run("certs revoke stolen/client.root.crt")?;
+    desk.run("certs revoke us1/node.crt")?;
+    // `--out` brings the list along.
+    desk.run("certs client ada --out eu1")?;
+    desk.run("certs revoke ada").err().context("ada's certificate is in eu1, not in certs")?;
+    eventually("the thief's open connection ends", async || {
+        let error = thief.admin().nodes().await.err().context("the thief is served")?;
+        ensure!(error.message.contains("our certificate is revoked"), "{error}");
+        Ok(())
+    })
+    .await?;
+    root.keyspace("default").get("k").await?;
+
+    let joiner = desk.node("us1", &["--join", &node.address().to_string()])?;
+    eventually("the revoked node logs why it cannot join", async || {
+        let log = joiner.output()?;
+        ensure!(log.contains("cannot join") && log.contains("certificate is revoked"), "{log}");
+        Ok(())
+    })
+    .await?;
+    ensure!(root.admin().nodes().await?.len() == 1);
+
+    desk.run("certs revoke root")?;
+    let listed = desk.run("certs list")?;
+    ensure!(listed.contains("client.root.crt: root, revoked"), "{listed}");
+    node.stop().await
+}
