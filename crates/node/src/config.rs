@@ -84,6 +84,8 @@ impl ReadMode {
 /// What a node takes before it refuses.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
+    /// The memory budget that the other limits were derived from, in bytes. The node only reports it.
+    pub memory_bytes: u64,
     /// Requests in hand at once.
     pub requests_in_flight_max: usize,
     /// Writes are refused while the disk has less free than this, in bytes, or less than the store may need for itself;
@@ -114,6 +116,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
+            memory_bytes: 4 << 30,
             requests_in_flight_max: 4096,
             free_space_floor: 512 << 20,
             default_timeout: Duration::from_secs(10),

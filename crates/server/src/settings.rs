@@ -87,7 +87,7 @@ pub struct StartFlags {
     /// Encrypt connections with the certificates in DIR, and accept only nodes and clients that have one
     ///
     /// DIR has ca.crt, node.crt and node.key; `latitude certs` makes them. The node reads them again when they
-    /// change.
+    /// change, and on SIGHUP.
     #[arg(long, value_name = "DIR", help_heading = "Security")]
     pub certs: Option<PathBuf>,
 

@@ -1,6 +1,9 @@
 //! A node of the cluster, in this process: what it is told, and its life from the first log line to
 //! the last.
 
+mod network;
+mod signals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -11,20 +14,19 @@ use std::time::Duration;
 use clap::ValueEnum;
 use latitude_clock::SkewedClock;
 use latitude_consensus::{Failpoints, NoFailpoints, Settings, SnapshotSettings, Step};
-use latitude_directory as directory;
 use latitude_node::adapters::{FlushThread, SystemClock, SystemSecrets};
 use latitude_node::{Limits, Node, NodeConfig, Ports, StartError, Thresholds};
 use latitude_rpc::net::{Net, Tcp};
 use latitude_storage::Engine;
 use latitude_storage_rocksdb::RocksEngine;
-use latitude_tls::{Certificate, Tls};
+use latitude_tls::Tls;
 use latitude_types::{RangeId, StoreId};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use self::signals::Signals;
 use crate::address::{Address, PlaceName};
 use crate::open_files;
 use crate::settings::Shares;
@@ -48,7 +50,7 @@ pub struct StartOptions {
     pub store: PathBuf,
     /// The address to listen on. Port 0: one the system chooses.
     pub listen: Address,
-    /// The address by which others reach the node. `None`: the one it listens on, once bound.
+    /// The address by which others reach the node. `None`: the one it listens on.
     pub advertise: Option<Address>,
     /// The address by which nodes and clients of these regions reach it instead.
     pub advertise_from: BTreeMap<PlaceName, Address>,
@@ -138,6 +140,7 @@ impl From<ReadMode> for latitude_node::ReadMode {
 /// Runs the node until it is told to stop, by SIGTERM, by SIGINT, or by a fault it cannot go on with.
 pub fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.log_format, &options.log_level)?;
+    crate::telemetry::abort_on_panic();
     for warning in &options.warnings {
         tracing::warn!("{warning}");
     }
@@ -180,7 +183,8 @@ pub fn hint(error: &anyhow::Error) -> Option<&'static str> {
 /// Leaves the store in `engine`, for the caller to close.
 async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
-    let (config, ports) = open(&options)?;
+    let tls = network::tls(&options)?;
+    let (config, ports) = open(&options, tls.as_ref())?;
     *engine = Some(Arc::clone(&ports.engine));
     let (alone, region) = (config.join.is_empty(), config.region.clone());
     let node = Node::start(config, ports).await?;
@@ -196,12 +200,12 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
         biased;
         never = warn_daily(&node) => match never {},
         reason = node.failed() => anyhow::bail!("{reason}"),
-        () = signals.told_to_stop() => {}
+        () = signals.told_to_stop(tls.as_ref()) => {}
     }
     tracing::info!("stopping: other nodes take over; a second signal stops at once");
     let stopped = tokio::select! {
         stopped = node.shut_down() => stopped,
-        () = signals.told_to_stop() => anyhow::bail!("stopped at once, by a second signal"),
+        () = signals.told_to_stop(tls.as_ref()) => anyhow::bail!("stopped at once, by a second signal"),
     };
     if !stopped {
         tracing::error!(
@@ -226,7 +230,7 @@ async fn warn_daily(node: &Node) -> Infallible {
 }
 
 /// Opens the store and the rest of the real world.
-fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
+fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig, Ports)> {
     if options.adversary {
         tracing::warn!(
             "--adversary: answers are late, old and sometimes lost, as far as levels allow. For tests of applications only"
@@ -235,6 +239,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
     if options.store.is_file() {
         anyhow::bail!("{} is a file, and a store is a directory", options.store.display());
     }
+    let advertised = network::advertised(options, tls)?;
     let shares = Shares::of(options.memory);
     let store_options = latitude_storage_rocksdb::Options {
         block_cache_bytes: options.cache_size.0 as usize,
@@ -257,21 +262,6 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
         election_timeout_min: options.election_timeout_min.0,
         election_timeout_max: options.election_timeout_max.0,
     };
-    let advertise = |address: &Address| directory::Address {
-        default: address.to_string(),
-        from_region: options
-            .advertise_from
-            .iter()
-            .map(|(region, address)| (region.as_str().to_string(), address.to_string()))
-            .collect(),
-    };
-    // Without an address of its own the node tells the one it listens on, which must be known here for
-    // the others to be told with it.
-    let advertised = match (&options.advertise, options.advertise_from.is_empty()) {
-        (Some(address), _) => Some(advertise(address)),
-        (None, false) => Some(advertise(&options.listen)),
-        (None, true) => None,
-    };
     let config = NodeConfig {
         store,
         region: region(options, &*engine, store),
@@ -283,6 +273,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
         read_mode: options.read_mode.into(),
         max_clock_offset: options.max_clock_offset.0,
         limits: Limits {
+            memory_bytes: options.memory.0,
             requests_in_flight_max: options.max_requests_in_flight as usize,
             free_space_floor: options.free_space_floor.0,
             permissions_age_max: options.permissions_max_age.0,
@@ -310,7 +301,7 @@ fn open(options: &StartOptions) -> anyhow::Result<(NodeConfig, Ports)> {
     };
     let ports = Ports {
         clock: Arc::new(clock),
-        net: net(options)?,
+        net: tls.map_or(Arc::new(Tcp) as Arc<dyn Net>, |tls| Arc::new(tls.clone())),
         flush: Box::new(FlushThread::start(Arc::clone(&engine))),
         engine,
         failpoints: failpoints()?,
@@ -336,29 +327,6 @@ fn region(options: &StartOptions, engine: &dyn Engine, store: StoreId) -> String
     }
 }
 
-/// The network, encrypted if there are certificates.
-fn net(options: &StartOptions) -> anyhow::Result<Arc<dyn Net>> {
-    let Some(certs) = &options.certs else { return Ok(Arc::new(Tcp)) };
-    let files = latitude_tls::Files::of_node(certs)?;
-    if let Some((path, _)) = &files.own
-        && let Some(own) = Certificate::from_file(path)?.first()
-        && own.name != options.node_cert_name
-    {
-        anyhow::bail!(
-            "{}: its common name is {:?}, and other nodes take only one with {:?} for a node's: name it with --node-cert-name",
-            path.display(),
-            own.name,
-            options.node_cert_name
-        );
-    }
-    let tls = latitude_tls::Options {
-        files,
-        node_name: options.node_cert_name.clone(),
-        allow_plaintext: options.allow_plaintext,
-    };
-    Ok(Arc::new(Tls::open(tls)?))
-}
-
 /// Runs what may block for long so that the other tasks of its thread go on elsewhere.
 fn aside(run: &mut dyn FnMut()) {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
@@ -379,8 +347,8 @@ fn connections_max() -> usize {
 /// process is to end, as if it were killed there. Without it every step passes.
 fn failpoints() -> anyhow::Result<Arc<dyn Failpoints>> {
     match std::env::var("LATITUDE_ABORT_AT") {
-        Ok(step) => Ok(Arc::new(AbortAt(step.parse().map_err(anyhow::Error::msg)?))),
-        Err(_) => Ok(Arc::new(NoFailpoints)),
+        Ok(step) if !step.is_empty() => Ok(Arc::new(AbortAt(step.parse().map_err(anyhow::Error::msg)?))),
+        _ => Ok(Arc::new(NoFailpoints)),
     }
 }
 
@@ -394,27 +362,5 @@ impl Failpoints for AbortAt {
             std::process::abort();
         }
         Ok(())
-    }
-}
-
-/// The signals that stop a node.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn listen() -> std::io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn told_to_stop(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
     }
 }
