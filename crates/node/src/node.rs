@@ -112,6 +112,7 @@ impl Node {
         let snapshots = Snapshots::open(&*engine, config.snapshots, failpoints)
             .map_err(|error| StartError::Snapshots(error.to_string()))?;
         let (committer, run_committer) = Committer::new(FlushBox(flush));
+        committer.watch(&*engine);
         tokio::spawn(run_committer);
         let hybrid = HybridClock::start(
             Arc::clone(&physical),
@@ -340,7 +341,7 @@ async fn watch_committer(shared: Arc<Shared>) {
         biased;
         () = shared.stop.cancelled() => {}
         // HAZARD: what the disk holds is unknown now; only a new process that reads it can go on.
-        message = shared.committer.failed() => shared.fail(format!("the store could not be synced: {message}")),
+        message = shared.committer.failed() => shared.fail(format!("the store has failed: {message}")),
     }
 }
 
