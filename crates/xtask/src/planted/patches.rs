@@ -29,6 +29,22 @@ const PLACEMENT: &str = "-p latitude-placement --lib";
 /// Each name begins with its pitfall in `docs/spec.md`.
 pub(super) const ALL: &[Patch] = &[
     Patch {
+        name: "p33-promises-ignored",
+        file: "crates/node/src/leases.rs",
+        right: "self.promised_us() > 0 || others.into_iter().any(promises)",
+        wrong: "false && others.into_iter().any(promises)",
+        program: "-p latitude-sim --test directed",
+        test: "p33_an_early_election_bypasses_no_lease",
+    },
+    Patch {
+        name: "p33-early-vote-granted",
+        file: "crates/consensus/src/successor.rs",
+        right: "if !self.promises_lease()",
+        wrong: "if true",
+        program: "-p latitude-consensus --test leases",
+        test: "pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election",
+    },
+    Patch {
         name: "m1-joins-without-snapshot",
         file: CONTROLLER,
         right: "!self.is_member(*replica) && self.peer(*replica).exists",
