@@ -126,9 +126,12 @@ async fn empty_variables_are_unset_for_a_node_and_for_clients() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_region_variable_places_a_new_node_and_never_moves_it() -> Result<()> {
     let place = Place::new("region")?;
-    for (flags, variable, region) in
-        [(&[][..], "eu", "eu"), (&[], "us", "eu"), (&[], "", "eu"), (&["--region", "ap"], "us", "ap")]
-    {
+    for (flags, variable, region) in [
+        (&[][..], "eu", "eu"),
+        (&[], "us", "eu"),
+        (&[], "", "eu"),
+        (&["--region", "ap"], "us", "ap"),
+    ] {
         let node = place.start(flags, &[("LATITUDE_REGION", variable)])?;
         let status = place.client().await?.status_of(&place.address.to_string()).await?;
         ensure!(status.region == region, "{flags:?}, {variable:?}: {}", status.region);

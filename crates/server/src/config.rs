@@ -37,6 +37,9 @@ use crate::start::ReadMode;
 use crate::telemetry::{LogFilter, LogFormat};
 use crate::units::{ByteCount, Millis};
 
+/// The size limit of a configuration file.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
 /// A value that may be in the file, with its place there.
 pub type Entry<T> = Option<Spanned<T>>;
 
@@ -138,7 +141,7 @@ pub struct ConfigFile {
 impl ConfigFile {
     /// Reads and parses the file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|error| ConfigError {
+        let text = crate::input::text_file(path, FILE_BYTES_MAX).map_err(|error| ConfigError {
             place: Some(path.display().to_string()),
             excerpt: None,
             message: format!("the file cannot be read: {error}"),

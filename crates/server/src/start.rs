@@ -347,7 +347,9 @@ fn connections_max() -> usize {
 /// process is to end, as if it were killed there. Without it every step passes.
 fn failpoints() -> anyhow::Result<Arc<dyn Failpoints>> {
     match std::env::var("LATITUDE_ABORT_AT") {
-        Ok(step) if !step.is_empty() => Ok(Arc::new(AbortAt(step.parse().map_err(anyhow::Error::msg)?))),
+        Ok(step) if !step.is_empty() => {
+            Ok(Arc::new(AbortAt(step.parse().map_err(anyhow::Error::msg)?)))
+        }
         _ => Ok(Arc::new(NoFailpoints)),
     }
 }
