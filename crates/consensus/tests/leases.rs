@@ -241,9 +241,12 @@ async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {
             cluster.put(1, token, "other", "x").await.expect("two are connected");
         }
         cluster.net.isolate(1);
+        let before = cluster.net.calls(3, 2);
         cluster.group(3).succeed(replica(1), log_is_shorter).await.expect("it runs");
+        sleep(STEP).await;
+        assert!(cluster.net.calls(3, 2) > before, "node 3 has begun an early election");
         let watched = watch_succession(&cluster, 5 * cluster.settings.election_timeout_max).await;
-        assert!(watched.held > 0 && watched.calls_while_held > 0, "{watched:?}");
+        assert!(watched.held > 0, "the lease outlasts the early election: {watched:?}");
         assert!(watched.successor.is_some(), "an ordinary election follows: {watched:?}");
     }
 }
