@@ -79,8 +79,13 @@ pub async fn ask(
 ) -> Result<Exit, Failure> {
     let format = output.format();
     let why = waiting::why(waiting::known(&command), context);
-    waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format))
-        .await
+    let done = waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format))
+        .await;
+    for warning in context.region_warnings() {
+        // The command's own result matters more than a closed stderr.
+        let _ = output.note(&warning);
+    }
+    done
 }
 
 /// Fails if the cluster reports that the keyspace does not exist. Any other failure is left to the next request.

@@ -2,6 +2,7 @@
 //! lines left.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub struct Context {
     without_session: Cell<bool>,
     /// The words of the command that runs, as they were typed.
     typed: RefCell<Vec<String>>,
+    /// The unknown regions that were reported.
+    warned: RefCell<BTreeSet<PlaceName>>,
     /// Whether stdin is something else than a command's data.
     stdin_taken: bool,
 }
@@ -86,6 +89,22 @@ impl Context {
         };
         clients.push((target, client.clone()));
         Ok(client)
+    }
+
+    /// Warnings about each `--region` in which no node runs, once for each. A client learns the regions from its first
+    /// data request, so this costs no request.
+    pub fn region_warnings(&self) -> Vec<String> {
+        let warning = |(target, client): &(Target, Client)| {
+            let (region, known) = (target.region.as_ref()?, client.known_regions());
+            let is_unknown = !known.is_empty() && !known.iter().any(|name| name == region.as_str());
+            (is_unknown && self.warned.borrow_mut().insert(region.clone())).then(|| {
+                format!(
+                    "warning: no node is in region {region}: check --region or LATITUDE_REGION (the cluster has {})",
+                    known.join(", ")
+                )
+            })
+        };
+        self.clients.borrow().iter().filter_map(warning).collect()
     }
 
     /// Waits until a request has to wait before it is tried again, and says why.

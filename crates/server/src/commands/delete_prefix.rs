@@ -41,7 +41,7 @@ pub(super) async fn run(
     let mut session = InSession::of(&args.data.session)?;
     let keyspace = context.keyspace(&args.data.at, &args.data.connect)?;
     let keyspace = durable(keyspace.with_receipt(ReceiptDetail::None), &args.durability);
-    let keyspace = session.on(keyspace, &args.data.session);
+    let keyspace = session.on(keyspace, &args.data.session).pinned();
     let scan = Scan::prefix(&prefix).keys_only().limit(PAGE_KEYS);
 
     let mut deleted = 0;

@@ -32,7 +32,7 @@ pub(super) async fn run(
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let mut next = Some(span_of(prefix, start, end, args.hex)?);
-    let keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
+    let keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let mut sink = Sink::create(&args.out)?;
     let progress = Progress::new(None, output.format());
     sink.write(format.above(), output)?;

@@ -65,7 +65,7 @@ pub(super) async fn run(
     })?;
     let input = if is_stdin { Path::new("/dev/stdin") } else { args.file.as_path() };
     let mut rejects = args.rejects.as_deref().map(|path| create(path, input)).transpose()?;
-    let mut keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None);
+    let mut keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let value_type = value_type(&keyspace).await?;
     // A row as a whole is an object.
     if whole_rows && !matches!(value_type, ValueType::Register | ValueType::Map) {
