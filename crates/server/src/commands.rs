@@ -15,7 +15,8 @@ mod typed;
 mod waiting;
 
 use std::future::Future;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::CommandFactory;
@@ -79,8 +80,10 @@ pub async fn ask(
 ) -> Result<Exit, Failure> {
     let format = output.format();
     let why = waiting::why(waiting::known(&command), context);
-    let done = waiting::told(Box::pin(answer(command, context, output)), why, |why| waiting::say(why, format))
-        .await;
+    let done = waiting::told(Box::pin(answer(command, context, output)), why, |why| {
+        waiting::say(why, format)
+    })
+    .await;
     for warning in context.region_warnings() {
         // The command's own result matters more than a closed stderr.
         let _ = output.note(&warning);
@@ -150,6 +153,26 @@ fn wait_for(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit
     // A thread that waits for stdin would hold the process until a person typed a line.
     runtime.shutdown_background();
     done
+}
+
+/// Refuses an output file that is one of the command's inputs, under any name.
+fn refuse_overwrite(
+    flag: &str,
+    output: &Path,
+    inputs: impl IntoIterator<Item = PathBuf>,
+) -> Result<(), Failure> {
+    let identity = |path: &Path| {
+        let file = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some((file.dev(), file.ino()))
+    };
+    let Some(written) = identity(output) else { return Ok(()) };
+    if inputs.into_iter().any(|input| identity(&input) == Some(written)) {
+        let output = output.display();
+        return Err(Failure::Usage(format!(
+            "{output} is an input of this command: name another {flag}"
+        )));
+    }
+    Ok(())
 }
 
 /// A file whose name does not say how its rows are written.

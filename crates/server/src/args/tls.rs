@@ -84,12 +84,17 @@ impl TlsArgs {
         Ok(builder.credentials(credentials))
     }
 
+    /// The files that these flags make a client read.
+    pub fn files(&self) -> impl Iterator<Item = PathBuf> {
+        [self.ca.clone(), self.cert.clone(), self.key_file()].into_iter().flatten()
+    }
+
+    fn key_file(&self) -> Option<PathBuf> {
+        self.key.clone().or_else(|| Some(self.cert.as_ref()?.with_extension("key")))
+    }
+
     fn encrypted(&self) -> Result<Builder, Failure> {
-        let own = match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
-            (Some(cert), None) => Some((cert.clone(), cert.with_extension("key"))),
-            (None, _) => None,
-        };
+        let own = self.cert.clone().zip(self.key_file());
         match &self.ca {
             Some(ca) => {
                 let tls =

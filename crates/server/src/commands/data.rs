@@ -38,6 +38,10 @@ pub(super) async fn get(
     let form = key_form(&args.data);
     let keys = keys(&args.keys, &args.data)?;
     let alone = keys.len() == 1;
+    if let Some(out) = &args.out {
+        let inputs = args.data.connect.tls.files().chain(args.data.session.session.clone());
+        super::refuse_overwrite("--out", out, inputs)?;
+    }
     let bytes_to = match (&args.out, args.raw) {
         (None, false) => None,
         _ if !alone => {

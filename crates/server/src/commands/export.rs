@@ -24,6 +24,7 @@ pub(super) async fn run(
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    super::refuse_overwrite("--out", &args.out, args.connect.tls.files())?;
     let to_stdout = args.out == Path::new("-");
     let format = match args.format.or_else(|| RowFormat::of_path(&args.out)) {
         Some(format) => format,
@@ -32,7 +33,8 @@ pub(super) async fn run(
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let mut next = Some(span_of(prefix, start, end, args.hex)?);
-    let keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
+    let keyspace =
+        context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let mut sink = Sink::create(&args.out)?;
     let progress = Progress::new(None, output.format());
     sink.write(format.above(), output)?;

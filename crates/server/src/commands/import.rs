@@ -6,17 +6,16 @@ mod tally;
 mod write;
 
 use std::fmt::Display;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::anyhow;
 use latitude_client::{Keyspace, Level, ReceiptDetail};
 use tokio::io::AsyncRead;
 
-use super::{Context, interrupted, require_keyspace};
+use super::{Context, interrupted, refuse_overwrite, require_keyspace};
 use crate::args::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -63,9 +62,13 @@ pub(super) async fn run(
             }
         }
     })?;
-    let input = if is_stdin { Path::new("/dev/stdin") } else { args.file.as_path() };
-    let mut rejects = args.rejects.as_deref().map(|path| create(path, input)).transpose()?;
-    let mut keyspace = context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
+    if let Some(path) = &args.rejects {
+        let input = if is_stdin { Path::new("/dev/stdin") } else { args.file.as_path() };
+        refuse_overwrite("--rejects", path, args.connect.tls.files().chain([input.to_path_buf()]))?;
+    }
+    let mut rejects = args.rejects.as_deref().map(create).transpose()?;
+    let mut keyspace =
+        context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let value_type = value_type(&keyspace).await?;
     // A row as a whole is an object.
     if whole_rows && !matches!(value_type, ValueType::Register | ValueType::Map) {
@@ -191,17 +194,7 @@ async fn open(
 }
 
 /// The file for rejected lines.
-fn create(path: &Path, source: &Path) -> Result<BufWriter<File>, Failure> {
-    let identity = |path: &Path| {
-        let file = path.metadata().ok().filter(Metadata::is_file)?;
-        Some((file.dev(), file.ino()))
-    };
-    if identity(path).is_some_and(|rejects| identity(source) == Some(rejects)) {
-        let path = path.display();
-        return Err(Failure::Usage(format!(
-            "{path} is the file to import: name another --rejects"
-        )));
-    }
+fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
     let file = File::create(path).map_err(|error| {
         Failure::Usage(format!("{} cannot be written: {error}", path.display()))
     })?;
