@@ -9,7 +9,7 @@ use latitude_client::Admin;
 use latitude_client::wire::{ClusterHealth, ListMovesReply, LoadReply, MoveState};
 use tokio::time::sleep;
 
-use super::{Context, interrupted};
+use super::Context;
 use crate::args::TopArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -33,7 +33,6 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
     if can_draw && args.count.is_none() && output.format() == Format::Text {
         tokio::select! {
             failed = draw(&admin, args.interval, output) => failed?,
-            () = interrupted() => {}
             () = keyboard::quit() => {}
         }
         output.line("")?;

@@ -10,6 +10,7 @@ mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 mod disk;
+mod health;
 mod learners;
 mod leases;
 mod moves;

@@ -1,52 +1,61 @@
-//! The key that quits `top`.
+//! The keys and signals that end the live view.
 
 use std::future::pending;
 use std::io::stdin;
 
+use rustix::process::getpgrp;
 use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr,
 };
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Resolves on `q` or SIGTERM. Until then, or until it is dropped, the terminal neither echoes nor waits for Enter.
+/// Waits for `q` or for a signal to stop. The terminal gets its mode back when this returns or is dropped.
 pub(super) async fn quit() {
-    // SIGTERM must not end the process before the terminal is restored.
-    let Ok(mut terminate) = signal(SignalKind::terminate()) else { return pending().await };
-    let unbuffered = Unbuffered::enter();
-    let pressed = async {
-        let mut keys = tokio::io::stdin();
-        while let Ok(key) = keys.read_u8().await {
-            if key.eq_ignore_ascii_case(&b'q') {
-                return;
-            }
-        }
-        pending().await
-    };
     tokio::select! {
-        () = pressed, if unbuffered.is_some() => {}
-        _ = terminate.recv() => {}
+        // The handlers come first, so that no signal finds the mode changed without one.
+        biased;
+        () = received(SignalKind::interrupt()) => {}
+        () = received(SignalKind::terminate()) => {}
+        () = received(SignalKind::quit()) => {}
+        () = q_pressed() => {}
     }
 }
 
-/// Restores these modes of the terminal when it is dropped.
-struct Unbuffered(Termios);
+async fn received(kind: SignalKind) {
+    let Ok(mut signal) = signal(kind) else { return pending().await };
+    signal.recv().await;
+}
 
-impl Unbuffered {
-    /// `None` if standard input is not a terminal.
-    fn enter() -> Option<Self> {
+async fn q_pressed() {
+    let Some(_mode) = SingleKeys::enable() else { return pending().await };
+    let mut keys = tokio::io::stdin();
+    // A read fails when the terminal is gone.
+    while keys.read_u8().await.is_ok_and(|key| !key.eq_ignore_ascii_case(&b'q')) {}
+}
+
+/// Makes the terminal deliver each key at once and without echo. Holds the mode to restore.
+struct SingleKeys(Termios);
+
+impl SingleKeys {
+    /// Returns `None` unless stdin is a terminal and this process is in its foreground.
+    fn enable() -> Option<Self> {
+        if tcgetpgrp(stdin()).ok()? != getpgrp() {
+            return None;
+        }
         let before = tcgetattr(stdin()).ok()?;
-        let mut modes = before.clone();
-        modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-        modes.special_codes[SpecialCodeIndex::VMIN] = 1;
-        tcsetattr(stdin(), OptionalActions::Now, &modes).ok()?;
+        let mut mode = before.clone();
+        mode.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        mode.special_codes[SpecialCodeIndex::VMIN] = 1;
+        mode.special_codes[SpecialCodeIndex::VTIME] = 0;
+        tcsetattr(stdin(), OptionalActions::Now, &mode).ok()?;
         Some(Self(before))
     }
 }
 
-impl Drop for Unbuffered {
+impl Drop for SingleKeys {
     fn drop(&mut self) {
-        // A terminal that has gone needs no modes.
+        // This fails only if the terminal is gone.
         let _ = tcsetattr(stdin(), OptionalActions::Now, &self.0);
     }
 }
