@@ -16,12 +16,33 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready"
           description: "Ask it for /readyz: the body says why."
+      - alert: LatitudeRangesWithoutQuorum
+        expr: latitude_ranges_without_quorum > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reaches no quorum of {{ $value }} ranges"
+          description: "They serve no strict requests. `latitude admin status` names the nodes to start or reconnect."
+      - alert: LatitudeRangesUnderReplicated
+        expr: max by (job) (latitude_under_replicated_ranges) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} ranges lack replicas"
+          description: "Do not stop another node. `latitude admin status` gives the cause."
+      - alert: LatitudeNotHealthy
+        expr: min by (job) (latitude_healthy) == 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has not been healthy for 30 minutes"
+          description: "`latitude admin status` lists the problems."
       - alert: LatitudeReplicasWithoutLeader
         expr: latitude_leaderless_replicas > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} know no leader"
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have no leader with a quorum"
           description: "Strict and sequential writes to their ranges wait. `latitude admin ranges` names the ranges, `admin nodes` who is silent."
       - alert: LatitudeReplicasQuarantined
         expr: latitude_quarantined_replicas > 0
@@ -41,6 +62,40 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full within a day, if it goes on like this"
+      - alert: LatitudeDataExceedsFreeSpace
+        expr: latitude_store_bytes > 4 * latitude_store_free_bytes
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "The store of {{ $labels.instance }} takes over 80 % of its space"
+          description: "Compactions and snapshots need room. Add a node, or enlarge the disk."
+      - alert: LatitudeCompactionBacklog
+        expr: latitude_compaction_pending_bytes > 32 * 2^30
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B to compact"
+          description: "The disk does not keep up, and RocksDB slows writes from 64 GiB on. Reduce the load, or add a node."
+      - alert: LatitudeMemoryHigh
+        expr: process_resident_memory_bytes > 0.9 * latitude_memory_budget_bytes
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90 % of --memory"
+          description: "Each replica and connection needs memory beside the caches. Raise --memory, or add a node."
+      - alert: LatitudeOpenFilesHigh
+        expr: process_open_fds{job="latitude"} > 0.8 * process_max_fds
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its file descriptors"
+          description: "Raise the limit on open files, and restart the node."
+      - alert: LatitudeCertificateExpires
+        expr: latitude_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.role }} certificate {{ $labels.subject }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew it: see docs/security.md."
       - alert: LatitudeClockUnsynced
         expr: latitude_clock_unsynced == 1
         for: 30s
