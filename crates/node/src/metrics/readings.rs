@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_directory::Directory;
 use latitude_rpc::pb::v1::ClusterHealth;
+use latitude_storage::Usage;
 use latitude_types::{Level, NodeId};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -26,6 +27,7 @@ struct Sight<'a> {
     directory: Arc<Directory>,
     ranges: Vec<RangeHandle>,
     unfolded: Unfolded,
+    usage: Usage,
     health: Option<&'a ClusterHealth>,
 }
 
@@ -68,6 +70,10 @@ const LEVELS: &[Reading] = &[
     }),
     ("store_free_bytes", "Bytes free where the store lives", |at| {
         at.shared.engine.free_space().unwrap_or(0)
+    }),
+    ("store_bytes", "Bytes of the store's tables and journal", |at| at.usage.data_bytes),
+    ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
+        at.usage.compaction_pending_bytes
     }),
     ("writes_refused", "1: the disk has too little free space, and writes are refused", |at| {
         u64::from(*at.shared.disk_full.borrow())
@@ -197,6 +203,7 @@ impl Readings {
             directory: shared.catalog.current(),
             ranges: shared.all_ranges(),
             unfolded: unfolded_in_all(shared),
+            usage: shared.engine.usage(),
             health,
         };
         for (gauge, (_, _, read)) in self.levels.iter().zip(LEVELS) {
