@@ -383,7 +383,9 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
             .then(|| format!("learners {}", regions(&keyspace.learners))),
         keyspace.log_only.then(|| "log only".to_string()),
         (!keyspace.prefer.is_empty()).then(|| format!("prefer {}", keyspace.prefer)),
-        keyspace.follow_readers.then(|| "follow readers".to_string()),
+        // Named only if it differs from the default.
+        (keyspace.follow_readers != keyspace.place.is_empty())
+            .then(|| format!("follow readers: {}", yes(keyspace.follow_readers))),
     ];
     let settings: Vec<String> = settings.into_iter().flatten().collect();
     (!settings.is_empty()).then(|| format!("\n{}: {}", keyspace.name, settings.join(", ")))
