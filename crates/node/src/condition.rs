@@ -148,7 +148,6 @@ pub(crate) fn has_damaged_store(shared: &Shared, node: NodeId) -> bool {
 }
 
 /// Whether a node has lately reported less free space than its floor.
-#[allow(dead_code)]
 pub(crate) fn is_short_of_disk(shared: &Shared, node: NodeId) -> bool {
     has_reported(shared, node, |report| report.disk_full)
 }

@@ -28,7 +28,7 @@ use crate::controller;
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::leases::{Leases, Promise};
 use crate::limiter::Limiter;
-use crate::lives::{History, Incarnations};
+use crate::lives::{History, Incarnations, REPLACE_STORE};
 use crate::local::{Local, LocalMarks};
 use crate::login::Logins;
 use crate::metrics::Metrics;
@@ -48,9 +48,6 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long all of that may take, and what the store must still write.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
-
-const REPLACE_STORE: &str = "Stop the node, move its store away, and start it at the same address with an empty store \
-    and --join. Keep the old store until `latitude admin status` reports healthy: it may hold the last copy of a range";
 
 /// A running node.
 pub struct Node {

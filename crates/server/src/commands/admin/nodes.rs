@@ -44,7 +44,7 @@ pub(super) async fn run(
                 confirm(&what, &node.to_string(), person, output)?;
             }
             let status = admin.set_node(node, NodeState::Gone).await?;
-            print(&status, &format!("{node} is forgotten: its replicas are replaced."), output)?;
+            print(&status, &format!("{node} is forgotten: spare nodes replace its replicas."), output)?;
             Ok(Exit::Success)
         }
     }
