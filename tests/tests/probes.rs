@@ -180,6 +180,8 @@ async fn what_is_named_is_counted(node: &Single) -> Result<()> {
         let names = names.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names =
             names.filter(|name| name.starts_with("latitude_") || name.starts_with("process_"));
+        // A node without TLS has no certificates: tests/encryption.rs checks that metric.
+        let names = names.filter(|name| !name.starts_with("latitude_certificate_"));
         names.filter(|name| !series.contains(name)).map(str::to_owned).collect()
     };
     for (file, text) in NAMING.into_iter().chain([("a released version", RELEASED)]) {

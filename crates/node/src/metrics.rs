@@ -2,6 +2,7 @@
 //!
 //! `docs/monitoring.md` lists them all. A name that was released stays.
 
+mod certificates;
 mod elections;
 mod format;
 mod heat;
@@ -17,6 +18,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Level, RangeId};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
@@ -25,6 +27,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+use self::certificates::Certificates;
 use self::elections::Elections;
 pub(crate) use self::format::Format;
 use self::heat::Heat;
@@ -111,6 +114,7 @@ impl Asked {
 pub(crate) struct Metrics {
     registry: Mutex<Registry>,
     readings: Readings,
+    certificates: Certificates,
     pub(crate) heat: Heat,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
@@ -126,6 +130,12 @@ pub(crate) struct Metrics {
     audits: Family<AuditLabels, Counter>,
 }
 
+/// The first 64 bytes of a user's text as a label value. Bytes that would end a label or its line are percent-encoded.
+fn label(text: &[u8]) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
+    percent_encode(&text[..text.len().min(64)], ESCAPED).to_string()
+}
+
 /// From a tenth of a millisecond to 13 s.
 fn latencies() -> Histogram {
     Histogram::new(exponential_buckets(0.0001, 2.0, 18))
@@ -136,6 +146,7 @@ impl Metrics {
         let mut registry = Registry::with_prefix("latitude");
         let metrics = Self {
             readings: Readings::register(&mut registry),
+            certificates: Certificates::register(&mut registry),
             heat: Heat::register(&mut registry),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
@@ -287,6 +298,7 @@ impl Metrics {
     ) -> String {
         let registry = self.registry.lock().expect(NO_PANIC);
         self.readings.refresh(shared, health);
+        self.certificates.refresh(shared);
         self.heat.refresh(shared, asker);
         // Its names have no prefix.
         let mut process = Registry::default();

@@ -539,6 +539,12 @@ impl Peers {
                     }
                     self.inner.lives.turned_away(node, status.message());
                 }
+                let reason = latitude_rpc::error_from_status(&status).message;
+                if (reason.contains("certificate") || reason.contains("TLS"))
+                    && self.inner.refusals.is_news((node, reason.clone()))
+                {
+                    tracing::warn!(peer = %node, address, reason, "cannot connect");
+                }
                 if nothing_listens(&status) {
                     self.note(node, |state| state.is_refused = true);
                 }

@@ -1,21 +1,18 @@
 //! Hot keys and automatic splits.
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::label;
 use crate::access::{Asker, may_see};
 use crate::planner::name_of_keyspace;
 use crate::shared::Shared;
 
 /// Each key is a series of its own, so only a few are named, by their first bytes.
 const KEYS_MAX: usize = 3;
-const LABEL_BYTES_MAX: usize = 64;
-/// What would end a label or its line.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
 
 #[derive(Clone, Debug, Default, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct KeyLabels {
@@ -63,7 +60,7 @@ impl Heat {
         for (range, key, rate) in hot.iter().rev() {
             let (keyspace, key) = (name_of_keyspace(&directory, *range), key.as_bytes());
             let key = match asker.is_some_and(|asker| may_see(asker, &keyspace, key, &directory)) {
-                true => percent_encode(&key[..key.len().min(LABEL_BYTES_MAX)], ESCAPED).to_string(),
+                true => label(key),
                 false => "(hidden)".into(),
             };
             let labels = KeyLabels { keyspace, range: range.to_string(), key };

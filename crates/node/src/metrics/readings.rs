@@ -75,6 +75,9 @@ const LEVELS: &[Reading] = &[
     ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
         at.usage.compaction_pending_bytes
     }),
+    ("memory_budget_bytes", "The memory that the node is sized for, by --memory", |at| {
+        at.shared.config.limits.memory_bytes
+    }),
     ("writes_refused", "1: the disk has too little free space, and writes are refused", |at| {
         u64::from(*at.shared.disk_full.borrow())
     }),

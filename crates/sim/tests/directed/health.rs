@@ -84,7 +84,8 @@ fn repeated_elections_are_not_healthy_until_they_have_ended_for_a_minute() {
 #[test]
 fn a_round_trip_above_the_setting_is_a_warning() {
     let mut cluster = started(304);
-    let warns = |cluster: &mut Cluster| status(cluster).warnings.concat().contains("round trip to n3");
+    let warns =
+        |cluster: &mut Cluster| status(cluster).warnings.concat().contains("round trip to n3");
     assert!(!warns(&mut cluster));
     let one_way = cluster.layout().settings().heartbeat_interval / 2;
     cluster.set_latency(1, 3, (one_way, one_way));

@@ -44,7 +44,11 @@ pub(super) async fn run(
                 confirm(&what, &node.to_string(), person, output)?;
             }
             let status = admin.set_node(node, NodeState::Gone).await?;
-            print(&status, &format!("{node} is forgotten: spare nodes replace its replicas."), output)?;
+            print(
+                &status,
+                &format!("{node} is forgotten: spare nodes replace its replicas."),
+                output,
+            )?;
             Ok(Exit::Success)
         }
     }
