@@ -74,11 +74,19 @@ impl Inner {
         Err(error.into_read())
     }
 
+    /// Whether another node of the cluster answers at the advertised address of a node, as behind a load balancer.
+    pub(crate) fn is_shadowed(&self, node: NodeId) -> bool {
+        self.advertised(node).and_then(|link| link.node()).is_some_and(|found| found != node)
+    }
+
     /// Whether the advertised address of a node leads to it.
     fn reach(&self, node: NodeId) -> Reach {
-        let routes = lock(&self.routes);
-        let link = routes.place(node).and_then(|place| self.link_if_started(&place.address));
-        link.map_or(Reach::Untried, |link| link.reach(node))
+        self.advertised(node).map_or(Reach::Untried, |link| link.reach(node))
+    }
+
+    /// The link to the advertised address of a node, if it was started.
+    fn advertised(&self, node: NodeId) -> Option<Arc<Link>> {
+        lock(&self.routes).place(node).and_then(|place| self.link_if_started(&place.address))
     }
 
     /// Whether a link that leads to `node` uses another address than the advertised one.

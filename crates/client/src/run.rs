@@ -533,7 +533,9 @@ impl Run<'_> {
             let distance = self.client.distance(*node);
             (distance.doubtful, !leads(*node), distance)
         });
-        Next { node: nearest.expect("a route has replicas"), forward: false }
+        let node = nearest.expect("a route has replicas");
+        let forward = leader.is_some_and(|leader| leader != node && self.client.is_shadowed(leader));
+        Next { node, forward }
     }
 
     /// Notes a failure and decides what follows.
@@ -715,6 +717,9 @@ impl Run<'_> {
             Some(leader) if self.client.distance(leader).doubtful => {
                 // The leader does not answer us, but it may answer the node that names it.
                 Mark::HintToDoubtful.hit();
+                if self.client.is_shadowed(leader) {
+                    lock(&self.client.routes).set_leader(keyspace, route, Some(leader));
+                }
                 self.next = Some(Next { node, forward: true });
             }
             Some(leader) => {
