@@ -15,6 +15,7 @@ use latitude_testbed::Certs;
 use latitude_tests::bed::{PATIENCE, binary};
 use latitude_tests::steady::Steady;
 use latitude_tests::{Bed, eventually};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const KEYSPACE: &str = "guarded";
 
@@ -95,9 +96,30 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
         let code = called.map(drop).map_err(|status| status.code());
         ensure!(code == Err(tonic::Code::Unimplemented), "{name:?}: {code:?}");
     }
+    let refused = metrics(&tls_of(&certs, None)?, &address).await?;
+    ensure!(
+        refused.starts_with("HTTP/1.1 401") && refused.contains("www-authenticate: Basic"),
+        "{refused}"
+    );
+    let served = metrics(&tls_of(&certs, Some("root"))?, &address).await?;
+    for role in ["node", "authority"] {
+        let series = format!("latitude_certificate_expiry_timestamp_seconds{{role=\"{role}\"");
+        ensure!(served.contains(&series), "{series} is not in {served}");
+    }
     users_may_do_what_their_roles_say(&bed, &certs).await?;
     bed.passed();
     Ok(())
+}
+
+/// The whole response to `GET /metrics`.
+async fn metrics(tls: &Tls, address: &str) -> Result<String> {
+    let mut connection = tls.dial(address).await?;
+    let request = format!("GET /metrics HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    connection.write_all(request.as_bytes()).await?;
+    connection.flush().await?;
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<()> {

@@ -116,6 +116,7 @@ impl Link {
             frames_heard: AtomicU64::new(0),
             doubtful: AtomicBool::new(false),
             refused: AtomicBool::new(false),
+            untrusted: Mutex::default(),
         });
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(run(Arc::clone(&shared), queue, SmallRng::seed_from_u64(seed)));
@@ -382,6 +383,8 @@ struct Shared {
     /// The last attempt to connect found that there is nothing to connect to, or a node that this client does not trust
     /// or that does not trust it.
     refused: AtomicBool,
+    /// Why the certificates did not fit, until a call succeeds.
+    untrusted: Mutex<Option<String>>,
 }
 
 impl fmt::Debug for Shared {
@@ -422,6 +425,7 @@ impl Shared {
         match timeout(patience, call).await {
             Ok(Ok(response)) => {
                 self.refused.store(false, Ordering::Relaxed);
+                *lock(&self.untrusted) = None;
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(self.explain(&status)),
@@ -441,13 +445,20 @@ impl Shared {
         if error.reason != Reason::Unreachable {
             return error;
         }
-        let mut causes = successors(std::error::Error::source(status), |cause| cause.source());
-        let refusal = causes.find_map(refusal);
+        let causes = || successors(std::error::Error::source(status), |cause| cause.source());
+        let mut untrusted = lock(&self.untrusted);
+        // A TLS alert closes the connection, and the gRPC library may report only that. Then the last alert still holds.
+        let earlier = || untrusted.clone().filter(|_| causes().next().is_some());
+        let refusal = causes().find_map(refusal).or_else(|| earlier().map(Refusal::Untrusted));
         self.refused.store(refusal.is_some(), Ordering::Relaxed);
-        let message = match refusal {
-            Some(Refusal::Absent(what)) => format!("{what} {}", self.address),
-            Some(Refusal::Untrusted(why)) => format!("{}: {why}", self.address),
-            None => format!("{}: {}", self.address, error.message),
+        *untrusted = None;
+        let message = match (refusal, causes().last()) {
+            (Some(Refusal::Absent(what)), _) => format!("{what} {}", self.address),
+            (Some(Refusal::Untrusted(why)), _) => {
+                format!("{}: {}", self.address, untrusted.insert(why))
+            }
+            (None, Some(cause)) => format!("the connection to {} failed: {cause}", self.address),
+            (None, None) => format!("{}: {}", self.address, error.message),
         };
         Error { message, ..error }
     }

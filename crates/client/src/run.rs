@@ -534,7 +534,8 @@ impl Run<'_> {
             (distance.doubtful, !leads(*node), distance)
         });
         let node = nearest.expect("a route has replicas");
-        let forward = leader.is_some_and(|leader| leader != node && self.client.is_shadowed(leader));
+        let forward =
+            leader.is_some_and(|leader| leader != node && self.client.is_shadowed(leader));
         Next { node, forward }
     }
 

@@ -238,13 +238,19 @@ async fn init_elsewhere(
     reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
 }
 
+/// Why a call failed: the other node's message, or else the innermost cause, without the wrappers of the gRPC library.
+fn cause_of(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.last().map_or_else(|| error_from_status(status).message, ToString::to_string)
+}
+
 async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, String> {
     let mut client = node::unary_peer(shared, address)?;
     let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
     reply
         .map_err(|_| "no answer".to_string())?
         .map(tonic::Response::into_inner)
-        .map_err(|status| error_from_status(&status).message)
+        .map_err(|status| cause_of(&status))
 }
 
 async fn adopt_elsewhere(
@@ -266,7 +272,7 @@ async fn adopt_elsewhere(
     loop {
         let attempt = async {
             let mut client = node::unary_peer(shared, address)?;
-            client.adopt(request.clone()).await.map_err(|status| error_from_status(&status).message)
+            client.adopt(request.clone()).await.map_err(|status| cause_of(&status))
         };
         match timeout_at(deadline, attempt).await {
             Ok(Ok(_)) => return Ok(()),
@@ -597,7 +603,7 @@ async fn take_place(shared: &Arc<Shared>, address: &str) -> Result<(), String> {
     let mut client = node::unary_peer(shared, address)?;
     let asked = client.join(pb::JoinRequest { who: Some(identify(shared)) });
     let reply = timeout(ADMISSION_PATIENCE, asked).await.map_err(|_| "no answer".to_owned())?;
-    let reply = reply.map_err(|status| error_from_status(&status).message)?.into_inner();
+    let reply = reply.map_err(|status| cause_of(&status))?.into_inner();
     let membership = membership_of(&reply).map_err(|error| error.message)?;
     become_member(shared, membership).await.map_err(|error| error.message)
 }
