@@ -18,6 +18,8 @@ use super::Serving;
 
 /// Requests for the leader's and the origins' positions are sent again after this time and three round trips.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
+/// A read gives up after this many rounds whose replies took longer than its bound.
+const SLOW_ROUNDS_MAX: u32 = 3;
 
 /// What is known of an answer's age, before it is read.
 struct Age {
@@ -55,12 +57,14 @@ impl Serving<'_> {
             return Ok(age.whole());
         }
         let give_up = self.soon();
+        let mut slow_rounds = 0;
         loop {
             if self.missing_quorum().is_some() {
                 return Err(self.too_old(&self.age(shown), most));
             }
             let asked = Instant::now();
-            let again = asked + ASK_AGAIN + 3 * self.shared.peers().round_trip_max();
+            let round_trip = self.shared.peers().round_trip_max();
+            let again = asked + ASK_AGAIN + 3 * round_trip;
             // An error of either shows in what is known after.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
             let is_answered = timeout_at(again.min(give_up), refreshed).await.is_ok();
@@ -68,8 +72,10 @@ impl Serving<'_> {
             if let Some(known) = age.whole().filter(|known| *known <= most) {
                 return Ok(Some(known));
             }
-            // If the replies came and are too old, the next ones would be as well.
-            if is_answered || again >= give_up {
+            slow_rounds += u32::from(is_answered);
+            // A busy moment passes, but the distance stays.
+            let is_too_far = is_answered && round_trip >= most;
+            if is_too_far || slow_rounds >= SLOW_ROUNDS_MAX || Instant::now() >= give_up {
                 return Err(self.too_old(&age, most));
             }
         }
