@@ -37,6 +37,7 @@ use latitude_types::{NodeId, RangeId};
 
 pub use cluster::{Cluster, Health, Keyspace, Node, Prefer, Range};
 pub use explain::{Explanation, explain};
+pub use quorum::meta_lacks_quorum;
 
 use crate::Replicas;
 use board::Board;
@@ -149,8 +150,11 @@ pub struct Blocked {
 pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     let mut board = Board::new(cluster, limits);
     required::propose(&mut board);
-    if quorum::is_lost_in_meta(cluster) {
-        return Plan { next: Vec::new(), ..board.into_plan() };
+    if meta_lacks_quorum(cluster) {
+        // The remedies for other ranges need the meta range too.
+        let mut blocked = board.into_plan().blocked;
+        blocked.retain(|one| cluster.keyspaces[&cluster.ranges[&one.range].keyspace].is_meta);
+        return Plan { next: Vec::new(), blocked };
     }
     even::spread(&mut board);
     even::space(&mut board);

@@ -45,10 +45,13 @@ pub(crate) async fn set_node(
         }
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
-        v1::NodeState::Gone if is_live(shared, id) && !has_damaged_store(shared, id) => {
+        v1::NodeState::Gone
+            if !has_damaged_store(shared, id)
+                && answers_again(shared, id, Duration::ZERO).await =>
+        {
             return Err(invalid(format!(
-                "{id} has answered in the last seconds, and only a node that is lost is forgotten: try again if it is; \
-                 otherwise `latitude admin node decommission {id}` moves its replicas away first"
+                "{id} is running, and only a lost node can be forgotten: run `latitude admin node decommission {id}` \
+                 to move its replicas away"
             )));
         }
         v1::NodeState::Gone => match condition::needs(shared, &directory, id) {
@@ -103,18 +106,26 @@ async fn check_can_leave(shared: &Shared, id: NodeId) -> Result<(), Error> {
             "{id} cannot be decommissioned, because its store is quarantined: {forget}"
         )));
     }
-    // Only an answer from now on counts: the node may have died a moment ago.
+    if !answers_again(shared, id, ANSWERS_WITHIN + patience(shared)).await {
+        return Err(invalid(format!(
+            "{id} cannot be decommissioned, because it does not answer: restart it first, or {forget} if it will not \
+             return"
+        )));
+    }
+    Ok(())
+}
+
+/// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live,
+/// and at least for `least`.
+async fn answers_again(shared: &Shared, id: NodeId, least: Duration) -> bool {
     let asked = Instant::now();
     while silence(shared, id) > asked.elapsed() {
-        if asked.elapsed() > ANSWERS_WITHIN + patience(shared) {
-            return Err(invalid(format!(
-                "{id} cannot be decommissioned, because it does not answer: restart it first, or {forget} if it \
-                 will not return"
-            )));
+        if asked.elapsed() >= least && !is_live(shared, id) {
+            return false;
         }
         sleep(ping_interval(shared)).await;
     }
-    Ok(())
+    true
 }
 
 /// Has the rebalancer pause, or go on.

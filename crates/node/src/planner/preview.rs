@@ -36,7 +36,7 @@ pub(crate) async fn answer(
     }
     // What has just changed rests for a moment, and moves all the same.
     cluster.ranges.values_mut().for_each(|range| range.rests = false);
-    let stuck = stuck_departures(&cluster, &directory);
+    let stuck = stuck_removals(&cluster, &directory);
     let plan = preview(cluster, &Limits::default());
     let rate = shared.config.snapshots.bytes_per_second.max(1);
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
@@ -54,18 +54,23 @@ pub(crate) async fn answer(
     })
 }
 
-/// The replicas on leaving nodes that do not answer. Only their nodes can seal them.
-fn stuck_departures(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
-    let is_stuck =
-        |node: &Node| node.is_leaving && matches!(node.health, Health::Silent | Health::Dead);
+/// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member
+/// must confirm that.
+fn stuck_removals(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
+    if plan::meta_lacks_quorum(cluster) {
+        return Vec::new();
+    }
+    let is_down = |node: &Node| matches!(node.health, Health::Silent | Health::Dead);
     let mut stuck = Vec::new();
-    for (id, _) in cluster.nodes.iter().filter(|(_, node)| is_stuck(node)) {
+    for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
         let why = format!(
-            "{id} cannot finish leaving while it is down: restart it, or run `latitude admin node forget {id}` if it \
-             will not return"
+            "the old replica cannot be removed while {id} is down: restart it, or run `latitude admin node forget \
+             {id}` if it will not return"
         );
-        let with_origins = directory.replicas_on(*id).filter(|(_, record)| !record.log_only);
-        stuck.extend(with_origins.map(|(_, record)| Blocked {
+        let waiting = directory.replicas_on(*id).filter(|(_, record)| {
+            !record.log_only && (node.is_leaving || !record.leaving().is_empty())
+        });
+        stuck.extend(waiting.map(|(_, record)| Blocked {
             range: record.id,
             reason: plan::Reason::Repair,
             why: why.clone(),

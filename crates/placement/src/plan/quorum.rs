@@ -11,7 +11,7 @@ pub(super) fn can_vote(cluster: &Cluster, range: &Range, replica: ReplicaId) -> 
 }
 
 /// Whether the meta range has lost its quorum. No record can change then.
-pub(super) fn is_lost_in_meta(cluster: &Cluster) -> bool {
+pub fn meta_lacks_quorum(cluster: &Cluster) -> bool {
     let mut ranges = cluster.ranges.values();
     ranges.any(|range| cluster.keyspaces[&range.keyspace].is_meta && is_lost(cluster, range))
 }

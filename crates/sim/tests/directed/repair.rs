@@ -179,12 +179,19 @@ fn a_forgotten_node_is_sealed_without_a_spare_node_and_its_sessions_go_on() {
         Ok(())
     });
     run_near(&mut cluster, 1, |host| {
-        let keyspace = host.client.keyspace("default").with_session(lost.clone());
+        let lost = lost.clone();
         async move {
+            let keyspace = host.client.keyspace("default");
             for level in Level::ALL {
-                ensure!(keyspace.clone().with_level(level).get("lost").await?.value.is_none());
+                let of_session = keyspace.clone().with_session(lost.clone()).with_level(level);
+                ensure!(of_session.get("lost").await?.value.is_none());
             }
-            keyspace.with_level(Level::Causal).put("later", "v").await?;
+            // In a new session: the check of INV-7 would report a write whose cause is lost.
+            keyspace
+                .with_session(Session::new())
+                .with_level(Level::Causal)
+                .put("later", "v")
+                .await?;
             Ok(())
         }
     });
@@ -221,6 +228,37 @@ fn a_node_that_is_short_of_disk_leads_nothing_until_it_has_space() {
     assert!(cluster.elections_and_receipts().0 <= elections + 1, "leaders move back and forth");
     cluster.leave_free(2, 1 << 40);
     eventually(&mut cluster, 1, leads);
+}
+
+#[test]
+fn a_node_can_be_forgotten_right_after_it_stops_and_not_before() {
+    let mut cluster = started(Layout::small(108));
+    let forget = |cluster: &mut Cluster| {
+        run_near(cluster, 1, |host| async move {
+            Ok(host.client.admin().set_node(NodeId(3), NodeState::Gone).await)
+        })
+    };
+    let refused = forget(&mut cluster).unwrap_err();
+    assert!(refused.message.contains("n3 is running"), "{refused}");
+    cluster.crash(3, Crash::Killed);
+    cluster.run_for(Duration::from_millis(20)).unwrap();
+    assert_eq!(forget(&mut cluster).unwrap().state(), NodeState::Gone);
+}
+
+#[test]
+fn the_plan_names_a_leaving_node_that_is_down() {
+    let mut cluster = started(Layout::small(109));
+    run_near(&mut cluster, 1, |host| async move {
+        Ok(host.client.admin().set_node(NodeId(3), NodeState::Leaving).await?)
+    });
+    cluster.crash(3, Crash::Killed);
+    eventually(&mut cluster, 1, |host| async move {
+        let plan = host.client.admin().plan(wire::PlanRequest::default()).await?;
+        let is_explained =
+            |one: &wire::BlockedMove| one.why.contains("`latitude admin node forget n3`");
+        ensure!(plan.blocked.iter().any(is_explained), "{plan:?}");
+        Ok(())
+    });
 }
 
 #[test]

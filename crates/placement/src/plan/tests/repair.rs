@@ -84,6 +84,7 @@ fn a_damaged_replica_stays_while_its_range_has_no_quorum() {
 #[test]
 fn nothing_is_planned_while_the_meta_range_has_no_quorum() {
     let mut cluster = in_one_region(6).with_ranges(1, &[1, 2, 3]).with_ranges(1, &[3, 4, 5]);
+    cluster = cluster.with_ranges(1, &[2, 3, 4]);
     cluster.keyspaces.insert(KeyspaceId::META, Keyspace { is_meta: true, ..Keyspace::default() });
     cluster.range(1).keyspace = KeyspaceId::META;
     (cluster.node(2).health, cluster.node(3).health) = (Health::Silent, Health::Dead);
