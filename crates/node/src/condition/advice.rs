@@ -61,7 +61,8 @@ fn advice(found: &Findings) -> Vec<String> {
     let can_change = !found.without_quorum.contains(&RangeId::META);
     match found.silent.first() {
         Some(first) if has_quorums => advice.push(format!(
-            "Start or reconnect {silent}. If a store is lost: `latitude admin node forget {first}`."
+            "Start or reconnect {silent}. If a store is lost, start a node with an empty one and run \
+             `latitude admin node forget {first}`."
         )),
         Some(_) => advice.push(format!(
             "Start {silent} with the same store, or restore the network: a range without a quorum serves no strict \
@@ -69,7 +70,9 @@ fn advice(found: &Findings) -> Vec<String> {
         )),
         None => {}
     }
-    if !has_quorums && can_change {
+    if !can_change {
+        advice.push("If most stores are lost, import a backup into a new cluster.".into());
+    } else if !has_quorums {
         advice.push(
             "If most replicas of a range are lost, drop its keyspace: `latitude admin ranges` names it."
                 .into(),

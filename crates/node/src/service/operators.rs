@@ -9,12 +9,23 @@ use latitude_types::RangeId;
 use tonic::{Request, Response, Status};
 
 use super::{Doors, asker, status};
+use crate::serve::quorum;
 use crate::{access_log, admin, audit, bootstrap, local, moves, origins, planner};
 
 /// The arguments of a call that changes the cluster, once they are in the access log.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
     access_log::change(&asker(&request)?, request.get_ref());
     Ok(request.into_inner())
+}
+
+impl Doors {
+    /// Refuses a change of the directory at once if the meta range is known to have no quorum.
+    fn check_meta_quorum(&self) -> Result<(), Status> {
+        let directory = self.shared.catalog.current();
+        let meta = directory.range(RangeId::META);
+        let missing = meta.and_then(|meta| quorum::missing_by_record(&self.shared, meta));
+        missing.map_or(Ok(()), |error| Err(status(error)))
+    }
 }
 
 #[tonic::async_trait]
@@ -84,6 +95,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
+        self.check_meta_quorum()?;
         self.shared.begun().await;
         admin::create_keyspace(&self.shared, logged(request)?)
             .await
@@ -103,6 +115,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
+        self.check_meta_quorum()?;
         admin::drop_keyspace(&self.shared, logged(request)?)
             .await
             .map(Response::new)
@@ -177,6 +190,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
+        self.check_meta_quorum()?;
         let reply = admin::set_rebalancer(&self.shared, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -193,6 +207,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
+        self.check_meta_quorum()?;
         let reply = admin::alter_keyspace(&self.shared, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -201,6 +216,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::SetUserRequest>,
     ) -> Result<Response<v1::SetUserReply>, Status> {
+        self.check_meta_quorum()?;
         let mut shown = request.get_ref().clone();
         shown.password =
             shown.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
@@ -215,6 +231,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::SetRoleRequest>,
     ) -> Result<Response<v1::SetRoleReply>, Status> {
+        self.check_meta_quorum()?;
         let reply = admin::users::set_role(&self.shared, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }

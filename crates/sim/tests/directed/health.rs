@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
+use latitude_client::Reason;
 use latitude_client::wire::{ClusterHealth, CreateKeyspaceRequest, StatusReply};
 use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
@@ -63,6 +64,22 @@ fn a_keyspace_is_created_while_a_node_is_down_and_gets_its_third_replica_later()
     let found = health(&mut cluster);
     assert!(found.healthy() && found.needed.is_empty(), "{found:?}");
     assert_eq!(cluster.replicas_differ(), None);
+}
+
+#[test]
+fn without_a_quorum_status_says_so_and_a_change_is_refused_at_once() {
+    let mut cluster = started(305);
+    [2, 3].into_iter().for_each(|node| cluster.crash(node, Crash::Killed));
+    cluster.run_for(3 * SECOND).unwrap();
+    assert_eq!(health(&mut cluster).without_quorum, [1, 2]);
+    let (error, took) = run_near(&mut cluster, 1, |mut host| async move {
+        host.restart_client(Some(1));
+        let request = CreateKeyspaceRequest { name: "t".into(), ..Default::default() };
+        let begun = host.now();
+        Ok((host.client.admin().create_keyspace(request).await.unwrap_err(), host.now() - begun))
+    });
+    assert!(error.reason == Reason::NoQuorum && !error.may_have_applied(), "{error}");
+    assert!(took < 2 * SECOND, "the SDK retries for a second: {took:?}");
 }
 
 #[test]

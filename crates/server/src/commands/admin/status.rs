@@ -110,7 +110,7 @@ async fn poll(
             Ok(status) => match status.health {
                 Some(health) if !health.problems.is_empty() => health.problems.join("; "),
                 Some(_) => "some ranges have too few replicas".into(),
-                None => "the node does not know its cluster yet".into(),
+                None => "the node is starting, or is in no cluster".into(),
             },
             Err(error) if !is_over && error.is_retryable() => error.message,
             Err(error) => return Err(error.into()),
