@@ -156,7 +156,8 @@ pub struct PutArgs {
 pub(super) const DELETE_EXAMPLES: &str = "\
 Prints the version of each removal, also of keys that did not exist.
 
-With --prefix it counts the keys, asks for confirmation, deletes them and prints their number. This is not atomic: \
+With --prefix it deletes all matching keys and prints their number. On a terminal it first counts them and asks; \
+elsewhere it needs --yes. `latitude scan --prefix` lists them. The deletion is not atomic: \
 a key that is written meanwhile may stay, and after a failure you can run the command again.
 
 Examples:

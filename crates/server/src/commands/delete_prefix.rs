@@ -27,7 +27,7 @@ pub(super) async fn run(
     let prefix = text::bytes(prefix, args.data.hex)?;
     // An unset variable in a script must not empty the keyspace.
     if prefix.is_empty() {
-        let message = "--prefix is empty: to delete all keys, use `latitude admin keyspace drop`";
+        let message = "--prefix is empty, so it would match every key: name a prefix, or drop the keyspace and create it again";
         return Err(Failure::Usage(message.to_string()));
     }
     let (shown, name) = (key_form(&args.data).line(&prefix), &args.data.at.keyspace);
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let can_ask = stdin().is_terminal() && stderr().is_terminal();
     if !args.yes && !can_ask {
         return Err(Failure::Usage(format!(
-            "this deletes all keys {which}: confirm it with --yes"
+            "this deletes all keys {which}: confirm with --yes, or list them first with `latitude scan --prefix`"
         )));
     }
     let mut session = InSession::of(&args.data.session)?;
