@@ -139,7 +139,7 @@ pub struct StartFlags {
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     pub memory: Option<ByteCount>,
 
-    /// Memory for blocks read from disk [default: 1/4 of --memory]
+    /// Memory for blocks read from disk [default: 1/4 of --memory above 384MiB, at least 1/16 of it]
     #[arg(long, value_name = "BYTES", help_heading = "Limits")]
     pub cache_size: Option<ByteCount>,
 
@@ -400,6 +400,12 @@ pub fn settle(
         .pick("unfolded_bytes", flags.unfolded_bytes, limits.unfolded_bytes)
         .or(ByteCount(shares.unfolded.0 / 2).min(ByteCount::mib(64)));
     within(&unfolded_bytes, file, ByteCount::mib(1), ByteCount(1 << 40))?;
+    if cache_size.value.0 + unfolded_bytes.value.0 > memory.value.0 {
+        warnings.push(format!(
+            "--cache-size {} and --unfolded-bytes {} exceed --memory {}: the node may use more than its budget",
+            cache_size.value, unfolded_bytes.value, memory.value
+        ));
+    }
     let snapshot_log_bytes = set
         .pick("snapshot_log_bytes", flags.snapshot_log_bytes, limits.snapshot_log_bytes)
         .or(ByteCount::mib(64));
@@ -731,8 +737,8 @@ mod tests {
             let options = settled(StartFlags::default(), text).unwrap();
             format!("{} {}", options.cache_size, options.unfolded_bytes)
         };
-        assert_eq!(parts("limits.memory = '512MiB'"), "128MiB 32MiB");
-        assert_eq!(parts("limits.memory = '8GiB'"), "2GiB 64MiB");
+        assert_eq!(parts("limits.memory = '512MiB'"), "32MiB 32MiB");
+        assert_eq!(parts("limits.memory = '8GiB'"), "1952MiB 64MiB");
         assert_eq!(parts("limits = { memory = '512MiB', cache_size = '8MiB' }"), "8MiB 32MiB");
         assert!(
             refused("limits.memory = '1MiB'").contains("memory is 1MiB: it must be from 128MiB")
@@ -759,5 +765,13 @@ mod tests {
         assert_eq!((options.region.as_str(), options.keeps_region), ("us", true));
         let options = settled(flags, "node.region = 'eu'").unwrap();
         assert_eq!((options.region.as_str(), options.keeps_region), ("eu", false));
+    }
+
+    #[test]
+    fn parts_that_exceed_the_memory_get_a_warning() {
+        let warnings = |text| settled(StartFlags::default(), text).unwrap().warnings.concat();
+        assert_eq!(warnings("limits.memory = '128MiB'"), "");
+        let warning = warnings("limits = { memory = '128MiB', cache_size = '4GiB' }");
+        assert!(warning.contains("exceed --memory 128MiB"), "{warning}");
     }
 }

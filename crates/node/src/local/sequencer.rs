@@ -101,9 +101,10 @@ impl Local {
             let of_range = excess(overlays.get(&range)?.bytes(), self.inner.quota);
             of_range.max(excess(overlays.bytes(), self.inner.node_quota))
         };
-        (share > 0.0).then(|| {
+        // At the limit the write is refused at once, so that the reason reaches the client before its deadline.
+        (share > 0.0 && share < 1.0).then(|| {
             Mark::QuotaSlowed.hit();
-            SLOWED_MAX.mul_f64(share.min(1.0))
+            SLOWED_MAX.mul_f64(share)
         })
     }
 

@@ -10,6 +10,9 @@ pub(super) const MIN: ByteCount = ByteCount::mib(128);
 /// The budget on a system that does not report its memory.
 const FALLBACK: ByteCount = ByteCount::mib(1024);
 
+/// The block cache leaves this much of a budget out of its share, for the program and about 1,000 replicas.
+const RESERVED_MIB: u64 = 384;
+
 /// The parts of a budget. Together they take two thirds of it at most; replicas and requests need the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Shares {
@@ -29,11 +32,10 @@ pub(crate) struct Shares {
 
 impl Shares {
     pub(crate) fn of(memory: ByteCount) -> Self {
-        let part = |divisor: u64, mib_max| {
-            ByteCount::mib((memory.0 >> 20) / divisor).min(ByteCount::mib(mib_max))
-        };
+        let mib = memory.0 >> 20;
+        let part = |divisor: u64, mib_max| ByteCount::mib((mib / divisor).min(mib_max));
         Self {
-            block_cache: part(4, 1 << 20),
+            block_cache: ByteCount::mib((mib.saturating_sub(RESERVED_MIB) / 4).max(mib / 16)).min(ByteCount(1 << 40)),
             write_buffer: part(64, 32),
             log_cache: part(32, 64),
             unfolded: part(8, 512),
