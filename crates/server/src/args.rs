@@ -78,7 +78,7 @@ pub enum Command {
     /// Run a node of a cluster, until Ctrl-C or SIGTERM
     #[command(after_help = START_EXAMPLES, mut_args(environment::with_variable))]
     Start(Box<StartFlags>),
-    /// Make a cluster of a node and all it was told to join
+    /// Form a cluster from a node and the nodes in its --join list
     ///
     /// Run it once, against any of the nodes, when all are started. Safe to repeat: a repetition
     /// finishes what an interrupted one began.

@@ -59,6 +59,11 @@ pub struct Sections {
     pub log: Log,
 }
 
+impl Sections {
+    /// The names of the sections, in the order of a printed file.
+    pub(crate) const NAMES: [&str; 5] = ["node", "security", "limits", "raft", "log"];
+}
+
 /// What the node is and how it is reached.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
@@ -154,7 +159,11 @@ impl ConfigFile {
         match toml::from_str(&text) {
             Ok(sections) => Ok(Self { path: path.to_path_buf(), text, sections }),
             Err(error) => {
-                Err(ConfigError::in_file(path, &text, error.span(), error.message().to_string()))
+                let mut message = error.message().to_string();
+                if let Some(section) = section_of_unknown(&message) {
+                    message += &format!(": it belongs in [{section}]");
+                }
+                Err(ConfigError::in_file(path, &text, error.span(), message))
             }
         }
     }
@@ -168,6 +177,18 @@ impl ConfigFile {
     pub fn error_at(&self, span: Range<usize>, message: String) -> ConfigError {
         ConfigError::in_file(&self.path, &self.text, Some(span), message)
     }
+}
+
+/// The section that has the setting which an error calls unknown.
+fn section_of_unknown(message: &str) -> Option<&'static str> {
+    let (name, _) = message.strip_prefix("unknown field `")?.split_once('`')?;
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {
+        return None;
+    }
+    Sections::NAMES.into_iter().find(|section| {
+        let error = toml::from_str::<Sections>(&format!("{section}.{name} = 0")).err();
+        error.is_none_or(|error| !error.message().starts_with("unknown field"))
+    })
 }
 
 /// Why a node cannot be started as configured.
@@ -319,5 +340,12 @@ mod tests {
     fn a_file_that_is_not_there_is_named() {
         let error = ConfigFile::read(Path::new("no/such.toml")).unwrap_err().to_string();
         assert!(error.starts_with("no/such.toml: the file cannot be read"), "{error}");
+    }
+
+    #[test]
+    fn a_setting_in_the_wrong_place_is_refused_with_its_section() {
+        assert!(error("memory = '1GiB'").contains("it belongs in [limits]"));
+        assert!(error("[log]\nregion = 'eu'").contains("it belongs in [node]"));
+        assert!(!error("[node]\nlisen = 'a:1'").contains("belongs"));
     }
 }

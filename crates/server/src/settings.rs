@@ -92,7 +92,7 @@ pub struct StartFlags {
     pub certs: Option<PathBuf>,
 
     /// With --certs: accept connections without TLS too, while a cluster goes over to it node by node
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = "Security")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Security")]
     pub allow_plaintext: Option<bool>,
 
     /// With --certs: how long a node that is cut off serves users by the permissions it knows [default: 24h]
@@ -107,7 +107,7 @@ pub struct StartFlags {
     ///
     /// The node that leads the cluster's own range decides, so give the same to every node. `latitude admin
     /// rebalancer pause` stops it while the cluster runs.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = "Node")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub rebalance: Option<bool>,
 
     /// Replace the replicas of a node that has not answered for so long [default: 15m]
@@ -118,7 +118,7 @@ pub struct StartFlags {
     ///
     /// Ranges never merge. Each range's leader decides, so give the same to every node. `latitude admin rebalancer
     /// pause` stops it while the cluster runs.
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", help_heading = "Node")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", value_parser = BoolishValueParser::new(), help_heading = "Node")]
     pub auto_split: Option<bool>,
 
     /// Split a range that takes more than this on disk [default: 512MiB]
@@ -173,12 +173,12 @@ pub struct StartFlags {
 
     /// The largest round trip between nodes to plan for [default: 300ms with --join, else 10ms]
     ///
-    /// Heartbeats and elections follow from it. A smaller one finds a dead leader sooner; one that is
-    /// too small finds living leaders dead.
+    /// Heartbeats and elections follow from it. A smaller value detects a failed leader sooner; too small a
+    /// value causes needless elections.
     #[arg(long, value_name = "MS", help_heading = "Raft")]
     pub round_trip_max: Option<Millis>,
 
-    /// How often a leader is heard from [default: 2 round trips, at least 150ms]
+    /// The interval between heartbeats of a leader [default: 2 round trips, at least 150ms]
     #[arg(long, value_name = "MS", help_heading = "Raft")]
     pub heartbeat_interval: Option<Millis>,
 
@@ -206,7 +206,7 @@ pub struct StartFlags {
     /// Which log lines to write [default: info]
     ///
     /// off, error, warn, info, debug or trace; or levels by part, like info,latitude_node=debug. A level
-    /// alone is for Latitude's own lines, libraries speak from warn on. LATITUDE_LOG_LEVEL overrides LATITUDE_LOG.
+    /// alone applies to Latitude; libraries log only warnings and errors. LATITUDE_LOG_LEVEL overrides LATITUDE_LOG.
     #[arg(long, value_name = "LEVEL", env = "LATITUDE_LOG", help_heading = "Log")]
     pub log_level: Option<LogFilter>,
 

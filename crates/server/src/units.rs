@@ -35,7 +35,7 @@ impl fmt::Display for ByteCount {
 /// A text was not a size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a size: write a number of bytes, or one with KiB, MiB, GiB or TiB, like 256MiB"
+    "{0:?} is not a size: write a whole number of bytes, or one with KiB, MiB, GiB or TiB, like 256MiB"
 )]
 pub struct ParseByteCountError(String);
 

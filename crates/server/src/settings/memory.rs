@@ -35,7 +35,8 @@ impl Shares {
         let mib = memory.0 >> 20;
         let part = |divisor: u64, mib_max| ByteCount::mib((mib / divisor).min(mib_max));
         Self {
-            block_cache: ByteCount::mib((mib.saturating_sub(RESERVED_MIB) / 4).max(mib / 16)).min(ByteCount(1 << 40)),
+            block_cache: ByteCount::mib((mib.saturating_sub(RESERVED_MIB) / 4).max(mib / 16))
+                .min(ByteCount(1 << 40)),
             write_buffer: part(64, 32),
             log_cache: part(32, 64),
             unfolded: part(8, 512),

@@ -15,7 +15,7 @@ const HEADER: &str = "# A commented setting shows its default. Some defaults dep
 pub fn to_toml(options: &StartOptions) -> String {
     let sections = Table::try_from(sections(options)).expect("every setting has a TOML form");
     let mut text = HEADER.to_string();
-    for section in ["node", "security", "limits", "raft", "log"] {
+    for section in Sections::NAMES {
         text += &format!("\n[{section}]\n");
         for (name, value) in sections[section].as_table().into_iter().flatten() {
             let comment = if options.explicit.contains(name.as_str()) { "" } else { "# " };
