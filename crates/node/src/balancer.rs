@@ -8,12 +8,13 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
 use latitude_probe::Mark;
+use latitude_rpc::pb::peer::HealthRequest;
 use latitude_types::{NodeId, RangeId, ReplicaId};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::node_info;
 use crate::condition::is_short_of_disk;
-use crate::liveness::is_live;
+use crate::liveness::{is_live, patience};
 use crate::range_handle::RangeHandle;
 use crate::shared::{NO_PANIC, Shared};
 
@@ -137,6 +138,9 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
             Mark::TransferUnderLease.hit();
         }
         transfers.push(async move {
+            if !keeps_running(shared, transfer.to).await {
+                return;
+            }
             match handle.group.transfer_leader(transfer.to).await {
                 Ok(()) => {
                     tracing::debug!(range = %transfer.range, to = %transfer.to, "leader moved")
@@ -152,6 +156,16 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
 /// Whether a node answers, and would not refuse a transfer because it has just started.
 fn can_take_over(shared: &Shared, node: NodeId) -> bool {
     is_live(shared, node) && !shared.leases.may_be_silent(node)
+}
+
+/// Asks a node whether it is not stopping. A stopping node hands over its ranges, and a leadership that returned to it
+/// would end with its process.
+async fn keeps_running(shared: &Shared, node: NodeId) -> bool {
+    if !shared.peers().state(node).reports_health {
+        return true;
+    }
+    let report = timeout(patience(shared), shared.peers().health(node, HealthRequest::default()));
+    matches!(report.await, Ok(Ok(report)) if !report.stopping)
 }
 
 fn has_space(shared: &Shared, node: NodeId) -> bool {
