@@ -107,7 +107,10 @@ async fn answer_here(
         Some(AuditOutcome::Done(Audited { checksum, rows, keys })) => {
             Some(Outcome::Sum(pb::AuditSum { checksum, rows, keys }))
         }
-        Some(AuditOutcome::Unreadable(why)) => Some(Outcome::Unreadable(why)),
+        Some(AuditOutcome::Unreadable(why)) => {
+            crate::reconciler::report_damage(shared, &handle, &why);
+            Some(Outcome::Unreadable(why))
+        }
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),
         None if applied_index >= index => Some(Outcome::NotMade(
             "it was started during the audit, or took a snapshot of what came later".into(),

@@ -24,6 +24,7 @@ use latitude_storage::{Batch, Column, key};
 use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use self::rebuild::is_quarantined;
+pub(crate) use self::rebuild::report_damage;
 use crate::closing::{Closing, gone};
 use crate::local;
 use crate::proposer::Proposer;

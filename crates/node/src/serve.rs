@@ -72,6 +72,11 @@ pub(crate) async fn serve(
         Route::CausalRead => serving.causal_read().await,
         Route::EventualRead => serving.eventual_read().await,
     };
+    if let Err(error) = &served
+        && error.reason == Reason::ReplicaQuarantined
+    {
+        crate::reconciler::report_damage(shared, handle, &error.message);
+    }
     let mut answer = served.map_err(|error| explained(shared, handle, error))?;
     if is_write {
         shared.maybe_unanswered(handle.id())?;
@@ -189,8 +194,13 @@ fn explained(shared: &Shared, handle: &RangeHandle, error: Error) -> Error {
 
 /// A fault of the store, or of ours; or the replica has left this node while it was asked.
 fn internal(error: latitude_range::ApplyError) -> Error {
-    let reason = match error {
+    let reason = match &error {
         latitude_range::ApplyError::Missing(_) => Reason::RangeNotHere,
+        latitude_range::ApplyError::Storage(error)
+            if error.kind == latitude_storage::Kind::Corrupt =>
+        {
+            Reason::ReplicaQuarantined
+        }
         _ => Reason::Internal,
     };
     Error::new(reason, error.to_string())

@@ -12,6 +12,7 @@ use latitude_types::{Error, NodeId, RangeId, Reason};
 
 use super::LOOK_EVERY;
 use super::view::cluster;
+use crate::liveness::is_live;
 use crate::loads::Loads;
 use crate::shared::Shared;
 
@@ -36,7 +37,18 @@ pub(crate) async fn answer(
     }
     // What has just changed rests for a moment, and moves all the same.
     cluster.ranges.values_mut().for_each(|range| range.rests = false);
-    let stuck = stuck_removals(&cluster, &directory);
+    let mut stuck = stuck_removals(&cluster, &directory);
+    if let Some(old) = outdated_planner(shared, &directory) {
+        for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
+        {
+            range.damaged.clear();
+            let why = format!(
+                "{old} plans all repairs, and its version cannot rebuild a damaged replica: upgrade {old} next. \
+                 The range may have no quorum while {old} restarts"
+            );
+            stuck.push(Blocked { range: *id, reason: plan::Reason::Repair, why });
+        }
+    }
     let plan = preview(cluster, &Limits::default());
     let rate = shared.config.snapshots.bytes_per_second.max(1);
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
@@ -52,6 +64,16 @@ pub(crate) async fn answer(
         moves: plan.next.iter().filter_map(|one| to_wire(one, keyspace(one.range))).collect(),
         new_nodes,
     })
+}
+
+/// The leader of the meta range, if it runs a version that does not learn of damaged replicas.
+fn outdated_planner(shared: &Shared, directory: &Directory) -> Option<NodeId> {
+    let leader = match shared.range(RangeId::META) {
+        Some(meta) => meta.group.leadership().leader?.node,
+        None => directory.range(RangeId::META)?.voters.first()?.node,
+    };
+    let is_old = is_live(shared, leader) && !shared.peers().state(leader).reports_health;
+    (is_old && shared.node() != Ok(leader)).then_some(leader)
 }
 
 /// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member

@@ -1,4 +1,4 @@
-//! Quarantines replicas that cannot be opened, and lets a snapshot from the range's leader replace them.
+//! Quarantines replicas that cannot be opened or read, and lets a snapshot from the range's leader replace them.
 //!
 //! ```text
 //!   quarantined ── the planner names the next generation on this node ──▶ snapshot expected ──▶ replaced, opened
@@ -13,6 +13,7 @@ use latitude_directory::{Directory, RangeRecord};
 use latitude_types::{RangeId, ReplicaId};
 
 use super::expect;
+use crate::range_handle::RangeHandle;
 use crate::replicas::{Replicas, is_kept};
 use crate::shared::{NO_PANIC, Shared};
 
@@ -25,15 +26,34 @@ pub(super) fn release(shared: &Shared, range: RangeId) {
     shared.quarantined.lock().expect(NO_PANIC).remove(&range);
 }
 
-/// Quarantines a replica that is not open. The node's other replicas continue.
-pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
+/// Reports an open replica whose data cannot be read, so that the planner rebuilds it. It keeps running until the
+/// rebuild begins: its log is intact, and the range may have no quorum without it.
+pub(crate) fn report_damage(shared: &Shared, handle: &RangeHandle, cause: &str) {
+    let (range, replica) = (handle.id(), handle.group.replica());
+    let is_open = shared.range(range).is_some_and(|open| open.group.replica() == replica);
+    if !is_open || is_quarantined(shared, range) {
+        return;
+    }
+    let reason =
+        with_remedy(shared, &format!("replica {replica} of range {range} cannot be read: {cause}"));
+    tracing::error!(%reason, "replica damaged");
+    shared.quarantined.lock().expect(NO_PANIC).insert(range, reason);
+    shared.reconcile.notify_one();
+}
+
+fn with_remedy(shared: &Shared, cause: &str) -> String {
     let remedy = match shared.config.rebalance {
         true => {
             "The cluster rebuilds it from the other replicas; if this message stays, run `latitude admin plan`"
         }
         false => "To rebuild it from the other replicas, restart all nodes with `--rebalance true`",
     };
-    let reason = format!("{cause}. {remedy}");
+    format!("{cause}. {remedy}")
+}
+
+/// Quarantines a replica that is not open. The node's other replicas continue.
+pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
+    let reason = with_remedy(shared, cause);
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
     shared.quarantined.lock().expect(NO_PANIC).insert(record.id, reason);
     shared.local().cannot_open(record.id);
@@ -52,17 +72,18 @@ pub(super) async fn prepare(
     for (range, stored) in replicas.iter() {
         let Some(record) = directory.range(range) else { continue };
         let Some(wanted) = wanted_instead(stored, record) else { continue };
-        let is_usable = wanted == stored && !is_quarantined(shared, range);
-        if is_usable || expected.iter().any(|creation| creation.range() == range) {
+        let may_create = may_create(wanted, stored, record);
+        let must_stop = wanted != stored || may_create && is_quarantined(shared, range);
+        if !must_stop || expected.iter().any(|creation| creation.range() == range) {
             continue;
         }
+        super::close(shared, range).await;
         if !is_quarantined(shared, range) {
-            // The damage was transient, or a rebuild was cancelled after it had replaced the replica.
-            super::close(shared, range).await;
+            // It opened after a restart, or a rebuild was cancelled after it had replaced the replica.
             let cause = format!("replica {stored} of range {range} is superseded by {wanted}");
             quarantine(shared, record, &cause);
         }
-        if may_create(wanted, stored, record) {
+        if may_create {
             expect(shared, replicas, directory, wanted, record)?;
         }
     }

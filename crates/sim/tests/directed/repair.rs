@@ -6,9 +6,10 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{self, NodeState, OriginState};
 use latitude_client::{Level, NodeId, RangeId, Reason, Session};
 use latitude_consensus::Step;
-use latitude_sim::cluster::Crash;
+use latitude_sim::cluster::{Crash, RowPart};
 use latitude_sim::workload::{KEYSPACE, Workload};
 use latitude_sim::{ClientHost, Cluster, Layout};
+use latitude_types::{Key, KeyspaceId};
 use tokio::time::sleep;
 
 use crate::common::{WITHIN, run_near};
@@ -121,6 +122,32 @@ fn a_rebuild_survives_a_missed_split_and_a_power_loss_and_keeps_unfolded_writes(
     eventually(&mut cluster, 1, |host| is_whole(host, 3));
     assert_readable(&mut cluster, 3, "z");
     cluster.run_for(Duration::from_secs(3)).unwrap();
+    assert_eq!(cluster.replicas_differ(), None);
+}
+
+#[test]
+fn a_running_replica_that_an_audit_cannot_read_is_rebuilt_under_load() {
+    let mut cluster = started(Layout::three_regions(110));
+    let workload = Workload { strict: 3, local: 7, ranges: 1, ..Workload::default() };
+    workload.prepare(&mut cluster).unwrap();
+    let keyspace = run_near(&mut cluster, 1, |host| async move {
+        host.client.keyspace(KEYSPACE).put("cold", "v").await?;
+        let all = host.client.admin().keyspaces().await?;
+        let found = all.iter().find(|of| of.name == KEYSPACE).context("it was created")?;
+        Ok(KeyspaceId(found.keyspace_id))
+    });
+    let running = workload.start(&mut cluster);
+    cluster.run_for(Duration::from_secs(2)).unwrap();
+    assert!(cluster.damage_row(3, keyspace, &Key::new(b"cold").unwrap(), RowPart::Version));
+    run_near(&mut cluster, 1, |host| async move {
+        host.client.admin().audit(RangeId(3), None).await?;
+        let quarantine = host.client.status_of("node-3:7400").await?.quarantine;
+        ensure!(quarantine.contains("range r3 cannot be read"), "{quarantine}");
+        Ok(())
+    });
+    eventually(&mut cluster, 1, |host| is_whole(host, 3));
+    let seen = running.finish(&mut cluster, Duration::ZERO).unwrap();
+    seen.judge().unwrap();
     assert_eq!(cluster.replicas_differ(), None);
 }
 
