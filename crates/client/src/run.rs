@@ -810,6 +810,7 @@ fn says_why(reason: Reason) -> bool {
             | Reason::StalenessUnproved
             | Reason::NotFolded
             | Reason::TokenFromFuture
+            | Reason::UnfoldedQuota
     )
 }
 
