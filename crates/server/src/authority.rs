@@ -63,7 +63,7 @@ impl Authority {
         let certificate = certificates
             .into_iter()
             .find(|certificate| certificate.public_key() == key.public_key_raw())
-            .context("ca.key belongs to no certificate in ca.crt: restore the matching files")?;
+            .context("ca.key belongs to no certificate in ca.crt: name the directory of the current authority with --certs")?;
         let issuer = Issuer::from_ca_cert_der(certificate.der(), key).ok().context(
             "the subject of ca.crt is not supported: issue certificates with the tool that made it",
         )?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::certificate::Certificate;
 use crate::configs::Configs;
 use crate::files::{FileError, Files};
 
@@ -88,7 +89,13 @@ impl Keeper {
         current.failure = loaded.as_ref().err().map(ToString::to_string);
         current.configs = Arc::new(loaded?);
         current.versions = versions;
-        tracing::info!(authority = %self.files.authority.display(), "certificates were read again");
+        let own = current.configs.chain.first();
+        tracing::info!(
+            authority = %self.files.authority.display(),
+            serial = own.map(Certificate::serial_text),
+            expires = own.map(|own| own.expires_text.as_str()),
+            "certificates were read again"
+        );
         Ok(())
     }
 
