@@ -86,7 +86,7 @@ async fn restart_in_turn(bed: &Bed, load: &mut Steady, is_upgraded: bool) -> Res
     let nodes = bed.cluster().nodes();
     for (index, node) in nodes.iter().enumerate() {
         if is_upgraded || index > 0 {
-            admin(&nodes[0], &format!("node can-stop {} --wait 2m", bed.number(index).await?), 0)?;
+            admin(node, &format!("node can-stop {} --wait 2m", bed.number(index).await?), 0)?;
         }
         let next = (index + 1) % nodes.len();
         let can_stop_next = format!("node can-stop {}", bed.number(next).await?);

@@ -81,7 +81,8 @@ fn advice(found: &Findings) -> Vec<String> {
     advice.extend(found.quarantined.iter().map(|(node, why)| format!("{node}: {why}")));
     if !found.damaged.is_empty() && has_quorums {
         advice.push(
-            "Quarantined replicas are rebuilt automatically: `latitude admin moves` shows the progress."
+            "The leader of r1 rebuilds quarantined replicas, unless it runs with `--rebalance false` or an earlier \
+             release: `latitude admin moves` shows the progress."
                 .into(),
         );
     }

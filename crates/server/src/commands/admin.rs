@@ -110,7 +110,7 @@ pub(super) async fn run(
             }
         }
         AdminCommand::Plan(args) => plan::run(args, &admin, output).await?,
-        AdminCommand::Node(command) => return nodes::run(command, &admin, output).await,
+        AdminCommand::Node(command) => return nodes::run(command, &client, output).await,
         AdminCommand::Rebalancer(command) => {
             let paused = command == RebalancerCommand::Pause;
             admin.pause_rebalancer(paused).await?;

@@ -3,8 +3,8 @@
 use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
-use latitude_client::Admin;
 use latitude_client::wire::{NodeState, NodeStatus, PlanRequest};
+use latitude_client::{Admin, Client};
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -22,11 +22,12 @@ const STANDS_STILL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     command: NodeCommand,
-    admin: &Admin,
+    client: &Client,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
+    let admin = &client.admin();
     match command {
-        NodeCommand::CanStop { node, wait } => can_stop(node, wait, admin, output).await,
+        NodeCommand::CanStop { node, wait } => can_stop(node, wait, client, output).await,
         NodeCommand::Decommission { node, wait } => decommission(node, wait, admin, output).await,
         NodeCommand::Recommission { node } => {
             let status = admin.set_node(node, NodeState::Up).await?;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
+use latitude_client::Client;
 use latitude_client::wire::{ClusterHealth, StatusReply};
-use latitude_client::{Admin, Client};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -25,7 +26,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let admin = client.admin();
     let is_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(render::is_well);
-    let first = poll(&admin, wait, is_healthy, output).await?;
+    let first = poll(client, wait, is_healthy, output).await?;
     let status = in_region(first, client, connect, output).await?;
     match output.format() {
         Format::Text => {
@@ -42,13 +43,13 @@ pub(super) async fn run(
 pub(super) async fn can_stop(
     node: NodeId,
     wait: Option<Duration>,
-    admin: &Admin,
+    client: &Client,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let is_decided = |status: &StatusReply| {
         status.health.as_ref().is_some_and(|health| needing(health, node).is_empty())
     };
-    let status = poll(admin, wait, is_decided, output).await?;
+    let status = poll(client, wait, is_decided, output).await?;
     let Some(health) = &status.health else {
         let message =
             "the node that was asked does not know the cluster yet: retry, or ask another one";
@@ -56,8 +57,8 @@ pub(super) async fn can_stop(
     };
     if health.healthy.is_none() {
         return Err(Failure::Advised {
-            message: format!("n{} runs a version that cannot answer this", status.node),
-            hint: "name an upgraded node with --to, or use `latitude admin status`".into(),
+            message: "the nodes run a release that cannot answer this".into(),
+            hint: "use `latitude admin status` until one node is upgraded".into(),
         });
     }
     if status.nodes.iter().all(|known| known.node != node.0) {
@@ -96,14 +97,14 @@ fn needing(health: &ClusterHealth, node: NodeId) -> &[u64] {
 
 /// Requests the status until it `is_final` or `wait` is over, and returns the last one. Reports changes on stderr.
 async fn poll(
-    admin: &Admin,
+    client: &Client,
     wait: Option<Duration>,
     is_final: impl Fn(&StatusReply) -> bool,
     output: &mut Output<'_>,
 ) -> Result<StatusReply, Failure> {
     let (begun, mut reported) = (Instant::now(), String::new());
     loop {
-        let status = admin.status().await;
+        let status = request(client).await;
         let is_over = wait.is_none_or(|wait| begun.elapsed() >= wait);
         let obstacle = match status {
             Ok(status) if is_over || is_final(&status) => return Ok(status),
@@ -121,6 +122,23 @@ async fn poll(
         }
         sleep(POLL_EVERY).await;
     }
+}
+
+/// The status of the first node that answers. A node of an earlier release sees no damage and no lag, so its verdict
+/// is replaced by that of an upgraded node, if there is one.
+async fn request(client: &Client) -> Result<StatusReply, Error> {
+    let mut status = client.admin().status().await?;
+    let is_complete = |health: &ClusterHealth| health.healthy.is_some();
+    if status.health.as_ref().is_none_or(is_complete) {
+        return Ok(status);
+    }
+    let others = status.nodes.iter().filter(|node| node.live && node.node != status.node);
+    let replies = join_all(others.map(|node| client.status_of(&node.address))).await;
+    let replies = replies.into_iter().flatten().filter(|of| of.cluster_id == status.cluster_id);
+    if let Some(health) = replies.filter_map(|reply| reply.health).find(is_complete) {
+        status.health = Some(health);
+    }
+    Ok(status)
 }
 
 /// What a node says of itself: the first one that answers or, where a region is named, one of that region. A single
