@@ -124,7 +124,7 @@ impl Survey {
         let is_current = |node: &NodeId| {
             acknowledges(node) && running.get(node).is_some_and(|of| self.is_caught_up(of))
         };
-        let is_good = |node: &&NodeId| is_current(node) && self.is_fit(**node);
+        let is_good = |node: &&NodeId| is_current(node) && self.is_fit(**node, range.id);
         let good: Vec<_> = voters.iter().filter(is_good).copied().collect();
         let learners: Vec<_> = range.learners.iter().map(|learner| learner.node).collect();
         let present = || voters.iter().filter(|node| running.contains_key(node));
@@ -169,10 +169,11 @@ impl Survey {
         self.goals.get(&RangeId(replica.range_id)).is_none_or(|goal| replica.applied >= *goal)
     }
 
-    /// Whether a quorum can rely on the node's replicas.
-    fn is_fit(&self, node: NodeId) -> bool {
+    /// Whether a quorum can rely on the node's replica. A damaged one may still run.
+    fn is_fit(&self, node: NodeId, range: RangeId) -> bool {
         self.nodes.get(&node).is_some_and(|report| {
             report.quarantine.is_empty()
+                && report.damaged.iter().all(|damaged| damaged.range_id != range.0)
                 && !(report.disk_full || report.stopping || report.clock_unsynced)
         })
     }

@@ -88,7 +88,6 @@ fn after_any_fault_of_one_node_only_that_node_may_stop() {
         ("n3 has a wrong clock", |all| node(all, 3).clock_unsynced = true),
         ("n3 is quarantined", |all| node(all, 3).quarantine = "a gap".into()),
         ("n3 has quarantined replicas", |all| {
-            node(all, 3).replicas.clear();
             node(all, 3).damaged.push(DamagedReplica { range_id: 1, generation: 1 });
         }),
     ];
