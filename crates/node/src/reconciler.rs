@@ -318,6 +318,10 @@ async fn open(
         let (shared, group) = (Arc::clone(shared), group.clone());
         async move {
             let reason = group.failed().await;
+            if rebuild::is_corruption(&reason) {
+                rebuild::quarantine_failed(shared, group.range(), &reason).await;
+                return;
+            }
             // A replica that cannot apply or store what it must would differ from the others.
             shared.fail(format!(
                 "replica {} of range {} failed: {reason}",

@@ -92,7 +92,8 @@ async fn newest_with_quorum(shared: &Shared) -> Result<Arc<Directory>, Error> {
     let down: Vec<_> = down.iter().map(NodeId::to_string).collect();
     let message = format!(
         "no node can be forgotten or decommissioned, because the meta range has no quorum (down: {}). Restart \
-         these nodes with their stores. If the stores are lost, import a backup into a new cluster",
+         these nodes with their stores. If the stores are lost, save the surviving rows with \
+         `latitude export --level eventual` and import them into a new cluster",
         down.join(", ")
     );
     Err(Error::new(Reason::NoQuorum, message))

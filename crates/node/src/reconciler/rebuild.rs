@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use latitude_directory::{Directory, RangeRecord};
+use latitude_storage::Kind;
 use latitude_types::{RangeId, ReplicaId};
 
 use super::expect;
@@ -39,6 +40,22 @@ pub(crate) fn report_damage(shared: &Shared, handle: &RangeHandle, cause: &str) 
     tracing::error!(%reason, "replica damaged");
     shared.quarantined.lock().expect(NO_PANIC).insert(range, reason);
     shared.reconcile.notify_one();
+}
+
+/// Whether a Raft group failed on corrupt data. openraft passes on only the text of a storage error.
+pub(super) fn is_corruption(failure: &str) -> bool {
+    failure.contains(&format!("{}: ", Kind::Corrupt))
+}
+
+/// Quarantines a replica whose Raft group has failed on corrupt data. If the node stopped instead, it would fail on
+/// the same entry after every restart.
+pub(super) async fn quarantine_failed(shared: Arc<Shared>, range: RangeId, failure: &str) {
+    // The group may fail before it is registered.
+    let handle =
+        shared.registry.wait_for(|| shared.registry.get(range).and(shared.range(range))).await;
+    report_damage(&shared, &handle, failure);
+    // In a new task, because closing a replica aborts the caller.
+    tokio::spawn(async move { super::close(&shared, range).await });
 }
 
 fn with_remedy(shared: &Shared, cause: &str) -> String {

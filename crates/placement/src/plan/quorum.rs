@@ -41,8 +41,14 @@ pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
         }
     }
     let (effect, last_resort) = match cluster.keyspaces[&range.keyspace].is_meta {
-        true => ("no range can be repaired or moved", "import a backup into a new cluster"),
-        false => ("its replicas cannot change", "drop the keyspace and import a backup"),
+        true => (
+            "no range can be repaired or moved",
+            "save the surviving rows with `latitude export --level eventual` and import them into a new cluster",
+        ),
+        false => (
+            "its replicas cannot change",
+            "save the surviving rows with `latitude export --level eventual`, then drop the keyspace and import them",
+        ),
     };
     let remedy = match silent.is_empty() {
         true => format!("Keep the stores, which hold the last copies, and {last_resort}"),
