@@ -70,13 +70,15 @@ fn advice(found: &Findings) -> Vec<String> {
         )),
         None => {}
     }
-    if !can_change {
-        advice.push("If most stores are lost, import a backup into a new cluster.".into());
-    } else if !has_quorums {
-        advice.push(
-            "If most replicas of a range are lost, drop its keyspace: `latitude admin ranges` names it."
-                .into(),
-        );
+    if !has_quorums {
+        let then = match can_change {
+            true => "drop the keyspace and import them",
+            false => "import them into a new cluster",
+        };
+        advice.push(format!(
+            "If most replicas of a range are lost, save the remaining rows with `latitude export --level eventual` \
+             first, then {then}."
+        ));
     }
     advice.extend(found.quarantined.iter().map(|(node, why)| format!("{node}: {why}")));
     if !found.damaged.is_empty() && has_quorums {

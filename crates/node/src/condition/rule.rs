@@ -155,10 +155,12 @@ impl Survey {
         }
     }
 
-    /// The running replicas that the record names, by node.
+    /// The running replicas that the record names, by node. A replica that is being rebuilt is missing until that is
+    /// finished: it is a learner on the node of a voter.
     fn running(&self, range: &RangeRecord) -> BTreeMap<NodeId, &RunningReplica> {
         let reported = self.replicas.get(&range.id);
-        let named = range.held().filter_map(|held| {
+        let joining = range.joining().filter(|new| range.replica_on(new.node).is_none());
+        let named = range.replicas().chain(joining).filter_map(|held| {
             let replica = reported?.get(&held.node)?;
             [0, held.generation.0].contains(&replica.generation).then_some((held.node, replica))
         });

@@ -1,4 +1,4 @@
-use latitude_directory::{Address, Change, NodeRecord, NodeState};
+use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState};
 use latitude_range::ValueType;
 use latitude_rpc::pb::peer::DamagedReplica;
 use latitude_rpc::pb::v1::ClusterHealth;
@@ -133,6 +133,20 @@ fn a_follower_of_a_busy_range_is_caught_up_once_it_has_reached_the_first_reports
     node(&mut later, 1).replicas[0].applied = 20;
     survey.update(later);
     assert!(explain(survey.judge(&cluster(3, &[1, 2, 3]))).healthy());
+}
+
+#[test]
+fn a_replica_that_is_being_rebuilt_is_no_voter_even_if_its_leader_does_not_say_so() {
+    let before = cluster(3, &[1, 2, 3]);
+    let meta = before.range(RangeId::META).unwrap();
+    let mut next = meta.target();
+    next.voters[2].generation = meta.next_generation();
+    let rebuilding = meta.begin(next, &before, LEVEL).unwrap();
+    let directory = Directory::of_meta(rebuilding, before.nodes().cloned());
+    let mut reports = reports(3, &[1, 2, 3]);
+    node(&mut reports, 1).replicas[0].leader = Some(LeaderView::default());
+    node(&mut reports, 3).replicas[0].generation = 2;
+    assert_eq!(needed(&explain(Survey::new(reports).judge(&directory))), [1, 2]);
 }
 
 #[test]
