@@ -10,6 +10,8 @@ use latitude_testbed::Node;
 use latitude_tests::bed::{Kept, PATIENCE};
 use latitude_tests::single::Single;
 use latitude_tests::{Bed, eventually};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 /// The store records once a second how far it is synced. After this time it has done so.
@@ -295,5 +297,45 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
     writer.abort();
     ensure!(output.contains("the store") && output.contains("No such file"), "{output}");
     dir.discard();
+    Ok(())
+}
+
+/// A conditional write reads the old value at every replica, so one of them meets the damaged block while it applies.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Result<()> {
+    let bed = Bed::three("table", Duration::from_millis(2)).await?;
+    let keyspace = bed.client("eu").keyspace("default").with_level(Level::Strict);
+    let keys = || (0..100).map(|key| format!("k{key:03}"));
+    let mut random = SmallRng::seed_from_u64(1);
+    for key in keys() {
+        keyspace.put(key, random.random::<[u8; 1024]>().to_vec()).await?;
+    }
+    bed.target().replicas_equal("default", PATIENCE).await?;
+    let (node, number) = (bed.cluster().node(2), bed.number(2).await?);
+    node.terminate(PATIENCE).await?;
+    let files = fs::read_dir(node.store().join("db"))?.flatten().map(|file| file.path());
+    let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
+    let table = tables.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len()));
+    let table = table.context("a node flushes its tables when it stops")?;
+    let mut bytes = fs::read(&table)?;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&table, bytes)?;
+    node.restart(PATIENCE).await?;
+
+    for key in keys() {
+        keyspace.put_if_absent(key, "new").await?;
+    }
+    eventually("the replica is rebuilt", async || {
+        let ranges = bed.ranges("default").await?;
+        let own = ranges[0].replicas.iter().filter(|replica| replica.node == number);
+        ensure!(own.map(|replica| replica.generation).eq([2]), "{ranges:?}");
+        let health = status(&bed, node).await?.health.context("it is in the cluster")?;
+        ensure!(health.healthy(), "{health:?}");
+        Ok(())
+    })
+    .await?;
+    bed.target().replicas_equal("default", PATIENCE).await?;
+    bed.passed();
     Ok(())
 }
