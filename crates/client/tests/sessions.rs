@@ -60,8 +60,8 @@ async fn a_client_or_a_keyspace_is_of_another_session_or_of_none_if_it_says_so()
     assert_eq!(last_token(&cluster), of_user_before);
 }
 
-/// A cluster that was replaced, or a node whose clock was wrong for a moment, must not end a program that has never
-/// heard of sessions.
+/// A refused token, as from a node whose clock was wrong for a moment, must not end a program that does not use
+/// sessions.
 #[tokio::test(start_paused = true)]
 async fn a_client_whose_token_is_refused_begins_anew_and_goes_on() {
     let refusals = [
