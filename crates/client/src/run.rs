@@ -552,7 +552,8 @@ impl Run<'_> {
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
         self.token_taken |= answered && error.reason != Reason::TokenFromFuture;
-        if answered {
+        // A node that only ran out of its share of the time adds nothing to an earlier explanation.
+        if answered && (self.told.is_none() || error.kind() != Kind::Deadline) {
             self.told = Some((error.clone(), place.to_string()));
         }
         // An attempt that the deadline cut short must not hide why the previous one could not connect.
@@ -647,6 +648,10 @@ impl Run<'_> {
                     let falls_back = self.may_fall_back && self.call.write && !self.unknown;
                     if falls_back && error.reason == Reason::NoQuorum {
                         return Step::Fail(error.clone());
+                    }
+                    // Only the leader can fold the missing writes, so the retry goes there again.
+                    if error.reason == Reason::NotFolded && self.wants_leader(route) {
+                        self.asked.remove(node);
                     }
                     let any_replica = !self.wants_leader(route)
                         || self.may_fall_back && error.reason == Reason::Unreachable;
