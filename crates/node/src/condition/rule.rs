@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord, RegionReplicas};
 use latitude_placement::{REPLICAS_DEFAULT, meta_replicas};
 use latitude_rpc::pb::peer::{HealthReport, LeaderView, RunningReplica};
-use latitude_types::{NodeId, RangeId};
+use latitude_types::{NodeId, RangeId, ReplicaId};
 
 /// A range is unstable if its leaders were deposed this often in the last minute.
 const DEPOSED_MAX: u32 = 3;
@@ -125,7 +125,7 @@ impl Survey {
             acknowledges(node) && running.get(node).is_some_and(|of| self.is_caught_up(of))
         };
         let is_good = |node: &&NodeId| is_current(node) && self.is_fit(**node, range.id);
-        let good: Vec<_> = voters.iter().filter(is_good).copied().collect();
+        let configurations = configurations(range, &voters);
         let learners: Vec<_> = range.learners.iter().map(|learner| learner.node).collect();
         let present = || voters.iter().filter(|node| running.contains_key(node));
 
@@ -140,16 +140,21 @@ impl Survey {
         if !is_steady {
             findings.unstable.push(range.id);
         }
-        if good.len() < voters.len().max(wanted.voters)
+        let is_complete =
+            |set: &BTreeSet<_>| set.iter().filter(is_good).count() >= set.len().max(wanted.voters);
+        if !configurations.iter().all(is_complete)
             || learners.iter().filter(is_good).count() < wanted.learners
         {
             findings.under_replicated.push(range.id);
             let members = voters.iter().chain(&learners).filter(|node| running.contains_key(node));
             findings.lagging.extend(members.filter(|node| !is_current(node)));
         }
-        for node in &voters {
-            let others = good.iter().filter(|other| *other != node).count();
-            if !(is_majority(others) && has_leader && is_steady) || findings.is_stale {
+        for node in configurations.iter().flatten().collect::<BTreeSet<_>>() {
+            let keeps_majority = |set: &BTreeSet<_>| {
+                set.iter().filter(is_good).filter(|other| *other != node).count() * 2 > set.len()
+            };
+            let is_safe = configurations.iter().all(keeps_majority) && has_leader && is_steady;
+            if !is_safe || findings.is_stale {
                 findings.needed.entry(*node).or_default().push(range.id);
             }
         }
@@ -187,6 +192,14 @@ fn voters(range: &RangeRecord, leader: Option<&LeaderView>) -> BTreeSet<NodeId> 
         Some(leader) => leader.voters.iter().copied().map(NodeId).collect(),
         None => range.voters.iter().map(|voter| voter.node).collect(),
     }
+}
+
+/// The sets of voters of which a quorum may need a majority. Until a change is recorded as finished, the log may be in a
+/// joint configuration, and the leader reports only its union.
+fn configurations(range: &RangeRecord, voters: &BTreeSet<NodeId>) -> Vec<BTreeSet<NodeId>> {
+    let nodes = |of: &[ReplicaId]| of.iter().map(|voter| voter.node).collect::<BTreeSet<_>>();
+    let next = range.next().map(|next| nodes(&next.voters)).filter(|next| next.is_subset(voters));
+    [voters.clone(), nodes(&range.voters)].into_iter().chain(next).collect()
 }
 
 /// How many replicas a range should have.

@@ -1,8 +1,8 @@
-use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState};
+use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState, Placement};
 use latitude_range::ValueType;
 use latitude_rpc::pb::peer::DamagedReplica;
 use latitude_rpc::pb::v1::ClusterHealth;
-use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, ReplicaId, StoreId};
+use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
 
 use super::*;
 use crate::condition::advice::explain;
@@ -147,6 +147,22 @@ fn a_replica_that_is_being_rebuilt_is_no_voter_even_if_its_leader_does_not_say_s
     node(&mut reports, 1).replicas[0].leader = Some(LeaderView::default());
     node(&mut reports, 3).replicas[0].generation = 2;
     assert_eq!(needed(&explain(Survey::new(reports).judge(&directory))), [1, 2]);
+}
+
+#[test]
+fn a_range_that_grows_from_one_voter_needs_that_voter_until_the_change_is_recorded() {
+    let before = cluster(3, &[1]);
+    let mut meta = RangeRecord::clone(before.range(RangeId::META).unwrap());
+    meta.learners.push(ReplicaId { node: NodeId(2), generation: Generation(1) });
+    let joining = ReplicaId { node: NodeId(3), generation: meta.next_generation() };
+    let next = Placement { voters: meta.replicas().chain([joining]).collect(), learners: vec![] };
+    let growing = meta.begin(next, &before, LEVEL).unwrap();
+    // The leader's joint configuration has all three.
+    let mut reports = reports(3, &[1, 2, 3]);
+    node(&mut reports, 3).replicas[0].generation = joining.generation.0;
+    let directory = Directory::of_meta(growing, before.nodes().cloned());
+    let health = explain(Survey::new(reports).judge(&directory));
+    assert_eq!((health.healthy(), needed(&health)), (false, vec![1]));
 }
 
 #[test]
