@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{CreateKeyspaceRequest, NodeState, NodeStatus};
 use latitude_client::{Admin, Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
-use latitude_tests::bed::{Kept, PATIENCE};
+use latitude_tests::bed::{Kept, PATIENCE, binary};
 use latitude_tests::single::Single;
 use latitude_tests::{Bed, eventually};
 use tokio::time::timeout;
@@ -170,7 +170,14 @@ async fn logs(node: &Single, line: &str) -> Result<()> {
 async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()> {
     let mut absent = Absent::new("returns").await?;
     // No node can take its replicas, so it stays in this state.
-    absent.admin.set_node(absent.node, NodeState::Leaving).await?;
+    let (node, to) = (absent.node.to_string(), absent.at[0].to_string());
+    let mut command = std::process::Command::new(binary()?);
+    command.args(["admin", "node", "decommission", &node, "--to", &to]);
+    let ended = tokio::task::block_in_place(|| command.output())?;
+    // The command does not wait for a node that is down, and names the remedy.
+    let advice = String::from_utf8_lossy(&ended.stderr);
+    let remedy = format!("`latitude admin node forget {node}`");
+    ensure!(ended.status.code() == Some(3) && advice.contains(&remedy), "{ended:?}");
     let third = absent.returns_at(Single::free_address()?).await?;
     let status = absent.announced(&third).await?;
     ensure!(status.state() == NodeState::Leaving, "{status:?}");

@@ -1,7 +1,6 @@
 //! What an operator changes about the whole cluster: nodes that leave, the rebalancer, what keyspaces ask for.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use latitude_directory::{ChangeError, Directory, KeyspaceRecord, key as directory_key};
 use latitude_placement::{Policy, place};
@@ -16,9 +15,6 @@ use crate::condition::{self, has_damaged_store};
 use crate::liveness::{is_live, patience, ping_interval, silence, unheard};
 use crate::moves;
 use crate::shared::Shared;
-
-/// How long a node may take to answer before its decommission is refused, beyond the timeout for liveness.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 fn invalid(message: String) -> Error {
     Error::new(Reason::ArgumentInvalid, message)
@@ -36,18 +32,17 @@ pub(crate) async fn set_node(
     let (level, oldest) = shared.peers().lowest_level(own);
     let changed = match request.wanted() {
         v1::NodeState::Unspecified => return Err(invalid("say what the node is to do".into())),
-        v1::NodeState::Leaving => {
-            if !record.state.is_gone() && directory.replicas_on(id).next().is_some() {
-                check_can_leave(shared, id).await?;
-            }
-            // The node may have answered for the first time just now.
-            record.leave(shared.peers().lowest_level(own).0)
+        v1::NodeState::Leaving if has_damaged_store(shared, id) => {
+            return Err(invalid(format!(
+                "{id} cannot be decommissioned, because its store is quarantined: run \
+                 `latitude admin node forget {id}`"
+            )));
         }
+        v1::NodeState::Leaving => record.leave(level),
         v1::NodeState::Up => record.stay(),
         v1::NodeState::Gone if record.state.is_gone() => Ok(record.clone()),
         v1::NodeState::Gone
-            if !has_damaged_store(shared, id)
-                && answers_again(shared, id, Duration::ZERO).await =>
+            if !has_damaged_store(shared, id) && answers_again(shared, id).await =>
         {
             return Err(invalid(format!(
                 "{id} is running, and only a lost node can be forgotten: run `latitude admin node decommission {id}` \
@@ -99,29 +94,11 @@ async fn newest_with_quorum(shared: &Shared) -> Result<Arc<Directory>, Error> {
     Err(Error::new(Reason::NoQuorum, message))
 }
 
-/// Refuses the decommission of a node that cannot pass on its local writes, because it would never end.
-async fn check_can_leave(shared: &Shared, id: NodeId) -> Result<(), Error> {
-    let forget = format!("run `latitude admin node forget {id}`");
-    if has_damaged_store(shared, id) {
-        return Err(invalid(format!(
-            "{id} cannot be decommissioned, because its store is quarantined: {forget}"
-        )));
-    }
-    if !answers_again(shared, id, ANSWERS_WITHIN + patience(shared)).await {
-        return Err(invalid(format!(
-            "{id} cannot be decommissioned, because it does not answer: restart it first, or {forget} if it will not \
-             return"
-        )));
-    }
-    Ok(())
-}
-
-/// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live,
-/// and at least for `least`.
-async fn answers_again(shared: &Shared, id: NodeId, least: Duration) -> bool {
+/// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live.
+async fn answers_again(shared: &Shared, id: NodeId) -> bool {
     let asked = Instant::now();
     while silence(shared, id) > asked.elapsed() {
-        if asked.elapsed() >= least && !is_live(shared, id) {
+        if !is_live(shared, id) {
             return false;
         }
         sleep(ping_interval(shared)).await;

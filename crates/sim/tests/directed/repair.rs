@@ -298,10 +298,6 @@ fn commands_that_cannot_succeed_are_refused_with_the_remedy() {
         })
     };
     cluster.crash(3, Crash::Killed);
-    cluster.run_for(Duration::from_secs(5)).unwrap();
-    let refused = refusal(&mut cluster, NodeState::Leaving);
-    assert!(refused.message.contains("`latitude admin node forget n3`"), "{refused}");
-
     cluster.crash(2, Crash::Killed);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     let refused = refusal(&mut cluster, NodeState::Gone);

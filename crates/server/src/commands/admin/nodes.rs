@@ -81,7 +81,8 @@ async fn decommission(
                 output.note(&format!("{node} holds {}", render::count(held.into(), "replica")))?;
             }
         }
-        let stands_still = since.elapsed() >= STANDS_STILL;
+        // A node that is down cannot pass on its local writes, so waiting has no use.
+        let stands_still = since.elapsed() >= STANDS_STILL || !status.live;
         let blocked = if stands_still { blocked(admin).await? } else { Vec::new() };
         if !blocked.is_empty() || begun.elapsed() >= wait {
             let text = format!(
