@@ -73,7 +73,7 @@ fn without_a_quorum_status_says_so_and_a_change_is_refused_at_once() {
     cluster.run_for(3 * SECOND).unwrap();
     assert_eq!(health(&mut cluster).without_quorum, [1, 2]);
     let (error, took) = run_near(&mut cluster, 1, |mut host| async move {
-        host.restart_client(Some(1));
+        host.restart_client(Some(0));
         let request = CreateKeyspaceRequest { name: "t".into(), ..Default::default() };
         let begun = host.now();
         Ok((host.client.admin().create_keyspace(request).await.unwrap_err(), host.now() - begun))
