@@ -312,6 +312,10 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
     }
     bed.target().replicas_equal("default", PATIENCE).await?;
     let (node, number) = (bed.cluster().node(2), bed.number(2).await?);
+    // RocksDB compacts the first tables at the next start, and a compaction that meets the damage stops the node.
+    node.terminate(PATIENCE).await?;
+    node.restart(PATIENCE).await?;
+    bed.live().await?;
     node.terminate(PATIENCE).await?;
     let files = fs::read_dir(node.store().join("db"))?.flatten().map(|file| file.path());
     let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
