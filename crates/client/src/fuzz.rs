@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use latitude_consistency::Token;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_rpc::pb::v1;
 use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{

@@ -193,5 +193,5 @@ impl goldenscript::Runner for Runner {
 
 #[test]
 fn every_script_gives_what_it_says() {
-    latitude_scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
+    latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_types::{Generation, NodeId, ReplicaId};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;

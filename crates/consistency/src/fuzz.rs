@@ -1,6 +1,6 @@
 //! Session tokens as a client may send them.
 
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_types::{
     ClusterId, ClusterIdentity, CommitTimestamp, Epoch, Error, NodeId, RangeId, Reason, Timestamp,
 };

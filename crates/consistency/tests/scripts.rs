@@ -238,7 +238,7 @@ impl goldenscript::Runner for Runner {
 
 #[test]
 fn every_script_gives_what_it_says() {
-    latitude_scripts::run(env!("CARGO_MANIFEST_DIR"), |_| {
+    latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| {
         let rounds = Rounds::new(ROUNDS_IN_FLIGHT_MAX, Duration::ZERO);
         Runner { rounds, ..Runner::default() }
     });

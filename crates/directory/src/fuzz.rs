@@ -1,6 +1,6 @@
 //! Records of the meta range as another node may tell them, or a damaged store.
 
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_types::{Generation, NodeId, RangeId};
 
 use crate::change::tests::{nodes, record, replicas};

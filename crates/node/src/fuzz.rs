@@ -1,7 +1,7 @@
 //! What other nodes tell of the cluster, and what a damaged store says of its node.
 
 use latitude_directory::{Address, Change, Directory, NodeRecord, NodeState, RangeRecord};
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_range::ValueType;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Batch, Column, Engine, View, key};

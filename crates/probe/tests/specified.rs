@@ -23,10 +23,10 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The texts of `crates`, `tests` and `docs`, without the specification.
+/// The texts of `crates`, `jepsen`, `tests` and `docs`, without the specification.
 fn texts() -> Vec<String> {
     let mut found = Vec::new();
-    for directory in ["crates", "tests", "docs"] {
+    for directory in ["crates", "jepsen", "tests", "docs"] {
         files(&root().join(directory), &mut found);
     }
     let others = found.into_iter().filter(|path| !path.ends_with("docs/spec.md"));

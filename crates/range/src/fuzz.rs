@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op, ValueType};
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
 use latitude_types::{

@@ -119,7 +119,7 @@ impl NamedEntry {
 #[cfg(test)]
 mod tests {
     use latitude_crdt::Op;
-    use latitude_fuzz::fuzz;
+    use latitude_kit::fuzz::fuzz;
 
     use super::*;
     use crate::fuzz::{delta, entry, operation};

@@ -65,7 +65,7 @@ type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 #[test]
 fn every_script_gives_what_it_says() {
-    latitude_scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
+    latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }
 
 /// The client of operations without an id.

@@ -1,7 +1,7 @@
 //! Messages as any program may send them.
 
 use bytes::Bytes;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_types::{
     ClientId, Error, Key, KeySpan, LeaderHint, Level, MissingQuorum, NodeId, OperationId,
     OperationKind, RangeId, Reason, Timestamp, WriteTime, Writer,

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 use std::path::Path;
 use std::str::FromStr;
 
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 
 use crate::address::{Address, PlaceName, by_region};
 use crate::config::ConfigFile;

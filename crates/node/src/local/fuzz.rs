@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use latitude_consensus::{Committer, FlushInline};
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::Engine;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};

@@ -1,7 +1,7 @@
 //! Commands as any client may send them.
 
 use latitude_consistency::Token;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_rpc::ToWire;
 use latitude_types::{ClusterId, CommitTimestamp, KEY_LEN_MAX, NodeId, Timestamp};
 use prost::Message;

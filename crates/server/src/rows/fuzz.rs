@@ -1,7 +1,7 @@
 //! Files as people's programs write them, and damaged ones.
 
 use encoding_rs::Encoding;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use tokio::io::BufReader;
 
 use super::*;

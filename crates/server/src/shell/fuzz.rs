@@ -1,7 +1,7 @@
 //! Lines as people type them.
 
 use clap::Parser;
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 
 use super::completion::wanted;
 use super::line::{Parsed, grammar, parse};

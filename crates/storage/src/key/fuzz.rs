@@ -1,6 +1,6 @@
 //! Keys of rows as a damaged store may have them.
 
-use latitude_fuzz::fuzz;
+use latitude_kit::fuzz::fuzz;
 use latitude_types::{
     ClientId, Generation, Key, KeyspaceId, NodeId, OperationId, OperationKind, RangeId, Timestamp,
 };

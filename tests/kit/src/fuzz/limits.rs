@@ -17,7 +17,7 @@ pub(crate) fn within(input: &[u8], parser: &impl Fn(&[u8]) -> bool, is_timed: bo
     }
     let mut accepted = false;
     let is_slow = |_| {
-        let begun = crate::now();
+        let begun = super::now();
         accepted = in_bounded_memory(input, parser);
         begun.elapsed() > TIME_MAX
     };

@@ -94,7 +94,7 @@ fn program(message: &Value) -> Option<Program> {
     let tests = message["profile"]["test"].as_bool()?;
     let executable = message["executable"].as_str().filter(|_| tests)?;
     let dir = Path::new(message["manifest_path"].as_str()?).parent()?;
-    // `path+file:///…/crates/sim#latitude-sim@0.1.0`, or `…/crates/xtask#0.1.0` if the directory has the same name.
+    // `path+file:///…/tests/sim#latitude-sim@0.1.0`, or `…/xtask#0.1.0` if the directory has the same name.
     let id = message["package_id"].as_str()?.rsplit('#').next()?;
     let package = match id.split_once('@') {
         Some((name, _)) => name.to_owned(),
@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn only_programs_of_tests_are_taken_from_the_messages_of_cargo() {
         let messages = r#"
-{"reason":"compiler-artifact","package_id":"path+file:///w/crates/sim#latitude-sim@0.1.0","manifest_path":"/w/crates/sim/Cargo.toml","target":{"name":"seeds"},"profile":{"test":true},"executable":"/t/seeds-1"}
-{"reason":"compiler-artifact","package_id":"path+file:///w/crates/xtask#0.1.0","manifest_path":"/w/crates/xtask/Cargo.toml","target":{"name":"xtask"},"profile":{"test":true},"executable":"/t/xtask-1"}
+{"reason":"compiler-artifact","package_id":"path+file:///w/tests/sim#latitude-sim@0.1.0","manifest_path":"/w/tests/sim/Cargo.toml","target":{"name":"seeds"},"profile":{"test":true},"executable":"/t/seeds-1"}
+{"reason":"compiler-artifact","package_id":"path+file:///w/xtask#0.1.0","manifest_path":"/w/xtask/Cargo.toml","target":{"name":"xtask"},"profile":{"test":true},"executable":"/t/xtask-1"}
 {"reason":"compiler-artifact","package_id":"a#b@1","manifest_path":"/w/Cargo.toml","target":{"name":"b"},"profile":{"test":false},"executable":"/t/b"}
 {"reason":"compiler-artifact","package_id":"a#c@1","manifest_path":"/w/Cargo.toml","target":{"name":"c"},"profile":{"test":true},"executable":null}
 {"reason":"build-finished","success":true}"#;

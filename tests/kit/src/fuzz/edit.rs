@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-use crate::pool::Pool;
+use super::pool::Pool;
 
 /// No input is edited to more bytes than this.
 const LEN_MAX: usize = 64 << 10;

@@ -13,7 +13,7 @@ pub(crate) fn root() -> PathBuf {
     // several clones may share a target directory.
     let crate_dir = env::var_os("CARGO_MANIFEST_DIR")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
-    crate_dir.ancestors().nth(2).expect("this crate lies in crates/xtask").to_owned()
+    crate_dir.parent().expect("this crate is in the root of the workspace").to_owned()
 }
 
 /// A cargo command in the root of the workspace, as if called from a shell.
