@@ -1,11 +1,11 @@
-//! This node's parts of all rate limits, and the messages to their homes. The rules are in `latitude_limit`.
+//! This node's parts of all rate limits, and the messages to their homes. The rules are in `latitude_ratelimit`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_limit::{Escrow, Fetch, Grant, Step};
+use latitude_ratelimit::{Escrow, Fetch, Grant, Step};
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{Allowance, Error, NodeId, Rate, Reason};
 use prost::Message;
@@ -152,7 +152,7 @@ fn home(shared: &Shared, limit: &Limit) -> Option<NodeId> {
     let mut nodes: Vec<NodeId> = shared.catalog.current().nodes().map(|node| node.id).collect();
     let all = nodes.len();
     nodes.retain(|node| is_live(shared, *node));
-    latitude_limit::home(&limit.name, &nodes, all)
+    latitude_ratelimit::home(&limit.name, &nodes, all)
 }
 
 /// The home needs no share.

@@ -11,7 +11,7 @@
 //! Pulled in stretches from their origins, or from other nodes that hold them (`streams`, `sending`). What nodes report
 //! of them decides what is stable (`standing`).
 //!
-//! The rules are `latitude_gossip`'s and `latitude_range`'s; here they meet the disk and the clock. Everything
+//! The rules are `latitude_streams`'s and `latitude_range`'s; here they meet the disk and the clock. Everything
 //! in the column `Stream` is loaded at the start, so an overlay survives restarts, and a snapshot of the base
 //! that is installed touches none of it (pitfall 10).
 //!
@@ -47,10 +47,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use latitude_consensus::{Bases, Committer, Origins};
-use latitude_gossip::{Followers, Frontier, Spans, Unmet, Visible, Watermarks};
 use latitude_probe::InjectedBug;
 use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
 use latitude_storage::{Batch, Column, Engine, key};
+use latitude_streams::{Followers, Frontier, Spans, Unmet, Visible, Watermarks};
 use latitude_types::{
     Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
     Reason, Timestamp,

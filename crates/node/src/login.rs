@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use latitude_directory::TokenHash;
-use latitude_limit::Bucket;
+use latitude_ratelimit::Bucket;
 use latitude_types::{Error, Rate, Reason};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};

@@ -86,10 +86,10 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m16-watermark-kept",
-        file: "crates/gossip/src/watermarks.rs",
+        file: "crates/streams/src/watermarks.rs",
         right: "if !is_origin(*origin)",
         wrong: "if false",
-        program: "-p latitude-gossip --lib",
+        program: "-p latitude-streams --lib",
         test: "the_mark_of_a_removed_origin_holds_back_nothing_of_other_ranges",
     },
     Patch {

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use latitude_directory::Directory;
-use latitude_gossip::{Applied, Members};
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Batch, Column, Engine, key};
+use latitude_streams::{Applied, Members};
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::Local;

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_gossip::{Spans, Told};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::Delta;
 use latitude_rpc::pb::peer as pb;
 use latitude_storage::{Column, View, key};
+use latitude_streams::{Spans, Told};
 use latitude_types::{KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};

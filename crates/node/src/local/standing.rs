@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_gossip::{Members, Spans, Told};
 use latitude_storage::{Batch, Column, Engine, key};
+use latitude_streams::{Members, Spans, Told};
 use latitude_types::{
     CommitTimestamp, Error, KeyspaceId, NodeId, OriginTimestamps, RangeId, Timestamp,
 };

@@ -1,6 +1,6 @@
 //! Local writes, how they spread, and what their origins learn of that.
 
-use latitude_gossip::Told;
+use latitude_streams::Told;
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::controller::Change;

@@ -24,14 +24,14 @@
 //! Each change of V of an origin is shown, with what holds it back. The runner refuses a stretch beyond D,
 //! which no node would send.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-gossip --test scripts` rewrites the outputs.
+//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-streams --test scripts` rewrites the outputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write as _;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
-use latitude_gossip::{Frontier, Visible, Watermarks};
+use latitude_streams::{Frontier, Visible, Watermarks};
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, NodeId, RangeId, Timestamp};
 
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;

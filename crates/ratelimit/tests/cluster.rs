@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use latitude_limit::{Escrow, Fetch, Grant, Step};
+use latitude_ratelimit::{Escrow, Fetch, Grant, Step};
 use latitude_types::Rate;
 use proptest::prelude::*;
 

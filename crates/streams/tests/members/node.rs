@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use latitude_gossip::{Applied, Followers, Frontier, Members, Visible, Watermarks};
+use latitude_streams::{Applied, Followers, Frontier, Members, Visible, Watermarks};
 use latitude_types::{CommitTimestamp, Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use crate::log::{State, Takes};
