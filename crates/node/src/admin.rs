@@ -1,8 +1,11 @@
 //! What an operator asks: keyspaces, nodes, ranges.
 
+pub(crate) mod audit;
+pub(crate) mod explain;
 pub(crate) mod load;
-pub(crate) mod others;
+pub(crate) mod origins;
 pub(crate) mod prefer;
+pub(crate) mod preview;
 pub(crate) mod ranges;
 mod steer;
 pub(crate) mod users;
@@ -30,14 +33,15 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use steer::{alter_keyspace, set_node, set_rebalancer};
 
-use crate::access::{self, Asker};
-use crate::bootstrap::put_if_absent;
-use crate::condition;
-use crate::liveness::{self, is_live};
-use crate::lookup;
-use crate::router;
+use crate::auth::access::{self, Asker};
+use crate::cluster::liveness::{self, is_live};
+use crate::control::bootstrap::put_if_absent;
+use crate::control::condition;
+use crate::control::others;
+use crate::kv::lookup;
+use crate::kv::router;
+use crate::kv::typed;
 use crate::shared::{Beginning, NO_PANIC, Shared};
-use crate::typed;
 
 /// How long an operator's command may take on the server.
 const PATIENCE: Duration = Duration::from_secs(30);

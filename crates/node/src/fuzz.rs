@@ -10,9 +10,9 @@ use latitude_types::{
     StoreId,
 };
 
-use crate::catalog;
-use crate::identity::{Identity, Membership, Plan};
-use crate::service::parse_timeout;
+use crate::api::service::parse_timeout;
+use crate::cluster::catalog;
+use crate::cluster::identity::{Identity, Membership, Plan};
 
 const STORE: StoreId = StoreId([1; 16]);
 

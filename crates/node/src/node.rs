@@ -19,28 +19,31 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Server};
 
-use crate::adversary::Late;
-use crate::catalog::{self, Catalog};
-use crate::clock_keeper::{self, Clock};
-use crate::config::NodeConfig;
-use crate::connections::Connections;
-use crate::controller;
-use crate::identity::{Identity, IdentityError, Membership};
-use crate::leases::{Leases, Promise};
-use crate::limiter::Limiter;
-use crate::lives::{History, Incarnations, REPLACE_STORE};
-use crate::local::{Local, LocalMarks};
-use crate::login::Logins;
-use crate::metrics::Metrics;
-use crate::peers::{Peers, PeersConfig, region_addresses};
-use crate::planner;
-use crate::ports::Ports;
-use crate::repeated::Repeated;
+use crate::api::connections::Connections;
+use crate::api::service;
+use crate::auth::access;
+use crate::auth::limiter::Limiter;
+use crate::auth::login::Logins;
+use crate::cluster::catalog::{self, Catalog};
+use crate::cluster::identity::{Identity, IdentityError, Membership};
+use crate::cluster::leases::{Leases, Promise};
+use crate::cluster::lives::{History, Incarnations, REPLACE_STORE};
+use crate::cluster::peers::{Peers, PeersConfig, region_addresses};
+use crate::cluster::{liveness, lives, wall_clock};
+use crate::control::controller;
+use crate::control::planner;
+use crate::control::{balancer, bootstrap, condition, loads, narrator, reconciler, succession};
+use crate::host::adversary::Late;
+use crate::host::clock_keeper::{self, Clock};
+use crate::host::config::NodeConfig;
+use crate::host::disk_watch;
+use crate::host::metrics::Metrics;
+use crate::host::ports::Ports;
+use crate::host::repeated::Repeated;
+use crate::replica::{awake, closing};
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
-use crate::{
-    access, awake, balancer, bootstrap, closing, condition, disk_watch, liveness, lives, loads,
-    local, narrator, reconciler, service, succession, wall_clock,
-};
+use crate::streams;
+use crate::streams::{Local, LocalMarks};
 
 /// How long a stopping node waits for others to take over its ranges.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
@@ -426,16 +429,16 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         }
     });
     tokio::spawn(folder.run(Arc::clone(shared)));
-    tokio::spawn(local::keep_little(Arc::clone(shared)));
+    tokio::spawn(streams::keep_little(Arc::clone(shared)));
     let stable = {
         let shared = Arc::clone(shared);
         move || shared.local().all_stable()
     };
-    tokio::spawn(local::keep_swept(Arc::clone(shared), stable));
-    tokio::spawn(local::keep_streams(Arc::clone(shared)));
-    tokio::spawn(local::keep_sealed(Arc::clone(shared)));
-    tokio::spawn(local::keep_showing(Arc::clone(shared)));
-    tokio::spawn(local::keep_standing(Arc::clone(shared)));
+    tokio::spawn(streams::keep_swept(Arc::clone(shared), stable));
+    tokio::spawn(streams::keep_streams(Arc::clone(shared)));
+    tokio::spawn(streams::keep_sealed(Arc::clone(shared)));
+    tokio::spawn(streams::keep_showing(Arc::clone(shared)));
+    tokio::spawn(streams::keep_standing(Arc::clone(shared)));
     tokio::spawn(reconciler::keep(Arc::clone(shared)));
     tokio::spawn(lives::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep(Arc::clone(shared)));
@@ -448,11 +451,11 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(closing::keep(Arc::clone(shared)));
     tokio::spawn(balancer::keep(Arc::clone(shared)));
     tokio::spawn(controller::keep(Arc::clone(shared)));
-    tokio::spawn(crate::split::keep(Arc::clone(shared)));
+    tokio::spawn(crate::control::split::keep(Arc::clone(shared)));
     tokio::spawn(planner::keep(Arc::clone(shared)));
     tokio::spawn(loads::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
-    tokio::spawn(crate::announce::keep(Arc::clone(shared)));
+    tokio::spawn(crate::control::announce::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));
     if shared.net.is_encrypted() {
         tokio::spawn(access::expiry::keep_confirmed(Arc::clone(shared)));

@@ -17,25 +17,25 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::access::expiry;
-use crate::catalog::Catalog;
-use crate::clock_keeper::Clock;
-use crate::condition::Evidence;
-use crate::config::NodeConfig;
-use crate::connections::Connections;
-use crate::identity::{Identity, Membership};
-use crate::leases::Leases;
-use crate::limiter::Limiter;
-use crate::lives::Incarnations;
-use crate::loads::Meters;
-use crate::local::{Local, WithStreams};
-use crate::login::Logins;
-use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::range_handle::RangeHandle;
-use crate::repeated::Repeated;
-use crate::request::WriteId;
-use crate::{liveness, wall_clock};
+use crate::api::connections::Connections;
+use crate::auth::access::expiry;
+use crate::auth::limiter::Limiter;
+use crate::auth::login::Logins;
+use crate::cluster::catalog::Catalog;
+use crate::cluster::identity::{Identity, Membership};
+use crate::cluster::leases::Leases;
+use crate::cluster::lives::Incarnations;
+use crate::cluster::peers::Peers;
+use crate::cluster::{liveness, wall_clock};
+use crate::control::condition::Evidence;
+use crate::control::loads::Meters;
+use crate::host::clock_keeper::Clock;
+use crate::host::config::NodeConfig;
+use crate::host::metrics::Metrics;
+use crate::host::repeated::Repeated;
+use crate::kv::request::WriteId;
+use crate::replica::range_handle::RangeHandle;
+use crate::streams::{Local, WithStreams};
 
 /// What the tasks of a node share.
 pub(crate) struct Shared {

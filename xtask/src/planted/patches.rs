@@ -30,7 +30,7 @@ const PLACEMENT: &str = "-p latitude-placement --lib";
 pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "p33-promises-ignored",
-        file: "crates/node/src/leases.rs",
+        file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",
         wrong: "false && others.into_iter().any(promises)",
         program: "-p latitude-sim --test directed",
@@ -119,7 +119,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m31-folded-before-divided",
-        file: "crates/node/src/local.rs",
+        file: "crates/node/src/streams.rs",
         right: "if let Some(end) = origins.span.end() {",
         wrong: "if let Some(end) = None::<&[u8]> {",
         program: "-p latitude-node --lib",
@@ -127,7 +127,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m32-delta-under-parent",
-        file: "crates/node/src/local.rs",
+        file: "crates/node/src/streams.rs",
         right: "unclaimed.take(*keyspace, span)",
         wrong: "unclaimed.take(*keyspace, &KeySpan::all())",
         program: "-p latitude-node --lib",

@@ -7,15 +7,15 @@ use latitude_placement::Policy;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Reason};
 
-use super::keyspace_status;
-use crate::moves;
+use crate::admin::keyspace_status;
+use crate::control::moves;
 use crate::shared::Shared;
 
 pub(crate) const FOLLOW_LOAD: &str = "follow-load";
 const NONE: &str = "none";
 
 /// Refuses a region in which no voter can be.
-pub(super) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Result<(), Error> {
+pub(crate) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Result<(), Error> {
     let mut regions: Vec<&str> = match voters {
         Policy::Spread => directory.nodes().map(|node| node.region.as_str()).collect(),
         Policy::PerRegion(regions) => regions.iter().map(|(region, _)| region).collect(),
@@ -33,7 +33,7 @@ pub(super) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Res
 }
 
 /// Writes what a request names, and returns the keyspace's status with that.
-pub(super) async fn set(
+pub(crate) async fn set(
     shared: &Arc<Shared>,
     record: &KeyspaceRecord,
     prefer: String,
@@ -55,7 +55,7 @@ pub(super) async fn set(
 }
 
 /// Removes the rows of a dropped keyspace. Rows that stay do no harm, because its number is never used again.
-pub(super) async fn forget(shared: &Arc<Shared>, keyspace: KeyspaceId) {
+pub(crate) async fn forget(shared: &Arc<Shared>, keyspace: KeyspaceId) {
     for row in [key::prefer(keyspace), key::readers(keyspace)] {
         if let Err(error) = moves::delete(shared, &row).await {
             tracing::debug!(?row, %error, "a row of a dropped keyspace stays");

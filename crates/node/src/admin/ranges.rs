@@ -6,9 +6,9 @@ use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_types::Error;
 
-use super::others::{ask_all, passed_on};
-use crate::lookup;
-use crate::router::DEFAULT;
+use crate::control::others::{ask_all, passed_on};
+use crate::kv::lookup;
+use crate::kv::router::DEFAULT;
 use crate::shared::Shared;
 
 /// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.

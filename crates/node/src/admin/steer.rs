@@ -9,11 +9,12 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Level, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
-use super::{done_but, from_wire, node_status, nodes_with_load, per_region, prefer, value_len_max};
-use crate::catalog;
-use crate::condition::{self, has_damaged_store};
-use crate::liveness::{is_live, patience, ping_interval, silence, unheard};
-use crate::moves;
+use super::{done_but, from_wire, node_status, nodes_with_load, per_region, value_len_max};
+use crate::admin::prefer;
+use crate::cluster::catalog;
+use crate::cluster::liveness::{is_live, patience, ping_interval, silence, unheard};
+use crate::control::condition::{self, has_damaged_store};
+use crate::control::moves;
 use crate::shared::Shared;
 
 fn invalid(message: String) -> Error {

@@ -11,10 +11,11 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KEY_LEN_MAX, Level, Rate, Reason};
 use tokio::time::Instant;
 
-use super::others::ask_all;
-use crate::login::{token_hash, token_id};
+use crate::auth::login::{token_hash, token_id};
+use crate::cluster::catalog;
+use crate::control::moves;
+use crate::control::others::ask_all;
 use crate::shared::Shared;
-use crate::{catalog, moves};
 
 const NAME_LEN_MAX: usize = 64;
 const PASSWORD_LEN: RangeInclusive<usize> = 8..=256;

@@ -1,0 +1,84 @@
+//! Where a range is, why there, and what would improve it.
+
+use latitude_placement::plan::{self, Explanation};
+use latitude_rpc::pb::v1::{self, Heat};
+use latitude_types::{Error, NodeId, RangeId, Reason};
+
+use crate::admin::load::range_load;
+use crate::control::loads::{Loads, why_no_split};
+use crate::control::planner::view::cluster;
+use crate::shared::Shared;
+
+pub(crate) async fn explain(shared: &Shared, id: RangeId) -> Result<v1::ExplainRangeReply, Error> {
+    shared.node()?;
+    let directory = shared.catalog.current();
+    let unknown = || Error::new(Reason::ArgumentInvalid, format!("there is no range {id}"));
+    let record = directory.range(id).ok_or_else(unknown)?;
+    let loads = Loads::ask(shared).await;
+    let range = range_load(&directory, record, &loads);
+    let cluster = cluster(shared, &directory, &loads);
+    let Explanation { mut reasons, mut improvements } =
+        plan::explain(&cluster, id, &range.keyspace).ok_or_else(unknown)?;
+    if let Some(preferred) = record.voters.first().filter(|first| first.node.0 != range.leader) {
+        reasons.push(format!("{} is to lead, once it answers and has caught up.", preferred.node));
+    }
+    if !shared.config.rebalance || directory.is_paused() {
+        reasons.push("The rebalancer is off or paused, so nothing moves by itself.".into());
+    }
+    let split = |state: &str| match why_no_split(shared, &directory, record, range.bytes) {
+        Some(why) => format!("It is {state}, and does not split: {why}."),
+        None => format!("It is {state}: its leader splits it if a key divides it."),
+    };
+    let is_large = id != RangeId::META && range.bytes > shared.config.thresholds.bytes;
+    improvements.extend(is_large.then(|| split("large")));
+    improvements.extend(match range.heat() {
+        Heat::Unspecified => None,
+        Heat::Divisible => Some(split("hot")),
+        Heat::OneKey => Some(ONE_KEY.into()),
+        Heat::Moving => Some(MOVING.into()),
+    });
+    let is_silent = |node: &NodeId| !loads.nodes.contains_key(node);
+    let silent: Vec<_> = record
+        .voters
+        .iter()
+        .map(|voter| voter.node)
+        .filter(is_silent)
+        .map(|node| node.to_string())
+        .collect();
+    if silent.len() * 2 >= record.voters.len() {
+        improvements.insert(
+            0,
+            format!(
+                "It has NO QUORUM without {}: it serves no strict requests.",
+                silent.join(", ")
+            ),
+        );
+    } else if range.leader == 0 {
+        improvements
+            .insert(0, "It has no leader at the moment: see `latitude admin status`.".into());
+    }
+    if range.regions.iter().any(|sender| sender.region.is_empty()) {
+        improvements.push(
+            "Some clients name no region, so nothing follows them: give them --region.".into(),
+        );
+    }
+    let replicas = record.voters.iter().chain(&record.learners).filter_map(|replica| {
+        let node = directory.node(replica.node)?;
+        Some(v1::ReplicaPlace {
+            node: node.id.0,
+            region: node.region.clone(),
+            zone: node.zone.clone(),
+            learner: record.learners.contains(replica),
+        })
+    });
+    Ok(v1::ExplainRangeReply {
+        range: Some(range),
+        replicas: replicas.collect(),
+        reasons,
+        improvements,
+    })
+}
+
+const ONE_KEY: &str =
+    "One key has most of its load (`latitude admin hot`): use several keys, or a weaker level.";
+const MOVING: &str = "Its load moves through the keys, so no split helps: begin keys with a hash.";

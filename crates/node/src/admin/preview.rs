@@ -1,0 +1,166 @@
+//! What the planner would do, for an operator who asks first.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use latitude_directory::Directory;
+use latitude_placement::plan::{
+    self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview,
+};
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, NodeId, RangeId, Reason};
+
+use crate::cluster::liveness::is_live;
+use crate::control::loads::Loads;
+use crate::control::planner::LOOK_EVERY;
+use crate::control::planner::view::cluster;
+use crate::shared::Shared;
+
+/// What a move takes besides its bytes: elections, admissions, and the leave of the old replica.
+const MOVE_TAKES: Duration = Duration::from_secs(5);
+/// New nodes that can be asked about at once.
+const JOIN_MAX: u32 = 1_000;
+
+/// Answers what would move, now or if nodes came and left.
+pub(crate) async fn answer(
+    shared: &Shared,
+    request: &v1::PlanRequest,
+) -> Result<v1::PlanReply, Error> {
+    shared.node()?;
+    let directory = shared.catalog.current();
+    let mut cluster = cluster(shared, &directory, &Loads::ask(shared).await);
+    let new_nodes = join(&mut cluster, &directory, &request.join)?;
+    for node in request.decommission.iter().map(|node| NodeId(*node)) {
+        let leaving = cluster.nodes.get_mut(&node);
+        let unknown = || invalid(format!("there is no node {node}"));
+        leaving.ok_or_else(unknown)?.is_leaving = true;
+    }
+    // What has just changed rests for a moment, and moves all the same.
+    cluster.ranges.values_mut().for_each(|range| range.rests = false);
+    let mut stuck = stuck_removals(&cluster, &directory);
+    if let Some(old) = outdated_planner(shared, &directory) {
+        for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
+        {
+            range.damaged.clear();
+            let why = format!(
+                "{old} plans all repairs, and its version cannot rebuild a damaged replica: upgrade {old} next. \
+                 The range may have no quorum while {old} restarts"
+            );
+            stuck.push(Blocked { range: *id, reason: plan::Reason::Repair, why });
+        }
+    }
+    let plan = preview(cluster, &Limits::default());
+    let rate = shared.config.snapshots.bytes_per_second.max(1);
+    let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
+    let blocked = plan.blocked.iter().chain(&stuck).map(|one| v1::BlockedMove {
+        range_id: one.range.0,
+        keyspace: keyspace(one.range),
+        reason: one.reason.to_string(),
+        why: one.why.clone(),
+    });
+    Ok(v1::PlanReply {
+        takes_ms: takes(&plan.next, rate).as_millis() as u64,
+        blocked: blocked.collect(),
+        moves: plan.next.iter().filter_map(|one| to_wire(one, keyspace(one.range))).collect(),
+        new_nodes,
+    })
+}
+
+/// The leader of the meta range, if it runs a version that does not learn of damaged replicas.
+fn outdated_planner(shared: &Shared, directory: &Directory) -> Option<NodeId> {
+    let leader = match shared.range(RangeId::META) {
+        Some(meta) => meta.group.leadership().leader?.node,
+        None => directory.range(RangeId::META)?.voters.first()?.node,
+    };
+    let is_old = is_live(shared, leader) && !shared.peers().state(leader).reports_health;
+    (is_old && shared.node() != Ok(leader)).then_some(leader)
+}
+
+/// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member
+/// must confirm that.
+fn stuck_removals(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
+    if plan::meta_lacks_quorum(cluster) {
+        return Vec::new();
+    }
+    let is_down = |node: &Node| matches!(node.health, Health::Silent | Health::Dead);
+    let mut stuck = Vec::new();
+    for (id, node) in cluster.nodes.iter().filter(|(_, node)| is_down(node)) {
+        let why = format!(
+            "the old replica cannot be removed while {id} is down: restart it, or run `latitude admin node forget \
+             {id}` if it will not return"
+        );
+        let waiting = directory.replicas_on(*id).filter(|(_, record)| {
+            !record.log_only && (node.is_leaving || !record.leaving().is_empty())
+        });
+        stuck.extend(waiting.map(|(_, record)| Blocked {
+            range: record.id,
+            reason: plan::Reason::Repair,
+            why: why.clone(),
+        }));
+    }
+    stuck
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(Reason::ArgumentInvalid, message)
+}
+
+/// The name of a range's keyspace, for a person.
+pub(crate) fn name_of_keyspace(directory: &Directory, range: RangeId) -> String {
+    let keyspace = directory.range(range).map(|record| record.keyspace);
+    let found = directory.keyspaces().find(|of| Some(of.id) == keyspace);
+    found.map_or_else(|| "(meta)".into(), |of| of.name.clone())
+}
+
+/// Adds nodes that do not exist yet, each in a zone of its own.
+fn join(
+    cluster: &mut Cluster,
+    directory: &Directory,
+    regions: &[v1::RegionReplicas],
+) -> Result<Vec<v1::NewNode>, Error> {
+    let count = regions.iter().fold(0, |sum: u32, of| sum.saturating_add(of.replicas));
+    if count > JOIN_MAX {
+        return Err(invalid(format!("{count} new nodes are too many: ask about {JOIN_MAX}")));
+    }
+    let mut last = directory.last_node().unwrap_or_default();
+    let mut new = Vec::new();
+    for region in regions.iter().flat_map(|of| (0..of.replicas).map(|_| &of.region)) {
+        last.0 += 1;
+        let node = Node {
+            region: region.clone(),
+            zone: format!("new {last}"),
+            health: Health::Answers,
+            ..Node::default()
+        };
+        cluster.nodes.insert(last, node);
+        new.push(v1::NewNode { node: last.0, region: region.clone() });
+    }
+    Ok(new)
+}
+
+/// About how long the moves take: those of a round together, at the rate at which each node sends.
+fn takes(moves: &[Proposal], bytes_per_second: u64) -> Duration {
+    let mut rounds: BTreeMap<usize, u64> = BTreeMap::new();
+    for one in moves.iter().filter(|one| matches!(one.action, Action::Begin(_))) {
+        *rounds.entry(one.round).or_default() += one.bytes;
+    }
+    let sent = |bytes: &u64| Duration::from_secs_f64(*bytes as f64 / bytes_per_second as f64);
+    rounds.values().map(|bytes| LOOK_EVERY + MOVE_TAKES + sent(bytes)).sum()
+}
+
+fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {
+    let leader = match proposal.action {
+        Action::Cancel => return None,
+        Action::Prefer(node) => Some(node),
+        Action::Begin(_) => None,
+    };
+    Some(v1::PlannedMove {
+        range_id: proposal.range.0,
+        keyspace,
+        reason: proposal.reason.to_string(),
+        from_node: proposal.from.unwrap_or_default().0,
+        to_node: leader.or(proposal.to).unwrap_or_default().0,
+        bytes: proposal.bytes,
+        leader: leader.is_some(),
+    })
+}

@@ -1,0 +1,343 @@
+//! The connections that others have opened to this node: how many there may be, which give way, and when one
+//! is given up.
+//!
+//! ```text
+//!   listener ─▶ accepted ─▶ Guarded bytes ─▶ gRPC ─▶ first request: a seat
+//!                  │             └─ silent for long, or told to give way: closed
+//!                  └─ no files left for one more: the oldest without a seat gives way
+//! ```
+//!
+//! Every connection takes one of the process's files, and a store without files fails. So their number is
+//! bounded. Some seats are for other nodes only: however many clients there are, the node stays in its
+//! cluster. Operators and probes need no seat.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use futures::task::AtomicWaker;
+use latitude_rpc::net::{Connection, Identity, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use latitude_types::{Error, Reason};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected;
+
+use crate::api::unsent::{Room, Unsent};
+use crate::auth::login::Remembered;
+use crate::shared::NO_PANIC;
+
+/// One seat in so many is for other nodes only.
+const PEERS_SHARE: usize = 4;
+/// A connection from which so long nothing comes is closed, at the latest after twice as long. One whose
+/// other end lives is not so silent: that is asked to answer.
+const SILENCE_MAX: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
+/// After a connection could not be accepted, the next one is waited for.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// While too much waits to be sent, connections that take nothing of it are looked for so often.
+const STUCK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a person is told that there are too many.
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Who a request is from, as its path tells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Caller {
+    Peer,
+    Client,
+    /// An operator, a probe or an anonymous client.
+    Other,
+}
+
+/// The connections to this node.
+pub(crate) struct Connections {
+    /// The most there may be.
+    open_max: usize,
+    client_seats: Arc<Semaphore>,
+    room: Arc<Room>,
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    next: u64,
+    lines: BTreeMap<u64, Line>,
+    without_seat: BTreeSet<u64>,
+    warned: Option<Instant>,
+}
+
+/// A connection, as what is served on it knows it.
+#[derive(Clone)]
+pub(crate) struct Line(Arc<State>);
+
+struct State {
+    number: u64,
+    opener: Identity,
+    from: Arc<str>,
+    password: Remembered,
+    /// Set with the first request that needs one. That of a client is counted.
+    seat: OnceLock<Option<OwnedSemaphorePermit>>,
+    unsent: Arc<Unsent>,
+    /// Whether the connection must end.
+    closed: AtomicBool,
+    reader: AtomicWaker,
+}
+
+impl Line {
+    /// What waits to be sent on it.
+    pub(crate) fn unsent(&self) -> &Arc<Unsent> {
+        &self.0.unsent
+    }
+
+    /// Who opened it.
+    pub(crate) fn opener(&self) -> &Identity {
+        &self.0.opener
+    }
+
+    /// The address that it was opened from.
+    pub(crate) fn from(&self) -> &Arc<str> {
+        &self.0.from
+    }
+
+    /// The password that was last accepted on it.
+    pub(crate) fn password(&self) -> &Remembered {
+        &self.0.password
+    }
+
+    fn close(&self) {
+        self.0.closed.store(true, Ordering::Release);
+        self.0.reader.wake();
+    }
+}
+
+impl Connections {
+    /// At most `open_max` connections, on which at most `unsent_max` bytes are to wait.
+    pub(crate) fn new(open_max: usize, unsent_max: usize) -> Self {
+        Self {
+            open_max,
+            client_seats: Arc::new(Semaphore::new(open_max - open_max / PEERS_SHARE)),
+            room: Arc::new(Room::new(unsent_max)),
+            open: Mutex::default(),
+        }
+    }
+
+    /// Bytes that wait to be sent on all of them.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.room.held()
+    }
+
+    /// The connections as they come in. That one cannot be accepted is not the end.
+    pub(crate) fn accept(
+        self: &Arc<Self>,
+        incoming: Incoming,
+    ) -> BoxStream<'static, io::Result<Guarded>> {
+        let state = (Arc::clone(self), incoming);
+        futures::stream::unfold(state, |(connections, mut incoming)| async move {
+            loop {
+                match incoming.next().await? {
+                    Ok(connection) => {
+                        if let Some(guarded) = connections.admit(connection) {
+                            return Some((Ok(guarded), (connections, incoming)));
+                        }
+                    }
+                    Err(error) if is_of_one_connection(&error) => {}
+                    Err(error) => {
+                        connections.make_room(&format!("a connection cannot be accepted: {error}"));
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                }
+            }
+        })
+        .boxed()
+    }
+
+    /// Takes a connection in, unless there are too many and none gives way.
+    fn admit(self: &Arc<Self>, io: Connection) -> Option<Guarded> {
+        let is_full = self.open.lock().expect(NO_PANIC).lines.len() >= self.open_max;
+        if is_full && !self.make_room("there are as many connections as this node takes") {
+            return None;
+        }
+        let mut open = self.open.lock().expect(NO_PANIC);
+        let number = open.next;
+        open.next += 1;
+        let line = Line(Arc::new(State {
+            number,
+            opener: io.opener().clone(),
+            from: Arc::clone(io.from()),
+            password: Remembered::default(),
+            seat: OnceLock::new(),
+            unsent: Arc::new(Unsent::new(Arc::clone(&self.room))),
+            closed: AtomicBool::new(false),
+            reader: AtomicWaker::new(),
+        }));
+        open.lines.insert(number, line.clone());
+        open.without_seat.insert(number);
+        let silence = Box::pin(sleep(SILENCE_MAX));
+        Some(Guarded { io, line, connections: Arc::clone(self), was_heard: false, silence })
+    }
+
+    /// Has the oldest connection without a seat give way; false if there is none.
+    fn make_room(&self, why: &str) -> bool {
+        let mut open = self.open.lock().expect(NO_PANIC);
+        if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
+            open.warned = Some(Instant::now());
+            tracing::warn!(open = open.lines.len(), most = self.open_max, "{why}");
+        }
+        let oldest = open.without_seat.pop_first().and_then(|number| open.lines.remove(&number));
+        oldest.inspect(Line::close).is_some()
+    }
+
+    /// Gives a connection a seat with the first request that needs one.
+    pub(crate) fn seat(&self, line: &Line, caller: Caller) -> Result<(), Error> {
+        if caller == Caller::Other || line.0.seat.get().is_some() {
+            return Ok(());
+        }
+        let seat = match caller {
+            Caller::Client => {
+                let seat = Arc::clone(&self.client_seats).try_acquire_owned().map_err(|_| {
+                    let message = "the node has as many clients as it takes: ask another one";
+                    Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_secs(1))
+                })?;
+                Some(seat)
+            }
+            _ => None,
+        };
+        if line.0.seat.set(seat).is_ok() {
+            self.open.lock().expect(NO_PANIC).without_seat.remove(&line.0.number);
+        }
+        Ok(())
+    }
+
+    /// Closes connections that take nothing of what waits for them while too much waits, for as long as the
+    /// node runs.
+    pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = sleep(STUCK_INTERVAL) => {}
+            }
+            if self.room.is_overfull() {
+                let open = self.open.lock().expect(NO_PANIC);
+                let stuck = open.lines.values().filter(|line| line.0.unsent.is_stuck());
+                let closed = stuck.inspect(|line| line.close()).count();
+                if closed > 0 {
+                    tracing::warn!(closed, "connections were closed: they ask and do not read");
+                }
+            }
+        }
+    }
+}
+
+/// Whether an error of the listener is about a connection that has ended before it was accepted.
+fn is_of_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::{
+        ConnectionAborted, ConnectionReset, Interrupted, InvalidInput, NotConnected,
+    };
+    let kinds = [ConnectionAborted, ConnectionReset, Interrupted, InvalidInput, NotConnected];
+    kinds.contains(&error.kind())
+}
+
+/// A connection's bytes, until it is silent for too long or gives way.
+pub(crate) struct Guarded {
+    io: Connection,
+    line: Line,
+    connections: Arc<Connections>,
+    /// Whether anything came since `silence` began.
+    was_heard: bool,
+    silence: Pin<Box<Sleep>>,
+}
+
+impl Guarded {
+    /// Why the connection must end, when it must. For a task that waits for it.
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        self.line.0.reader.register(cx.waker());
+        if self.line.0.closed.load(Ordering::Acquire) {
+            return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
+        }
+        loop {
+            ready!(self.silence.as_mut().poll(cx));
+            if !std::mem::take(&mut self.was_heard) {
+                return Poll::Ready(io::ErrorKind::TimedOut.into());
+            }
+            self.silence.as_mut().reset(Instant::now() + SILENCE_MAX);
+        }
+    }
+
+    /// What a poll has brought or, if nothing, the end.
+    fn or_end<T>(
+        &mut self,
+        polled: Poll<io::Result<T>>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
+        if polled.is_ready() { polled } else { self.poll_end(cx).map(Err) }
+    }
+}
+
+impl Drop for Guarded {
+    fn drop(&mut self) {
+        let mut open = self.connections.open.lock().expect(NO_PANIC);
+        open.lines.remove(&self.line.0.number);
+        open.without_seat.remove(&self.line.0.number);
+    }
+}
+
+impl AsyncRead for Guarded {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.io).poll_read(cx, buf);
+        self.was_heard |= polled.is_ready();
+        self.or_end(polled, cx)
+    }
+}
+
+impl AsyncWrite for Guarded {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.io).poll_write(cx, buf);
+        self.or_end(polled, cx)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.io).poll_flush(cx);
+        self.or_end(polled, cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.io).poll_shutdown(cx);
+        self.or_end(polled, cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
+        self.or_end(polled, cx)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+}
+
+impl Connected for Guarded {
+    type ConnectInfo = Line;
+
+    fn connect_info(&self) -> Line {
+        self.line.clone()
+    }
+}

@@ -1,0 +1,83 @@
+//! What a node answers to plain HTTP, on the port of gRPC: `/healthz`, `/readyz` and `/metrics`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, Uri, Version};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use latitude_rpc::status_from_error;
+use latitude_types::{Error, Kind, Reason};
+use tokio::time::timeout;
+
+use crate::api::probes;
+use crate::api::service::parse_timeout;
+use crate::shared::Shared;
+
+const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// The gRPC library ends a call at its deadline without a reason: ours is there so long before.
+const AHEAD: Duration = Duration::from_millis(2);
+
+/// Adds the paths to those of gRPC.
+pub(crate) fn routes(grpc: axum::Router, shared: &Arc<Shared>) -> axum::Router {
+    let (alive, ready, counted) = (Arc::clone(shared), Arc::clone(shared), Arc::clone(shared));
+    grpc.layer(from_fn(in_time))
+        .route("/healthz", get(move || std::future::ready(probes::healthz(&alive))))
+        .route("/readyz", get(move |uri: Uri| probes::readyz(Arc::clone(&ready), uri)))
+        .route("/metrics", get(move |head: Parts| probes::metrics(Arc::clone(&counted), head)))
+        .layer(from_fn(known))
+}
+
+/// The answer to a request that may not be made: a status for gRPC, else a line of text.
+pub(crate) fn refusal(request: &Request, error: Error) -> Response {
+    if is_grpc(request) {
+        return status_from_error(&error).into_http();
+    }
+    let code = match error.kind() {
+        Kind::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Kind::Forbidden => StatusCode::FORBIDDEN,
+        Kind::Exhausted => StatusCode::TOO_MANY_REQUESTS,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let mut response = (code, format!("{}\n", error.message)).into_response();
+    if code == StatusCode::UNAUTHORIZED {
+        let schemes =
+            HeaderValue::from_static(r#"Basic realm="latitude", Bearer realm="latitude""#);
+        response.headers_mut().insert(WWW_AUTHENTICATE, schemes);
+    }
+    response
+}
+
+fn is_grpc(request: &Request) -> bool {
+    let format = request.headers().get(CONTENT_TYPE);
+    format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Refuses what is neither gRPC nor one of the paths: the gRPC library would answer it with 200.
+async fn known(request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    if PATHS.contains(&path) || is_grpc(&request) && request.version() == Version::HTTP_2 {
+        return next.run(request).await;
+    }
+    if is_grpc(&request) {
+        // Browsers speak HTTP/1.1 without TLS, so a web page could reach the node by DNS rebinding.
+        return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "gRPC requires HTTP/2\n").into_response();
+    }
+    let message = format!("there is no {path} here: ask for {}\n", PATHS.join(", "));
+    (StatusCode::NOT_FOUND, message).into_response()
+}
+
+/// Ends a call at its deadline, with an error that says so.
+async fn in_time(request: Request, next: Next) -> Response {
+    let within = request.headers().get("grpc-timeout").and_then(|text| text.to_str().ok());
+    let Some(within) = within.and_then(parse_timeout) else { return next.run(request).await };
+    let answered = timeout(within.saturating_sub(AHEAD), next.run(request)).await;
+    answered.unwrap_or_else(|_| {
+        let message = format!("the call was to take {within:?}, and its answer is not there yet");
+        status_from_error(&Error::unknown(Reason::DeadlineExceeded, message)).into_http()
+    })
+}

@@ -1,0 +1,57 @@
+//! The responses of `/healthz`, `/readyz` and `/metrics`.
+
+use std::sync::Arc;
+
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use latitude_types::Level;
+
+use crate::api::health;
+use crate::auth::access::Asker;
+use crate::control::condition;
+use crate::host::metrics::Format;
+use crate::shared::Shared;
+
+pub(crate) fn healthz(shared: &Shared) -> Response {
+    match health::ails(shared) {
+        None => "alive\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}
+
+/// Whether the node can serve strict requests, or those of `level=`. `scope=cluster` also requires a healthy cluster.
+pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
+    let parameter = |name: &str| {
+        let mut pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
+        pairs.find_map(|(key, value)| (key == name).then_some(value))
+    };
+    let name = parameter("level").unwrap_or(Level::Strict.name());
+    let Some(level) = Level::ALL.into_iter().find(|level| level.name() == name) else {
+        let levels = Level::ALL.map(Level::name).join(", ");
+        return (StatusCode::BAD_REQUEST, format!("the levels are {levels}\n")).into_response();
+    };
+    let mut problems = health::obstacles(&shared, level);
+    match parameter("scope") {
+        None | Some("node") => {}
+        Some("cluster") => problems.extend(health::cluster_problems(&shared).await),
+        Some(_) => {
+            return (StatusCode::BAD_REQUEST, "the scopes are node, cluster\n").into_response();
+        }
+    }
+    problems.dedup();
+    if problems.is_empty() {
+        return "ready\n".into_response();
+    }
+    let why = problems.join("\n");
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
+}
+
+pub(crate) async fn metrics(shared: Arc<Shared>, request: Parts) -> Response {
+    let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
+    let format = Format::for_accept(accept.unwrap_or_default());
+    let health = condition::of_cluster(&shared, condition::FOR_PROBES).await;
+    let text = shared.metrics.render(&shared, request.extensions.get::<Asker>(), health.as_ref());
+    ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()
+}

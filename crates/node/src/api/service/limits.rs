@@ -1,0 +1,58 @@
+//! Rate limits for applications.
+
+use std::sync::Arc;
+
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::limiter_server::Limiter;
+use latitude_types::{Allowance, Error, Key, KeySpan, Rate, Reason};
+use tonic::{Request, Response, Status};
+
+use super::{Doors, asker, status};
+use crate::auth::access::{self, Asker};
+use crate::auth::limiter::{self, Limit, Of};
+use crate::auth::quota::Quota;
+use crate::kv::lookup;
+use crate::kv::router::DEFAULT;
+use crate::shared::Shared;
+
+/// Keys of limits are kept in memory.
+const KEY_LEN_MAX: usize = 256;
+
+#[tonic::async_trait]
+impl Limiter for Doors {
+    async fn take(
+        &self,
+        request: Request<v1::TakeRequest>,
+    ) -> Result<Response<v1::TakeReply>, Status> {
+        let allowance = take(&self.shared, &asker(&request)?, request.get_ref()).await;
+        Ok(Response::new(allowance.map_err(status)?.into()))
+    }
+}
+
+async fn take(
+    shared: &Arc<Shared>,
+    asker: &Asker,
+    request: &v1::TakeRequest,
+) -> Result<Allowance, Error> {
+    shared.begun().await;
+    shared.node()?;
+    if let Some(quota) = Quota::of(shared, asker) {
+        quota.admit(shared, request.key.len()).await?;
+    }
+    if request.key.len() > KEY_LEN_MAX {
+        let message = format!("the key of a limit has at most {KEY_LEN_MAX} bytes");
+        return Err(Error::new(Reason::KeyTooLong, message));
+    }
+    let key = Key::new(&request.key)?;
+    let (rate, tokens) = (Rate::try_from(request.rate.unwrap_or_default())?, request.tokens.max(1));
+    if tokens > rate.burst() {
+        let message =
+            format!("a bucket with a burst of {} never holds {tokens} tokens", rate.burst());
+        return Err(Error::new(Reason::ArgumentInvalid, message));
+    }
+    let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
+    access::check_limit(asker, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
+    let keyspace = lookup::keyspace(shared, keyspace).await?;
+    let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
+    limiter::take(shared, &Limit::new(Of::Application, &name, rate), tokens).await
+}

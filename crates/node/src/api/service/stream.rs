@@ -1,0 +1,185 @@
+//! Streams of commands, as the SDK sends them: many commands to a frame, served side by side, and replies that
+//! leave as they are ready.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, Stream, StreamExt};
+use latitude_rpc::COMMANDS_MAX;
+use latitude_rpc::pb::v1;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::{Answered, execute, malformed, too_many_commands};
+use crate::api::unsent::{Held, Unsent};
+use crate::auth::access::Asker;
+use crate::host::frames::first_of;
+use crate::shared::Shared;
+
+/// Commands of one stream in hand, or answered and not sent, at once; more wait in the connection.
+const STREAM_COMMANDS_MAX: usize = 1024;
+/// Commands of one stream that one task serves at once.
+const TASK_COMMANDS: usize = 32;
+/// Frames of replies that are ready before the connection takes them.
+const FRAMES_AHEAD: usize = 2;
+
+/// A frame of replies, and the room for each.
+type HeldFrame = (v1::ReplyFrame, Vec<Held>);
+
+/// Commands of one stream that are being served.
+///
+/// The stream's own task serves the first ones, which costs least. When a client sends many at once, further
+/// tasks serve the rest, so that one connection can use every core.
+struct InHand {
+    shared: Arc<Shared>,
+    asker: Asker,
+    here: FuturesUnordered<BoxFuture<'static, Answered>>,
+    /// How many other tasks serve.
+    elsewhere: usize,
+    answers: mpsc::UnboundedReceiver<Answered>,
+    answer: mpsc::UnboundedSender<Answered>,
+    /// They end with the stream.
+    tasks: JoinSet<()>,
+}
+
+impl InHand {
+    fn new(shared: Arc<Shared>, asker: Asker) -> Self {
+        let (answer, answers) = mpsc::unbounded_channel();
+        let (here, tasks) = (FuturesUnordered::new(), JoinSet::new());
+        Self { shared, asker, here, elsewhere: 0, answers, answer, tasks }
+    }
+
+    fn len(&self) -> usize {
+        self.here.len() + self.elsewhere
+    }
+
+    fn begin(&mut self, commands: Vec<(v1::Command, Held)>) {
+        let mut commands = commands.into_iter();
+        let room = TASK_COMMANDS.saturating_sub(self.here.len());
+        for (command, held) in commands.by_ref().take(room) {
+            let (shared, asker) = (Arc::clone(&self.shared), self.asker.clone());
+            self.here.push(async move { execute(&shared, &asker, command, held).await }.boxed());
+        }
+        while self.tasks.try_join_next().is_some() {}
+        loop {
+            let some: Vec<_> = commands.by_ref().take(TASK_COMMANDS).collect();
+            if some.is_empty() {
+                return;
+            }
+            self.elsewhere += some.len();
+            let (shared, asker) = (Arc::clone(&self.shared), self.asker.clone());
+            self.tasks.spawn(serve_some(shared, asker, some, self.answer.clone()));
+        }
+    }
+
+    /// The next answer; `None` if nothing is in hand.
+    async fn next(&mut self) -> Option<Answered> {
+        tokio::select! {
+            biased;
+            Some(answered) = self.here.next(), if !self.here.is_empty() => Some(answered),
+            Some(answered) = self.answers.recv(), if self.elsewhere > 0 => {
+                self.elsewhere -= 1;
+                Some(answered)
+            }
+            else => None,
+        }
+    }
+}
+
+/// Serves commands side by side, and passes on each answer when it is there.
+async fn serve_some(
+    shared: Arc<Shared>,
+    asker: Asker,
+    commands: Vec<(v1::Command, Held)>,
+    answer: mpsc::UnboundedSender<Answered>,
+) {
+    let answers =
+        commands.into_iter().map(|(command, held)| execute(&shared, &asker, command, held));
+    let mut answers: FuturesUnordered<_> = answers.collect();
+    while let Some(answered) = answers.next().await {
+        // The receiver lives as long as the stream, and this task no longer.
+        let _ = answer.send(answered);
+    }
+}
+
+/// The replies to a stream of commands.
+pub(super) fn open(
+    shared: Arc<Shared>,
+    asker: Asker,
+    unsent: Arc<Unsent>,
+    incoming: Streaming<v1::CommandFrame>,
+) -> impl Stream<Item = Result<v1::ReplyFrame, Status>> + Send + 'static {
+    let (frames, replies) = mpsc::channel(FRAMES_AHEAD);
+    tokio::spawn(serve(shared, asker, unsent, incoming, frames));
+    // From here on the bytes themselves are held.
+    ReceiverStream::new(replies).map(|frame| frame.map(|(frame, _held)| frame))
+}
+
+/// Serves a stream of commands: replies leave as they are ready, many to a frame.
+async fn serve(
+    shared: Arc<Shared>,
+    asker: Asker,
+    unsent: Arc<Unsent>,
+    mut incoming: Streaming<v1::CommandFrame>,
+    frames: mpsc::Sender<Result<HeldFrame, Status>>,
+) {
+    // Of the last frame, those that have not begun.
+    let mut waiting: VecDeque<v1::Command> = VecDeque::new();
+    let mut in_hand = InHand::new(shared, asker);
+    let mut ready: Vec<v1::Reply> = Vec::new();
+    let mut ready_held: Vec<Held> = Vec::new();
+    let mut open = true;
+    loop {
+        while let Some(Some((reply, held))) = in_hand.next().now_or_never() {
+            ready.push(reply);
+            ready_held.push(held);
+        }
+        let mut begin = Vec::new();
+        while in_hand.len() + begin.len() + ready.len() < STREAM_COMMANDS_MAX
+            && let Some(held) = waiting.front().and_then(|command| unsent.reserve(command))
+            && let Some(command) = waiting.pop_front()
+        {
+            begin.push((command, held));
+        }
+        in_hand.begin(begin);
+        tokio::select! {
+            biased;
+            permit = frames.reserve(), if !ready.is_empty() => match permit {
+                Ok(permit) => {
+                    let replies = first_of(&mut ready);
+                    let held = ready_held.drain(..replies.len()).collect();
+                    permit.send(Ok((v1::ReplyFrame { replies }, held)));
+                }
+                // The client is gone. What it began goes on to its end, unheard.
+                Err(_) => return,
+            },
+            Some((reply, held)) = in_hand.next() => {
+                ready.push(reply);
+                ready_held.push(held);
+            }
+            frame = incoming.next(), if open && waiting.is_empty() => match frame {
+                Some(Ok(frame)) if frame.commands.len() > COMMANDS_MAX => {
+                    drop(frames.send(Err(too_many_commands("frame"))).await);
+                    return;
+                }
+                Some(Ok(frame)) => waiting = frame.commands.into(),
+                Some(Err(broken)) => {
+                    if let Some(status) = malformed(&broken) {
+                        // Where the next command begins is unknown: the stream ends with the reason.
+                        drop(frames.send(Err(status)).await);
+                        return;
+                    }
+                    open = false;
+                }
+                None => open = false,
+            },
+            () = unsent.freed(), if !waiting.is_empty() => {}
+            () = frames.closed(), if !waiting.is_empty() => return,
+            else => return,
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! What a caller may do: by its connection for each call, and by its user's roles for each command.
+//!
+//! ```text
+//!                       probes   known   data, monitor, admin     peers
+//!   node, or no TLS     yes      yes     yes                      yes
+//!   a user              yes      yes     as its roles say         no
+//!   no user             yes      no      no                       no
+//! ```
+//!
+//! A command is checked once, at the node that gets it from its client. Nodes that it is passed on to trust that one.
+
+mod asker;
+pub(crate) mod expiry;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::{Directory, Intent, Right};
+use latitude_range::Op;
+use latitude_types::{Error, Key, KeySpan, Level, Reason};
+
+pub(crate) use self::asker::Asker;
+use crate::api::connections::Line;
+use crate::auth::access_log;
+use crate::auth::quota::Quota;
+use crate::kv::request::{Operation, Request};
+use crate::shared::Shared;
+
+/// What a call needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Door {
+    /// Nothing.
+    Probe,
+    /// A user.
+    Known,
+    /// A role for the data. Each command is checked.
+    Data,
+    /// The right to monitor.
+    Monitor,
+    /// The right to administer.
+    Admin,
+    /// The certificate of a node.
+    Peer,
+}
+
+/// Each call with its door. A call that is missing here is for nodes only.
+const DOORS: &[(&str, Door)] = &[
+    ("/healthz", Door::Probe),
+    ("/readyz", Door::Probe),
+    ("/metrics", Door::Monitor),
+    ("/latitude.v1.Latitude/Hello", Door::Known),
+    ("/latitude.v1.Latitude/Execute", Door::Data),
+    ("/latitude.v1.Latitude/Batch", Door::Data),
+    ("/latitude.v1.Latitude/Stream", Door::Data),
+    ("/latitude.v1.Latitude/Locate", Door::Data),
+    ("/latitude.v1.Limiter/Take", Door::Data),
+    ("/latitude.v1.Admin/ListKeyspaces", Door::Known),
+    ("/latitude.v1.Admin/Status", Door::Monitor),
+    ("/latitude.v1.Admin/ListNodes", Door::Monitor),
+    ("/latitude.v1.Admin/ListRanges", Door::Monitor),
+    ("/latitude.v1.Admin/ListDeltas", Door::Monitor),
+    ("/latitude.v1.Admin/ListOrigins", Door::Monitor),
+    ("/latitude.v1.Admin/ListMoves", Door::Monitor),
+    ("/latitude.v1.Admin/Plan", Door::Monitor),
+    ("/latitude.v1.Admin/Load", Door::Monitor),
+    ("/latitude.v1.Admin/ExplainRange", Door::Monitor),
+    ("/latitude.v1.Admin/Init", Door::Admin),
+    ("/latitude.v1.Admin/SetOrigin", Door::Admin),
+    ("/latitude.v1.Admin/CreateKeyspace", Door::Admin),
+    ("/latitude.v1.Admin/AlterKeyspace", Door::Admin),
+    ("/latitude.v1.Admin/DropKeyspace", Door::Admin),
+    ("/latitude.v1.Admin/TransferLeader", Door::Admin),
+    ("/latitude.v1.Admin/MoveReplica", Door::Admin),
+    ("/latitude.v1.Admin/CancelMove", Door::Admin),
+    ("/latitude.v1.Admin/SplitRange", Door::Admin),
+    ("/latitude.v1.Admin/SetRebalancer", Door::Admin),
+    ("/latitude.v1.Admin/SetNode", Door::Admin),
+    ("/latitude.v1.Admin/SetUser", Door::Admin),
+    ("/latitude.v1.Admin/SetRole", Door::Admin),
+    ("/latitude.v1.Admin/ListUsers", Door::Admin),
+    ("/latitude.v1.Admin/Audit", Door::Admin),
+];
+
+impl Door {
+    fn of(path: &str) -> Self {
+        let known = DOORS.iter().find(|(of, _)| *of == path);
+        match known {
+            Some((_, door)) => *door,
+            None if path.starts_with("/grpc.health.") || path.starts_with("/grpc.reflection.") => {
+                Self::Probe
+            }
+            None => Self::Peer,
+        }
+    }
+}
+
+/// Finds the sender of a call, and checks whether it may make the call. Credentials go before a client's certificate.
+pub(crate) async fn check(
+    shared: &Arc<Shared>,
+    line: &Line,
+    path: &str,
+    credentials: Option<&[u8]>,
+) -> Result<Asker, Error> {
+    let door = Door::of(path);
+    let mut asker = Asker::of(line, &shared.catalog.current());
+    if door == Door::Probe {
+        return Ok(asker);
+    }
+    let allowed = async {
+        if let (Some(header), Some(_)) = (credentials, asker.user()) {
+            asker = Asker::log_in(shared, line, header).await?;
+        }
+        asker.confirm(shared)?;
+        // Commands are counted one by one. `Hello` costs no more than a refusal, and clients probe nodes with it.
+        let is_counted =
+            path.ends_with("/Locate") || door != Door::Data && !path.ends_with("/Hello");
+        if is_counted && let Some(quota) = Quota::of(shared, &asker) {
+            quota.admit_call(shared).await?;
+        }
+        check_door(&asker, door, &shared.catalog.current())
+    }
+    .await;
+    allowed.inspect_err(|error| access_log::call(shared, &asker, path, Some(error)))?;
+    Ok(asker)
+}
+
+/// Whether a path belongs to a call of this version. Only nodes learn which calls between nodes exist.
+pub(crate) fn is_known_call(path: &str) -> bool {
+    Door::of(path) != Door::Peer || path.starts_with("/latitude.peer.")
+}
+
+/// Whether a call needs the right to administer.
+pub(crate) fn is_administration(path: &str) -> bool {
+    Door::of(path) == Door::Admin
+}
+
+fn check_door(asker: &Asker, door: Door, directory: &Directory) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    let (intent, right) = match door {
+        Door::Probe | Door::Known | Door::Data => return Ok(()),
+        Door::Monitor => (Intent::Monitor, "monitor"),
+        Door::Admin => (Intent::Admin, "admin"),
+        Door::Peer => return Err(denied(name, "is no node, and the call is for nodes only")),
+    };
+    match directory.users().allows(name, intent) {
+        true => Ok(()),
+        false => Err(denied(name, &format!("lacks the right `{right}`"))),
+    }
+}
+
+/// Checks whether tokens of an application's limit may be taken.
+pub(crate) fn check_limit(
+    asker: &Asker,
+    keyspace: &str,
+    span: &KeySpan,
+    directory: &Directory,
+) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    let intent = Intent::Data { right: Right::Write, keyspace, span, level: Level::Eventual };
+    match directory.users().allows(name, intent) {
+        true => Ok(()),
+        false => Err(denied(name, &format!("may not write this key of keyspace {keyspace:?}"))),
+    }
+}
+
+/// Checks whether a command may be served.
+pub(crate) fn check_command(
+    asker: &Asker,
+    request: &Request,
+    keyspace: &str,
+    directory: &Directory,
+) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    let rights: &[Right] = match &request.operation {
+        // The answer tells what the key holds.
+        Operation::Write {
+            op: Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. },
+            ..
+        } => &[Right::Write, Right::Read],
+        Operation::Write { .. } => &[Right::Write],
+        Operation::Get { .. } | Operation::Scan(_) => &[Right::Read],
+    };
+    let (span, level) = (request.span(), request.plan.level);
+    let users = directory.users();
+    let lacks = |right: &&Right| {
+        !users.allows(name, Intent::Data { right: **right, keyspace, span: &span, level })
+    };
+    match rights.iter().find(lacks) {
+        None => Ok(()),
+        Some(right) => {
+            let may = |level: &Level| {
+                users.allows(
+                    name,
+                    Intent::Data { right: *right, keyspace, span: &span, level: *level },
+                )
+            };
+            let why = match Level::ALL.into_iter().find(may) {
+                Some(most) => format!(" at level {level}, only up to {most}"),
+                None => ": its roles lack the right, or are for other prefixes".to_owned(),
+            };
+            let what = format!("may not {} these keys of keyspace {keyspace:?}{why}", right.name());
+            Err(denied(name, &what))
+        }
+    }
+}
+
+/// Whether a key may be named to the asker. Keys are data, so the right to monitor is not enough.
+pub(crate) fn may_see(asker: &Asker, keyspace: &str, key: &[u8], directory: &Directory) -> bool {
+    let Some(name) = asker.user() else { return true };
+    let Ok(span) = &Key::new(key).map(|key| KeySpan::of_key(&key)) else { return false };
+    let intent = Intent::Data { right: Right::Read, keyspace, span, level: Level::Eventual };
+    directory.users().allows(name, intent)
+}
+
+/// Checks whether the ranges of a keyspace may be told.
+pub(crate) fn check_locate(
+    asker: &Asker,
+    keyspace: &str,
+    directory: &Directory,
+) -> Result<(), Error> {
+    let Some(name) = asker.user() else { return Ok(()) };
+    match directory.users().allows(name, Intent::Locate { keyspace }) {
+        true => Ok(()),
+        false => Err(denied(name, &format!("may neither read nor write keyspace {keyspace:?}"))),
+    }
+}
+
+/// Whether the users are known here. They are not until the first directory has come after a start.
+fn is_known(directory: &Directory) -> bool {
+    directory.version() > 0
+}
+
+fn not_known() -> Error {
+    let message =
+        "the node has just started, and does not know the users yet: ask another one, or try again";
+    Error::new(Reason::NoLeader, message).retry_after(Duration::from_millis(100))
+}
+
+fn denied(name: &str, why: &str) -> Error {
+    Error::new(Reason::PermissionDenied, format!("user {name:?} {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use latitude_directory::{ANONYMOUS, Change, ROOT, RangeRecord, Role, User, key};
+    use latitude_range::ValueType;
+    use latitude_rpc::FILE_DESCRIPTOR_SET;
+    use latitude_types::{Epoch, KeyspaceId, RangeId};
+    use prost::Message;
+    use prost_types::FileDescriptorSet;
+
+    use super::asker::Proof;
+    use super::*;
+
+    /// The path of every call that the descriptors have.
+    fn calls() -> Vec<String> {
+        let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
+        let mut calls = Vec::new();
+        for file in &files.file {
+            for service in &file.service {
+                let of = format!("/{}.{}", file.package(), service.name());
+                calls.extend(service.method.iter().map(|method| format!("{of}/{}", method.name())));
+            }
+        }
+        calls
+    }
+
+    fn client(name: &str) -> Asker {
+        Asker::new(name, Proof::Certificate(name.into()), "".into())
+    }
+
+    /// A directory with one user for each right.
+    fn directory() -> Directory {
+        let mut rows = Vec::new();
+        for right in Right::ALL {
+            let name = right.name().to_owned();
+            let role = Role {
+                name: name.clone(),
+                rights: BTreeSet::from([right]),
+                keyspace: None,
+                prefix: Vec::new(),
+                level_max: Level::Strict,
+            };
+            rows.push((key::role(&name), role.encode()));
+            let user = User {
+                name: name.clone(),
+                roles: BTreeSet::from([name.clone()]),
+                ..User::default()
+            };
+            rows.push((key::user(&name), user.encode()));
+        }
+        let rows = rows.iter().map(|(key, value)| (key.as_bytes(), value.as_slice()));
+        let meta = RangeRecord {
+            id: RangeId::META,
+            epoch: Epoch(1),
+            keyspace: KeyspaceId::META,
+            span: KeySpan::all(),
+            voters: Vec::new(),
+            learners: Vec::new(),
+            value_type: ValueType::Register,
+            value_len_max: 1,
+            log_only: true,
+            change: Change::default(),
+        };
+        Directory::from_rows(1, meta, rows).unwrap()
+    }
+
+    #[test]
+    fn every_call_has_a_door_and_every_door_a_call() {
+        let calls = calls();
+        assert!(calls.len() > 30, "{calls:?}");
+        for call in &calls {
+            let is_listed = DOORS.iter().any(|(path, _)| path == call);
+            assert!(is_listed || call.starts_with("/latitude.peer."), "{call} has no door");
+        }
+        for (path, _) in DOORS.iter().filter(|(path, _)| path.starts_with("/latitude.")) {
+            assert!(calls.iter().any(|call| call == path), "there is no {path}");
+        }
+    }
+
+    #[test]
+    fn only_calls_that_do_not_exist_are_unknown() {
+        assert!(calls().iter().all(|call| is_known_call(call)));
+        assert!(is_known_call("/metrics"));
+        assert!(!is_known_call("/latitude.v1.Latitude/Watch") && !is_known_call("/no/such"));
+    }
+
+    #[test]
+    fn the_manual_has_every_call_in_the_row_of_its_door() {
+        let manual = include_str!("../../../../docs/security.md");
+        let rows = [
+            (Door::Probe, "| nothing |"),
+            (Door::Known, "| a user |"),
+            (Door::Data, "| a role with"),
+            (Door::Monitor, "| `monitor` or `admin` |"),
+            (Door::Admin, "| `admin` |"),
+        ];
+        for (door, row) in rows {
+            let row = manual.lines().find(|line| line.starts_with(row)).unwrap();
+            let named: BTreeSet<&str> = row.split('`').skip(1).step_by(2).collect();
+            for (path, _) in DOORS.iter().filter(|(_, of)| *of == door) {
+                let name = if path.starts_with("/latitude.") {
+                    path.rsplit('/').next().unwrap()
+                } else {
+                    path
+                };
+                assert!(named.contains(name), "{path} is not in the row {row}");
+            }
+        }
+    }
+
+    /// Every call with every kind of caller.
+    #[test]
+    fn each_caller_may_make_the_calls_of_its_doors_and_no_others() {
+        let directory = directory();
+        let without_user = |proof| Asker::new(ANONYMOUS, proof, "".into());
+        let paths =
+            calls().into_iter().chain(["/metrics", "/healthz", "/no/such"].map(str::to_owned));
+        for path in paths {
+            let door = Door::of(&path);
+            let reason = |asker: &Asker| {
+                let proved =
+                    if door == Door::Probe { Ok(()) } else { asker.confirm_in(&directory) };
+                proved
+                    .and_then(|()| check_door(asker, door, &directory))
+                    .err()
+                    .map(|error| error.reason)
+            };
+            assert_eq!(reason(&Asker::node()), None, "{path}");
+            assert_eq!(reason(&without_user(Proof::Open)), None, "{path}");
+            let anonymous = (door != Door::Probe).then_some(Reason::Unauthenticated);
+            assert_eq!(reason(&without_user(Proof::Nothing)), anonymous, "{path}");
+            for (name, doors) in [
+                ("read", &[Door::Known, Door::Data][..]),
+                ("write", &[Door::Known, Door::Data]),
+                ("monitor", &[Door::Known, Door::Data, Door::Monitor]),
+                ("admin", &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
+                (ROOT, &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
+                ("stranger", &[]),
+            ] {
+                let is_open = door == Door::Probe || doors.contains(&door);
+                let expected = (!is_open).then_some(Reason::PermissionDenied);
+                assert_eq!(reason(&client(name)), expected, "{name}: {path}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_does_not_know_the_users_yet_denies_nothing_for_good() {
+        let unknown = Directory::default();
+        assert!(client("ada").confirm_in(&unknown).unwrap_err().is_retryable());
+        assert_eq!(client(ROOT).confirm_in(&unknown), Ok(()));
+    }
+
+    #[test]
+    fn only_users_with_a_role_for_the_data_learn_where_it_is() {
+        let directory = directory();
+        let locate = |name: &str| {
+            let asker = client(name);
+            check_locate(&asker, "default", &directory).is_ok()
+        };
+        assert!(locate("read") && locate("write") && locate(ROOT));
+        assert!(!locate("admin") && !locate("stranger") && !locate(""));
+    }
+}

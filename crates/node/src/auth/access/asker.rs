@@ -1,0 +1,166 @@
+//! Which user a call is from, and whether its proof still holds.
+
+use std::sync::Arc;
+
+use latitude_directory::{ANONYMOUS, Directory, ROOT, TokenHash};
+use latitude_rpc::Credentials;
+use latitude_rpc::net::Identity;
+use latitude_types::{Error, Reason};
+
+use super::{expiry, is_known, not_known};
+use crate::api::connections::Line;
+use crate::auth::access_log;
+use crate::auth::login::{Attempt, token_hash, wrong_password};
+use crate::shared::Shared;
+
+/// The sender of a call. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Asker(Arc<Inner>);
+
+struct Inner {
+    name: String,
+    proof: Proof,
+    from: Arc<str>,
+}
+
+/// Why a caller counts as its user.
+#[derive(PartialEq, Eq)]
+pub(super) enum Proof {
+    /// The connection has no TLS: everything is allowed.
+    Open,
+    Node,
+    Nothing,
+    /// The common name.
+    Certificate(Arc<str>),
+    /// The hash that the password had.
+    Password(String),
+    Token(TokenHash),
+}
+
+impl Asker {
+    pub(super) fn new(name: &str, proof: Proof, from: Arc<str>) -> Self {
+        Self(Arc::new(Inner { name: name.to_owned(), proof, from }))
+    }
+
+    /// A node of the cluster.
+    pub(crate) fn node() -> Self {
+        Self::new("node", Proof::Node, "".into())
+    }
+
+    /// The opener of a connection.
+    pub(super) fn of(line: &Line, directory: &Directory) -> Self {
+        let (name, proof) = match line.opener() {
+            Identity::Unproven => ("-", Proof::Open),
+            Identity::Node => ("node", Proof::Node),
+            Identity::Anonymous => (ANONYMOUS, Proof::Nothing),
+            Identity::Client(subject) => {
+                let user = directory.users().of_subject(subject);
+                (
+                    user.map_or(&**subject, |user| &user.name),
+                    Proof::Certificate(Arc::clone(subject)),
+                )
+            }
+        };
+        Self::new(name, proof, Arc::clone(line.from()))
+    }
+
+    /// The user that the header `authorization` proves.
+    pub(super) async fn log_in(shared: &Shared, line: &Line, header: &[u8]) -> Result<Self, Error> {
+        let (directory, from) = (shared.catalog.current(), Arc::clone(line.from()));
+        if !is_known(&directory) {
+            return Err(not_known());
+        }
+        match Credentials::from_header(header) {
+            None => Err(unproved(
+                "the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`",
+            )),
+            Some(Credentials::Token(token)) => {
+                let hash = token_hash(&token);
+                let user = directory.users().of_token(&hash);
+                let user = user.ok_or_else(|| unproved("the token is wrong, or was revoked"))?;
+                Ok(Self::new(&user.name, Proof::Token(hash), from))
+            }
+            Some(Credentials::Password { user, password }) => {
+                let hash = directory.users().user(&user).and_then(|user| user.password.clone());
+                let proof = Proof::Password(hash.clone().unwrap_or_default());
+                let asker = Self::new(&user, proof, Arc::clone(&from));
+                if shared
+                    .logins
+                    .check(Attempt { from, user, password, hash }, line.password())
+                    .await?
+                {
+                    return Ok(asker);
+                }
+                access_log::wrong_password(&asker);
+                Err(wrong_password())
+            }
+        }
+    }
+
+    /// Checks that its proof still holds. A stream outlives changes of its user, so this is done for each command.
+    pub(crate) fn confirm(&self, shared: &Shared) -> Result<(), Error> {
+        if self.user().is_none_or(|name| name == ROOT) {
+            return Ok(());
+        }
+        self.confirm_in(&shared.catalog.current())?;
+        expiry::check(shared)
+    }
+
+    pub(super) fn confirm_in(&self, directory: &Directory) -> Result<(), Error> {
+        let Some(name) = self.user().filter(|name| *name != ROOT) else { return Ok(()) };
+        let users = directory.users();
+        let why = match (&self.0.proof, users.user(name)) {
+            _ if !is_known(directory) => return Err(not_known()),
+            (Proof::Nothing, None) => {
+                "the node accepts only clients that prove their user: give --cert, --user or \
+                                       LATITUDE_TOKEN"
+                    .to_owned()
+            }
+            (Proof::Certificate(subject), _)
+                if users.of_subject(subject).is_none_or(|of| of.name != name) =>
+            {
+                let message = format!(
+                    "the certificate of {subject:?} belongs to no user: an operator makes one with `latitude admin \
+                     user create`"
+                );
+                return Err(Error::new(Reason::PermissionDenied, message));
+            }
+            (_, None) => format!("user {name:?} was dropped"),
+            (Proof::Password(hash), Some(user)) if user.password.as_ref() != Some(hash) => {
+                format!("the password of user {name:?} has changed")
+            }
+            (Proof::Token(hash), Some(user)) if !user.tokens.contains(hash) => {
+                format!("this token of user {name:?} was revoked")
+            }
+            _ => return Ok(()),
+        };
+        Err(unproved(&why))
+    }
+
+    /// The address of its connection.
+    pub(crate) fn from(&self) -> &str {
+        &self.0.from
+    }
+
+    /// Its user; `None` for nodes, and without TLS.
+    pub(crate) fn user(&self) -> Option<&str> {
+        (!matches!(self.0.proof, Proof::Open | Proof::Node)).then_some(&self.0.name)
+    }
+
+    /// Its name in the log.
+    pub(crate) fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        self.0.proof == Proof::Node
+    }
+
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.0.proof == Proof::Nothing
+    }
+}
+
+fn unproved(why: &str) -> Error {
+    Error::new(Reason::Unauthenticated, why)
+}

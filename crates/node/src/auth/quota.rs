@@ -1,0 +1,92 @@
+//! The limits of users: what a request costs, and what its client is told.
+//!
+//! A command is counted at the node that gets it from its client, before anything else is done for it. The bytes of its
+//! result are counted afterwards, and delay later commands.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use latitude_directory::User;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Rate, Reason};
+
+use crate::auth::access::Asker;
+use crate::auth::limiter::{self, Limit, Of};
+use crate::shared::Shared;
+
+/// Calls that are no commands have a bucket of their own with at least this rate, so that a client with a small limit
+/// does not spend it on finding ranges.
+const CALLS_MIN: Rate = Rate::per_second(100, 100);
+
+/// The limits of one user.
+pub(crate) struct Quota {
+    user: String,
+    operations: Option<Limit>,
+    bytes: Option<Limit>,
+}
+
+impl Quota {
+    /// The limits of a caller, if it has any.
+    pub(crate) fn of(shared: &Shared, asker: &Asker) -> Option<Self> {
+        let name = asker.user()?;
+        let directory = shared.catalog.current();
+        let User { operations, bytes, .. } = directory.users().user(name)?;
+        let limit = |of, rate: Option<Rate>| rate.map(|rate| Limit::new(of, name.as_bytes(), rate));
+        (operations.is_some() || bytes.is_some()).then(|| Self {
+            user: name.to_owned(),
+            operations: limit(Of::Operations, *operations),
+            bytes: limit(Of::Bytes, *bytes),
+        })
+    }
+
+    /// Counts an operation of so many bytes.
+    pub(crate) async fn admit(&self, shared: &Arc<Shared>, bytes: usize) -> Result<(), Error> {
+        let operation = self.take(shared, self.operations.as_ref(), 1, "operations");
+        let bytes = self.take(shared, self.bytes.as_ref(), bytes as u64, "bytes");
+        // One after the other: a flood that the first limit refuses does not empty the second.
+        operation.await?;
+        bytes.await
+    }
+
+    /// Counts a call that is no command.
+    pub(crate) async fn admit_call(&self, shared: &Arc<Shared>) -> Result<(), Error> {
+        let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
+        let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
+        let limit = Limit::new(Of::Calls, self.user.as_bytes(), rate.unwrap_or(CALLS_MIN));
+        self.take(shared, Some(&limit), 1, "calls").await
+    }
+
+    /// Counts the bytes of a result.
+    pub(crate) fn charge(&self, shared: &Arc<Shared>, reply: &v1::Reply) {
+        if let (Some(limit), Some(result)) = (&self.bytes, &reply.result) {
+            // The limit of a user always has room.
+            let _ = limiter::charge(shared, limit, result.encoded_len() as u64);
+        }
+    }
+
+    /// Tells the client what is left of its operations or, if those have no limit, of its bytes.
+    pub(crate) fn tell(&self, shared: &Shared, headers: &mut HeaderMap) {
+        let Some(limit) = self.operations.as_ref().or(self.bytes.as_ref()) else { return };
+        let Ok(left) = limiter::estimate(shared, limit) else { return };
+        let reset = left.reset_after.as_millis().div_ceil(1000) as u64;
+        headers.insert("x-ratelimit-limit", limit.rate.burst().into());
+        headers.insert("x-ratelimit-remaining", left.remaining.into());
+        headers.insert("x-ratelimit-reset", reset.into());
+    }
+
+    async fn take(
+        &self,
+        shared: &Arc<Shared>,
+        limit: Option<&Limit>,
+        tokens: u64,
+        of: &str,
+    ) -> Result<(), Error> {
+        let Some(limit) = limit else { return Ok(()) };
+        let Some(wait) = limiter::take(shared, limit, tokens).await?.retry_after else {
+            return Ok(());
+        };
+        let message = format!("user {:?} has reached its limit of {of}, {}", self.user, limit.rate);
+        Err(Error::new(Reason::RateLimited, message).retry_after(wait))
+    }
+}

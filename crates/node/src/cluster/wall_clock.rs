@@ -1,0 +1,218 @@
+//! Whether this host's wall clock is right, and by which time the node goes: the other nodes know.
+//!
+//! ```text
+//!   start ──▶ ask who is there ─▶ a majority has our time ─▶ near the durable bound? ─▶ serve
+//!               ▲                  │ another time: say so, and ask again      └ wait for real time
+//!               └──────────────────┘
+//!   later ──▶ the wall clock jumps, or the node is at odds with most ─▶ ask ─▶ follow it, or not
+//! ```
+//!
+//! A node that starts gives no time before, so a clock that is wrong leaves nothing behind it. While it runs it goes by
+//! the time that has passed, and a wall clock that is an hour ahead for a moment changes nothing. A node alone has
+//! no other clock to compare: it follows a jump that has lasted for [`ALONE_AFTER`], and goes on from what it has
+//! given, however far ahead that is.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use latitude_clock::{BOUND_RESERVE, OtherClocks, WallVerdict, judge_wall, majority_time};
+use latitude_directory::NodeRecord;
+use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::catalog;
+use crate::node::unary_peer;
+use crate::shared::{Beginning, Shared};
+
+/// How often a clock that is in doubt is looked at.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that starts waits so long for a majority to speak: it must serve what it can without one.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A node without others follows a jump of its wall clock that has lasted for so long.
+const ALONE_AFTER: Duration = Duration::from_secs(60);
+/// An ordinary life leaves a clock less far ahead of real time than this.
+const FAR: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
+
+/// Returns once this node may give times: its clock is near real time, or near that of most nodes.
+pub(crate) async fn settle(shared: &Shared) {
+    let others = others_in_store(shared);
+    let (clock, size) = (shared.clock.hybrid(), others.len() + 1);
+    let began = Instant::now();
+    loop {
+        let told = ask(shared, &others).await;
+        // No time of this incarnation has been given: it begins where the wall clock is now.
+        clock.go_by(clock.wall_us());
+        match judge_wall(&told, size, clock.max_offset() / 2) {
+            WallVerdict::Wrong { ahead_us } => {
+                let why = format!("this host's clock is {} those of most nodes", apart(ahead_us));
+                wait(shared, why, LOOK_EVERY).await;
+                continue;
+            }
+            WallVerdict::Open if began.elapsed() < SILENCE_MAX => {
+                sleep(LOOK_EVERY / 5).await;
+                continue;
+            }
+            WallVerdict::Open | WallVerdict::Right => {}
+        }
+        let own = clock.ahead_us();
+        if let Some(ahead_us) = majority_time(&told, Some(own), size)
+            && ahead_us > FAR.as_micros() as i64
+        {
+            tracing::warn!("the cluster's time is {} the wall clock: it goes on", apart(ahead_us));
+            clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
+        }
+        // A restarted clock stands at its old bound; until real time is near, peers would refuse it.
+        let settles = clock.settles_in();
+        if settles <= FAR {
+            let why = "this node has just started, and its clock waits for real time".to_string();
+            wait(shared, why, settles).await;
+            return;
+        }
+        let why = format!(
+            "this node has given times that are {settles:.0?} ahead of this host's clock, and waits for it"
+        );
+        wait(shared, why, LOOK_EVERY).await;
+    }
+}
+
+async fn wait(shared: &Shared, why: String, time: Duration) {
+    if time.is_zero() {
+        return;
+    }
+    let beginning = Some(Beginning::Settling(why));
+    shared.beginning.send_if_modified(|now| {
+        let changed = *now != beginning;
+        if changed {
+            tracing::info!(why = beginning.as_ref().map(Beginning::why), "not serving yet");
+            *now = beginning;
+        }
+        changed
+    });
+    sleep(time).await;
+}
+
+/// Has the node follow its wall clock, or not, for as long as it runs in a cluster.
+pub(crate) async fn keep(shared: std::sync::Arc<Shared>) {
+    let mut jumped: Option<(i64, Instant)> = None;
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(LOOK_EVERY) => {}
+        }
+        let clock = shared.clock.hybrid();
+        let (jump, at_odds) = (clock.wall_jump_us(), shared.peers().is_unsynced());
+        let limit = clock.max_offset() / 2;
+        match (jump, jumped) {
+            (None, _) => jumped = None,
+            (Some(jump), Some((before, _)))
+                if jump.abs_diff(before) <= limit.as_micros() as u64 => {}
+            (Some(jump), _) => {
+                tracing::warn!(
+                    "the wall clock has jumped: it is {} the time that has passed, by which this node goes until \
+                     most nodes have the same",
+                    apart(jump)
+                );
+                jumped = Some((jump, Instant::now()));
+            }
+        }
+        if jump.is_none() && !at_odds {
+            continue;
+        }
+        let directory = shared.catalog.current();
+        let own = shared.node().ok();
+        let others: Vec<_> =
+            directory.nodes().filter(|node| Some(node.id) != own).cloned().collect();
+        let told = ask(&shared, &others).await;
+        let size = others.len() + 1;
+        let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
+        if judge_wall(&told, size, limit) != WallVerdict::Right || others.is_empty() && !lasts {
+            continue;
+        }
+        if let Some(ahead_us) = majority_time(&told, None, size).filter(|_| at_odds) {
+            // Those it is at odds with go by this time.
+            clock.go_by(clock.wall_us().saturating_add_signed(ahead_us));
+        } else if jump.is_some() {
+            tracing::info!("the wall clock is right where it has jumped to: the node follows it");
+            clock.follow_wall();
+        }
+    }
+}
+
+/// Why this node gives no times, or goes by others than its wall clock's.
+pub(crate) fn trouble(shared: &Shared) -> Option<String> {
+    if shared.peers.get().is_some_and(|peers| peers.is_unsynced()) {
+        return Some(match shared.clock.hybrid().wall_jump_us() {
+            Some(jump) => format!(
+                "the node's clock differs from those of most nodes; its wall clock has jumped, and is {} the time that \
+                 has passed",
+                apart(jump)
+            ),
+            None => "the node's clock differs from those of most nodes".to_string(),
+        });
+    }
+    None
+}
+
+/// Adds what this node's clocks show to what it says of itself.
+pub(crate) fn tell(shared: &Shared, reply: &mut IdentifyReply) {
+    let clock = shared.clock.hybrid();
+    let wall_us = clock.wall_us();
+    reply.wall_us = wall_us;
+    // One that has not begun stands where it has been, and will go on from there if most do.
+    reply.time_us = match shared.clock.is_settled() {
+        true => clock.physical_us(),
+        false => wall_us.saturating_add_signed(clock.ahead_us().max(0)),
+    };
+}
+
+/// Goes by the time of a cluster that this node is about to join, if that keeps another one than the wall clocks.
+pub(crate) fn join(shared: &Shared, member: &IdentifyReply) {
+    let ahead_us = member.time_us.saturating_sub(member.wall_us);
+    let clock = shared.clock.hybrid();
+    let limit_us = (clock.max_offset() / 2).as_micros() as u64;
+    // Where the wall clocks differ one of them is wrong, and that is for a majority to say.
+    if ahead_us > limit_us && member.wall_us.abs_diff(clock.wall_us()) <= 2 * limit_us {
+        clock.go_by(clock.wall_us().saturating_add(ahead_us));
+    }
+}
+
+async fn ask(shared: &Shared, others: &[NodeRecord]) -> Vec<OtherClocks> {
+    let asked = others.iter().map(|node| timeout(ASK_TIMEOUT, ask_one(shared, node)));
+    join_all(asked).await.into_iter().filter_map(|told| told.ok()?).collect()
+}
+
+async fn ask_one(shared: &Shared, node: &NodeRecord) -> Option<OtherClocks> {
+    let mut client = unary_peer(shared, node.address.seen_from(&shared.config.region)).ok()?;
+    // The first answer comes when there is a connection: only the second tells how long the way is.
+    client.identify(IdentifyRequest {}).await.ok()?;
+    let asked = Instant::now();
+    let told = client.identify(IdentifyRequest {}).await.ok()?.into_inner();
+    let uncertainty_us = asked.elapsed().as_micros() as u64 / 2;
+    if told.wall_us == 0 || told.store_id != node.store.0.as_slice() {
+        return None;
+    }
+    let then_us = shared.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
+    let ahead = |of: u64| of.wrapping_sub(then_us) as i64;
+    Some(OtherClocks {
+        wall_ahead_us: ahead(told.wall_us),
+        time_ahead_us: ahead(told.time_us),
+        uncertainty_us,
+    })
+}
+
+/// The other nodes of this one's cluster, as its store knows them.
+fn others_in_store(shared: &Shared) -> Vec<NodeRecord> {
+    let identity = shared.identity.lock().expect(crate::shared::NO_PANIC).clone();
+    let Some(membership) = identity.membership else { return Vec::new() };
+    let mut nodes = catalog::stored_nodes(&*shared.engine, &membership);
+    nodes.retain(|node| node.id != membership.node);
+    nodes
+}
+
+/// How far a clock is from something, for a person.
+fn apart(ahead_us: i64) -> String {
+    let by = Duration::from_millis(ahead_us.unsigned_abs() / 1_000);
+    if ahead_us < 0 { format!("{by:?} behind") } else { format!("{by:?} ahead of") }
+}

@@ -1,0 +1,76 @@
+//! Updates a node's record when the node starts with another address, region or zone.
+//!
+//! The record also has the node's state, which an operator may have changed while the node was down. The node's own
+//! directory may not show that, and may stay behind until its peers know the new address. So the node reads the record
+//! from the meta range, and replaces it only if it has not changed since.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::{Directory, NodeRecord, key};
+use latitude_types::{Error, NodeId, Reason};
+use tokio::time::{Instant, sleep};
+
+use crate::control::bootstrap::decode_node;
+use crate::control::moves;
+use crate::shared::Shared;
+
+/// The pause after a failed attempt.
+const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// How long one read waits for a leader of the meta range.
+const READ_WITHIN: Duration = Duration::from_secs(30);
+
+/// Keeps the record right for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    shared.stop.run_until_cancelled(keep_right(&shared)).await;
+}
+
+async fn keep_right(shared: &Arc<Shared>) {
+    let Ok(node) = shared.node() else { return };
+    // Its own record, from the meta range and not from the founding.
+    shared.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
+    let is_wrong = |directory: &Arc<Directory>| {
+        directory.node(node).is_some_and(|known| moved_here(shared, known).is_some())
+    };
+    // One look is not enough: the node may not have heard yet of the place that it announced before its last start.
+    let mut directories = shared.catalog.watch();
+    while directories.wait_for(is_wrong).await.is_ok() {
+        announce(shared, node).await;
+        if directories.wait_for(|directory| !is_wrong(directory)).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn announce(shared: &Arc<Shared>, node: NodeId) {
+    // A copy of the store must not lead the others away from the original.
+    if shared.catalog.current().nodes().count() > 1 {
+        shared.lives.are_let_in().await;
+    }
+    while let Err(error) = update(shared, node).await {
+        tracing::warn!(%error, "the cluster does not know this node's new place yet");
+        sleep(AGAIN_AFTER).await;
+    }
+    tracing::info!(address = shared.address.default, "the cluster knows this node's new place");
+}
+
+async fn update(shared: &Arc<Shared>, node: NodeId) -> Result<(), Error> {
+    let stored = moves::get(shared, &key::node(node), Instant::now() + READ_WITHIN).await?;
+    let missing = || Error::new(Reason::Internal, "the meta range has no record of this node");
+    let known = decode_node(&stored.ok_or_else(missing)?)?;
+    match moved_here(shared, &known) {
+        Some(moved) => moves::write_node(shared, &known, &moved).await,
+        None => Ok(()),
+    }
+}
+
+/// The record with this node's present place. `None`: it has that place already.
+fn moved_here(shared: &Shared, known: &NodeRecord) -> Option<NodeRecord> {
+    let moved = NodeRecord {
+        region: shared.config.region.clone(),
+        zone: shared.config.zone.clone(),
+        address: shared.address.clone(),
+        ..known.clone()
+    };
+    (moved != *known).then_some(moved)
+}

@@ -1,0 +1,229 @@
+//! Moves leaders to where they are wanted: the rule is `latitude-placement`'s, the doing is here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use latitude_placement::{RangeInfo, ReplicaInfo, rebalance_leaders};
+use latitude_probe::Mark;
+use latitude_rpc::pb::peer::HealthRequest;
+use latitude_types::{NodeId, RangeId, ReplicaId};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::admin::node_info;
+use crate::cluster::liveness::{is_live, patience};
+use crate::control::condition::is_short_of_disk;
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::{NO_PANIC, Shared};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
+const REST: u32 = 3;
+/// Transfers begun at once.
+const TRANSFERS_MAX: usize = 4;
+/// The same for a node that gives up all its ranges.
+const HAND_OVERS_MAX: usize = 256;
+/// While no leader moves, one look is left out for each so many replicas: a look visits the quiet ones too.
+const REPLICAS_PER_LOOK: usize = 256;
+
+/// Balances for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let rest = shared.config.settings.election_timeout_max * REST;
+    let mut resting: BTreeMap<RangeId, Instant> = BTreeMap::new();
+    let mut fenced = false;
+    let mut left_out = 0;
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(LOOK_EVERY) => {}
+        }
+        if *shared.draining.borrow() {
+            continue;
+        }
+        let was_fenced = std::mem::replace(&mut fenced, shared.peers().is_unsynced());
+        match (was_fenced, fenced) {
+            (false, true) => {
+                Mark::NodeFenced.hit();
+                tracing::warn!(
+                    "this node's clock differs from those of most nodes: it gives up leadership"
+                );
+            }
+            (true, false) => {
+                Mark::NodeUnfenced.hit();
+                tracing::info!("this node's clock is in step with those of most nodes again");
+            }
+            _ => {}
+        }
+        if fenced {
+            // Its clock is the odd one out, so it must not stamp: others can lead.
+            hand_over(&shared, LOOK_EVERY).await;
+            continue;
+        }
+        if *shared.disk_full.borrow() {
+            // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
+            let mut led = shared.all_ranges();
+            led.retain(|handle| handle.leads());
+            transfer_all(led, |handle| heir(&shared, handle, |node| has_space(&shared, node)))
+                .await;
+            continue;
+        }
+        resting.retain(|_, since| since.elapsed() < rest);
+        let replicas = shared.ranges.read().expect(NO_PANIC).len();
+        if resting.is_empty() && left_out < replicas / REPLICAS_PER_LOOK {
+            left_out += 1;
+            continue;
+        }
+        left_out = 0;
+        balance(&shared, &mut resting).await;
+    }
+}
+
+async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
+    let Ok(own) = shared.node() else { return };
+    let directory = shared.catalog.current();
+    let handles = shared.all_ranges();
+    let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut ranges = Vec::with_capacity(handles.len());
+    for handle in &handles {
+        let status = handle.group.status();
+        let leader = status.leadership.leader.map(|replica| replica.node);
+        if let Some(leader) = leader {
+            *led.entry(leader).or_default() += 1;
+        }
+        // Only the leader knows who has caught up, and only it can hand over. But what others lead counts: without
+        // it every node would think that the others lead nothing, and give them what they give back.
+        if leader != Some(own) {
+            let (id, replicas) = (handle.id(), Vec::new());
+            ranges.push(RangeInfo { id, replicas, leader, is_joint: false, transferring_to: None });
+            continue;
+        }
+        let record = directory.range(handle.id()).unwrap_or(&handle.record);
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        // One that does not know what the others have told would only hand it on.
+        let may_lead =
+            |node| !handle.has_streams() || origins.iter().any(|origin| origin.node == node);
+        let is_changing = record.next().is_some() || !record.leaving().is_empty();
+        let replicas = record.replicas().map(|replica| ReplicaInfo {
+            node: replica.node,
+            is_voter: status.voters.contains(&replica) && may_lead(replica.node),
+            is_caught_up: replica == handle.group.replica()
+                || handle.group.keeps_up(&status, replica),
+        });
+        ranges.push(RangeInfo {
+            id: handle.id(),
+            replicas: replicas.collect(),
+            leader,
+            is_joint: status.joint,
+            transferring_to: (is_changing || resting.contains_key(&handle.id())).then_some(own),
+        });
+    }
+    let nodes: Vec<_> = directory
+        .nodes()
+        .map(|record| {
+            let mut info = node_info(record);
+            info.live = can_take_over(shared, record.id) && has_space(shared, record.id);
+            info.leaders = led.get(&record.id).copied().unwrap_or(0);
+            info
+        })
+        .collect();
+    let mine = |transfer: &latitude_placement::Transfer| transfer.from == own;
+    let mut transfers = Vec::new();
+    for transfer in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX).into_iter().filter(mine) {
+        let Some(handle) = shared.range(transfer.range) else { continue };
+        resting.insert(transfer.range, Instant::now());
+        if shared.leases.are_in_use() {
+            Mark::TransferUnderLease.hit();
+        }
+        transfers.push(async move {
+            if !keeps_running(shared, transfer.to).await {
+                return;
+            }
+            match handle.group.transfer_leader(transfer.to).await {
+                Ok(()) => {
+                    tracing::debug!(range = %transfer.range, to = %transfer.to, "leader moved")
+                }
+                Err(error) => tracing::debug!(range = %transfer.range, %error, "leader not moved"),
+            }
+        });
+    }
+    // Each takes a round trip.
+    join_all(transfers).await;
+}
+
+/// Whether a node answers, and would not refuse a transfer because it has just started.
+fn can_take_over(shared: &Shared, node: NodeId) -> bool {
+    is_live(shared, node) && !shared.leases.may_be_silent(node)
+}
+
+/// Asks a node whether it is not stopping. A stopping node hands over its ranges, and a leadership that returned to it
+/// would end with its process.
+async fn keeps_running(shared: &Shared, node: NodeId) -> bool {
+    if !shared.peers().state(node).reports_health {
+        return true;
+    }
+    let report = timeout(patience(shared), shared.peers().health(node, HealthRequest::default()));
+    matches!(report.await, Ok(Ok(report)) if !report.stopping)
+}
+
+fn has_space(shared: &Shared, node: NodeId) -> bool {
+    !is_short_of_disk(shared, node)
+}
+
+/// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
+pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
+    let deadline = Instant::now() + patience;
+    loop {
+        let mut led = shared.all_ranges();
+        led.retain(|handle| handle.leads() && another_voter_runs(shared, handle));
+        if led.is_empty() || Instant::now() >= deadline {
+            return led.is_empty();
+        }
+        // If no voter can take over yet, that may change.
+        transfer_all(led, |handle| heir(shared, handle, |_| Instant::now() < deadline)).await;
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Transfers each leadership to the voter that `choose` returns, if it returns one.
+async fn transfer_all(led: Vec<RangeHandle>, choose: impl Fn(&RangeHandle) -> Option<ReplicaId>) {
+    let choose = &choose;
+    let transfer = |handle: RangeHandle| async move {
+        if let Some(to) = choose(&handle)
+            && let Err(error) = handle.group.transfer_leader(to.node).await
+        {
+            tracing::debug!(range = %handle.id(), %error, "leader not handed over");
+        }
+    };
+    stream::iter(led).for_each_concurrent(HAND_OVERS_MAX, transfer).await;
+}
+
+/// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
+fn another_voter_runs(shared: &Shared, handle: &RangeHandle) -> bool {
+    let runs = |voter: &ReplicaId| !shared.peers().state(voter.node).has_ended();
+    handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
+}
+
+/// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
+/// with the longest log.
+fn heir(
+    shared: &Shared,
+    handle: &RangeHandle,
+    is_fit: impl Fn(NodeId) -> bool,
+) -> Option<ReplicaId> {
+    let (group, status) = (&handle.group, handle.group.status());
+    let can_lead = |voter: &ReplicaId| {
+        *voter != group.replica()
+            && is_fit(voter.node)
+            && can_take_over(shared, voter.node)
+            && group.keeps_up(&status, *voter)
+    };
+    let voters = status.voters.iter().copied().filter(can_lead);
+    // Two targets of one leadership would compete in the election.
+    let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
+    begun
+        .filter(can_lead)
+        .or(voters.max_by_key(|voter| (has_space(shared, voter.node), group.matched(*voter))))
+}

@@ -1,0 +1,177 @@
+//! The health of the cluster. `admin status`, `top`, probes and metrics all get it here.
+//!
+//! ```text
+//!   every live node ── report ──▶ survey ──▶ rule ──▶ findings ──▶ problems and advice
+//! ```
+//!
+//! The node that is asked collects the reports for that request, so the answer rests on no old observation.
+
+mod advice;
+mod report;
+mod rule;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::join_all;
+use latitude_directory::{Directory, RangeRecord};
+use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
+use latitude_rpc::pb::v1;
+use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
+use tokio::time::{Instant, sleep, timeout};
+
+pub(crate) use self::report::report;
+use self::rule::Survey;
+use crate::cluster::liveness::{self, is_live};
+use crate::shared::{NO_PANIC, Shared};
+
+/// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
+pub(crate) const FOR_PROBES: Duration = Duration::from_secs(1);
+/// The pauses before nodes with lagging replicas are asked again. Followers of a busy range apply every 30 ms.
+const CATCH_UP_PAUSES_MS: [u64; 3] = [50, 150, 400];
+/// How long a node may take to report, beyond two round trips.
+const REPORT_WITHIN: Duration = Duration::from_secs(1);
+/// How often damage and disk space are polled for repair.
+const POLL_EVERY: Duration = Duration::from_secs(2);
+
+/// What a node remembers about the health of the cluster.
+#[derive(Default)]
+pub(crate) struct Evidence {
+    /// The last result, and when its survey began. Locked during a survey.
+    last: tokio::sync::Mutex<Option<(Instant, v1::ClusterHealth)>>,
+    /// The last polled reports of other nodes, without running replicas.
+    polled: Mutex<BTreeMap<NodeId, HealthReport>>,
+}
+
+/// The health of the cluster, by reports that were requested at most `age_max` before this call. `None` while the node
+/// is in no cluster, or has not read its directory.
+pub(crate) async fn of_cluster(shared: &Shared, age_max: Duration) -> Option<v1::ClusterHealth> {
+    let own = shared.node().ok()?;
+    let directory = shared.catalog.current();
+    if directory.version() == 0 || directory.is_gone(own) {
+        return None;
+    }
+    let asked = Instant::now();
+    let mut last = shared.evidence.last.lock().await;
+    if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > asked) {
+        return Some(health.clone());
+    }
+    let begun = Instant::now();
+    let health = advice::explain(survey(shared).await);
+    *last = Some((begun, health.clone()));
+    Some(health)
+}
+
+/// Collects reports. A replica that lags gets a moment to reach the index that its range had at the start.
+async fn survey(shared: &Shared) -> rule::Findings {
+    let request = HealthRequest { replicas: true };
+    let mut survey =
+        Survey::new(collect(shared, &shared.catalog.current(), request, |_| true).await);
+    for pause in CATCH_UP_PAUSES_MS {
+        let directory = shared.catalog.current();
+        let (lagging, is_stale) = (survey.lagging(), survey.is_ahead_of(&directory));
+        if is_stale {
+            shared.catalog.is_behind();
+        } else if lagging.is_empty() {
+            break;
+        }
+        sleep(Duration::from_millis(pause)).await;
+        let reports = collect(shared, &directory, request, |node| lagging.contains(&node)).await;
+        let all_answered = reports.len() == lagging.len();
+        survey.update(reports);
+        if !all_answered {
+            break;
+        }
+    }
+    survey.judge(&shared.catalog.current())
+}
+
+/// The reports of the wanted nodes that are live and answer in time.
+async fn collect(
+    shared: &Shared,
+    directory: &Directory,
+    request: HealthRequest,
+    is_wanted: impl Fn(NodeId) -> bool,
+) -> BTreeMap<NodeId, HealthReport> {
+    let peers = shared.peers();
+    let within = REPORT_WITHIN + 2 * peers.round_trip_max();
+    let ask = |node: NodeId| async move {
+        let report = if shared.node() == Ok(node) {
+            report(shared, request)
+        } else if peers.state(node).reports_health {
+            timeout(within, peers.health(node, request)).await.ok()?.ok()?
+        } else if request.replicas {
+            report::from_load(&timeout(within, peers.load(node)).await.ok()?.ok()?)
+        } else {
+            return None;
+        };
+        Some((node, report))
+    };
+    let nodes = directory.nodes().map(|node| node.id);
+    let asked: Vec<_> =
+        nodes.filter(|id| is_wanted(*id) && is_live(shared, *id)).map(ask).collect();
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Polls the other nodes for damage and disk space until the node stops.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let poll = async {
+        loop {
+            sleep(POLL_EVERY).await;
+            let (others, directory) = (liveness::others(&shared), shared.catalog.current());
+            let request = HealthRequest::default();
+            let reports = collect(&shared, &directory, request, |id| others.contains(&id)).await;
+            *shared.evidence.polled.lock().expect(NO_PANIC) = reports;
+        }
+    };
+    shared.stop.run_until_cancelled(poll).await;
+}
+
+/// The replicas that their nodes have lately reported as quarantined.
+pub(crate) fn damaged_replicas(shared: &Shared) -> BTreeSet<(RangeId, ReplicaId)> {
+    let own = shared.node().ok().map(|own| (own, report(shared, HealthRequest::default())));
+    let polled = shared.evidence.polled.lock().expect(NO_PANIC);
+    let reports = polled.iter().chain(own.as_ref().map(|(own, report)| (own, report)));
+    let replicas = reports.flat_map(|(&node, report)| {
+        report.damaged.iter().map(move |damaged| {
+            let generation = Generation(damaged.generation);
+            (RangeId(damaged.range_id), ReplicaId { node, generation })
+        })
+    });
+    replicas.collect()
+}
+
+/// Whether a node has lately reported that its whole store is quarantined for good.
+pub(crate) fn has_damaged_store(shared: &Shared, node: NodeId) -> bool {
+    has_reported(shared, node, |report| report.store_damaged)
+}
+
+/// Whether a node has lately reported less free space than its floor.
+pub(crate) fn is_short_of_disk(shared: &Shared, node: NodeId) -> bool {
+    has_reported(shared, node, |report| report.disk_full)
+}
+
+fn has_reported(shared: &Shared, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
+    match shared.node() == Ok(node) {
+        true => fault(&report(shared, HealthRequest::default())),
+        false => shared.evidence.polled.lock().expect(NO_PANIC).get(&node).is_some_and(fault),
+    }
+}
+
+/// A range with a voter on this node that has no quorum while the node is silent.
+pub(crate) fn needs(shared: &Shared, directory: &Directory, node: NodeId) -> Option<RangeId> {
+    let damaged = damaged_replicas(shared);
+    let needs = |range: &&Arc<RangeRecord>| {
+        let votes = |voter: &&ReplicaId| {
+            voter.node != node
+                && !directory.is_gone(voter.node)
+                && is_live(shared, voter.node)
+                && !has_damaged_store(shared, voter.node)
+                && !damaged.contains(&(range.id, **voter))
+        };
+        range.voters.iter().any(|voter| voter.node == node)
+            && range.voters.iter().filter(votes).count() * 2 <= range.voters.len()
+    };
+    directory.ranges().find(needs).map(|range| range.id)
+}

@@ -1,0 +1,385 @@
+//! Changes the replicas of the ranges that this node leads into those that their records ask for.
+//!
+//! ```text
+//!   record, configuration, origins, answers of the replicas ─▶ next steps (rule) ─▶ log │ record │ snapshot │ transfer
+//!        ▲                                                                            │
+//!        └────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! No step is remembered: what failed is taken again, by this leader or the next. A range whose replicas are as they
+//! should be costs a comparison.
+
+mod progress;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use latitude_consensus::{Configuration, LeaderToken, Origins};
+use latitude_directory::{Directory, Placement, RangeRecord};
+use latitude_placement::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
+use latitude_rpc::pb::peer::MemberAnswer;
+use latitude_types::{CommitTimestamp, Generation, RangeId, ReplicaId, Timestamp};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::catalog;
+use crate::cluster::liveness::is_live;
+use crate::control::members;
+use crate::replica::awake::Visits;
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::{NO_PANIC, Shared};
+
+/// How often the ranges are compared with their records.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A step that failed is not taken again before.
+const AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// Clients have heard by then of a node that takes local writes.
+const SETTLED_AFTER: Duration = Duration::from_secs(2);
+/// A replica that has not answered for so long is asked again.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// What is done at most once at a time in a range.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Work {
+    /// Learn the newest record.
+    Refresh,
+    /// Append to the log.
+    Log,
+    /// Change the record.
+    Record,
+    /// Move the leader.
+    Transfer,
+    /// Make this replica.
+    Make(ReplicaId),
+    /// Ask this replica how far it is.
+    Ask(ReplicaId),
+}
+
+/// What came of it.
+enum Outcome {
+    Done,
+    Answered(MemberAnswer),
+    Failed(String),
+}
+
+type Working = BoxFuture<'static, (RangeId, LeaderToken, Work, Outcome)>;
+
+/// A range that this node leads, and whose replicas are not as they should be.
+struct Changing {
+    token: LeaderToken,
+    /// A directory that is not older than this leadership was known.
+    is_current: bool,
+    under_way: BTreeSet<Work>,
+    /// Not again before.
+    rests: BTreeMap<Work, Instant>,
+    answers: BTreeMap<ReplicaId, MemberAnswer>,
+    /// The last entry of the log when it was looked at before.
+    last_index: u64,
+    /// The last admission, and when it was seen.
+    admitted: (CommitTimestamp, Instant),
+    /// Where origins were seen to be sealed, at the latest.
+    sealed: BTreeMap<CommitTimestamp, u64>,
+}
+
+/// Changes what is to be changed, for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut visits = Visits::default();
+    let mut ranges: BTreeMap<RangeId, Changing> = BTreeMap::new();
+    let mut working: FuturesUnordered<Working> = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            Some((range, token, work, outcome)) = working.next(), if !working.is_empty() => {
+                if let Some(changing) = ranges.get_mut(&range).filter(|of| of.token == token) {
+                    changing.ended(range, work, outcome);
+                }
+                continue;
+            }
+            () = sleep(LOOK_EVERY) => {}
+        }
+        if *shared.draining.borrow() {
+            continue;
+        }
+        // First: the directory below must not be older than the one that chose them.
+        let handles = visits.next(&shared);
+        let directory = shared.catalog.current();
+        let mut led = BTreeSet::new();
+        for handle in handles {
+            let Some(record) = directory.range(handle.id()) else { continue };
+            let Some(token) = handle.group.leadership().token else { continue };
+            if is_at_rest(record, &handle) && !has_lost_origin(&directory, &handle) {
+                continue;
+            }
+            handle.group.wake();
+            led.insert(handle.id());
+            let changing = ranges.entry(handle.id()).or_insert_with(|| Changing::new(token));
+            if changing.token != token {
+                *changing = Changing::new(token);
+            }
+            working.extend(changing.step(&shared, &handle, &directory, record));
+        }
+        ranges.retain(|range, changing| led.contains(range) || !changing.under_way.is_empty());
+        shared.progress.lock().expect(NO_PANIC).retain(|range, _| led.contains(range));
+    }
+}
+
+/// Whether the log of a range says of its replicas what the record does.
+pub(crate) fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
+    if record.next().is_some() || !record.leaving().is_empty() {
+        return false;
+    }
+    let configuration = Arc::clone(&handle.group.configuration().borrow());
+    if configuration.at() == 0 {
+        // The first replicas: the folder admits them.
+        return true;
+    }
+    let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
+    let origins = Arc::clone(&handle.group.origins().borrow());
+    let serves = |replica: ReplicaId| origins.iter().any(|origin| origin.node == replica.node);
+    configuration.voters == [set(&record.voters)]
+        && configuration.learners == set(&record.learners)
+        && (!handle.has_streams() || record.replicas().all(serves))
+}
+
+/// Whether a node that has left for ever is not sealed yet. Its replica stays in the record while no node can replace
+/// it.
+fn has_lost_origin(directory: &Directory, handle: &RangeHandle) -> bool {
+    let origins = Arc::clone(&handle.group.origins().borrow());
+    origins.iter().any(|origin| {
+        origin.state < latitude_range::OriginState::Sealed && directory.is_gone(origin.node)
+    })
+}
+
+impl Changing {
+    fn new(token: LeaderToken) -> Self {
+        Self {
+            token,
+            is_current: false,
+            under_way: BTreeSet::new(),
+            rests: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            last_index: u64::MAX,
+            admitted: (CommitTimestamp::ZERO, Instant::now()),
+            sealed: BTreeMap::new(),
+        }
+    }
+
+    fn ended(&mut self, range: RangeId, work: Work, outcome: Outcome) {
+        self.under_way.remove(&work);
+        match (work, outcome) {
+            (Work::Ask(replica), Outcome::Answered(answer)) => {
+                self.answers.insert(replica, answer);
+            }
+            (Work::Refresh, Outcome::Done) => self.is_current = true,
+            // A transfer ends with another leader, or has failed.
+            (Work::Transfer, Outcome::Done) => self.rest(work, 10 * AGAIN_AFTER),
+            (_, Outcome::Done | Outcome::Answered(_)) => {}
+            (work, Outcome::Failed(why)) => {
+                if !matches!(work, Work::Ask(_)) {
+                    tracing::debug!(%range, ?work, %why, "a step towards other replicas failed");
+                }
+                self.rest(work, AGAIN_AFTER);
+            }
+        }
+    }
+
+    fn rest(&mut self, work: Work, pause: Duration) {
+        self.rests.insert(work, Instant::now() + pause);
+    }
+
+    /// Begins some work, unless it is under way or rests.
+    fn begin(
+        &mut self,
+        range: RangeId,
+        work: Work,
+        doing: impl Future<Output = Outcome> + Send + 'static,
+    ) -> Option<Working> {
+        let rests = self.rests.get(&work).is_some_and(|until| Instant::now() < *until);
+        if rests || !self.under_way.insert(work) {
+            return None;
+        }
+        let token = self.token;
+        Some(Box::pin(async move { (range, token, work, doing.await) }))
+    }
+
+    /// Begins what can be done now.
+    fn step(
+        &mut self,
+        shared: &Arc<Shared>,
+        handle: &RangeHandle,
+        directory: &Directory,
+        record: &Arc<RangeRecord>,
+    ) -> Vec<Working> {
+        let range = handle.id();
+        // What an earlier leader has appended is known once an entry of this one is applied.
+        if handle.group.applied_position().0.term < self.token.term {
+            return Vec::new();
+        }
+        if !self.is_current {
+            let shared = Arc::clone(shared);
+            let refresh = async move {
+                match catalog::refresh(&shared).await {
+                    true => Outcome::Done,
+                    false => Outcome::Failed("the newest directory is not known".into()),
+                }
+            };
+            return self.begin(range, Work::Refresh, refresh).into_iter().collect();
+        }
+        let configuration = Arc::clone(&handle.group.configuration().borrow());
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        if origins.epoch > record.epoch {
+            // A node that left now would learn from the directory that the child's keys have left it too.
+            return Vec::new();
+        }
+        let mut begun = self.ask(shared, handle, record, &configuration);
+        let (desired, actual) =
+            self.compare(shared, handle, directory, record, &configuration, &origins);
+        let mut steps = next_steps(&desired, &actual);
+        if let Some(waits_for) = progress::tell(&desired, &actual) {
+            shared.progress.lock().expect(NO_PANIC).insert(range, waits_for);
+        }
+        // A first replica that never began can only be made like later ones.
+        let missing = actual.peers.iter().filter(|(replica, peer)| {
+            replica.generation == Generation(1)
+                && peer.answers
+                && self.answers.get(replica).is_some_and(|answer| !answer.exists)
+        });
+        steps.extend(missing.map(|(replica, _)| Step::SendSnapshot(*replica)));
+        // A damaged replica cannot leave, because it does not apply its seal. So it is rebuilt first.
+        let damaged = record.leaving().iter().filter(|old| {
+            record.replica_on(old.node) == Some(**old)
+                && configuration.learners.contains(*old)
+                && is_live(shared, old.node)
+                && self.answers.get(*old).is_some_and(|answer| !answer.exists)
+        });
+        steps.extend(damaged.map(|replica| Step::SendSnapshot(*replica)));
+        for step in steps {
+            let clock = self.latest_clock(shared);
+            let (configuration, answers) = (&configuration, &self.answers);
+            let context =
+                steps::Context { shared, handle, directory, record, configuration, answers };
+            if let Some((work, doing)) = context.begin(self.token, &origins, clock, step) {
+                begun.extend(self.begin(range, work, doing));
+            }
+        }
+        begun
+    }
+
+    /// Asks every other replica how far it is.
+    fn ask(
+        &mut self,
+        shared: &Arc<Shared>,
+        handle: &RangeHandle,
+        record: &RangeRecord,
+        configuration: &Configuration,
+    ) -> Vec<Working> {
+        let mut asked = configuration.members();
+        asked.extend(record.held());
+        self.answers.retain(|replica, _| asked.contains(replica));
+        let range = handle.id();
+        let ask = |replica: ReplicaId| {
+            let shared = Arc::clone(shared);
+            let question = async move {
+                if replica.node == shared.node().unwrap_or_default() {
+                    return members::answer(&shared, range, replica.generation).await;
+                }
+                let answer = shared.peers().ask_member(replica, range).await;
+                answer.map_err(|error| error.0)
+            };
+            let answered = async move {
+                match timeout(ANSWER_WITHIN, question).await {
+                    Ok(Ok(answer)) => Outcome::Answered(answer),
+                    Ok(Err(why)) => Outcome::Failed(why),
+                    Err(_) => Outcome::Failed("it has not answered".into()),
+                }
+            };
+            self.begin(range, Work::Ask(replica), answered)
+        };
+        asked.into_iter().filter_map(ask).collect()
+    }
+
+    /// Every node that has answered had a clock up to there.
+    fn latest_clock(&self, shared: &Shared) -> Timestamp {
+        let answered = self.answers.values().map(|answer| Timestamp(answer.clock));
+        answered.fold(shared.clock.hybrid().peek(), Timestamp::max)
+    }
+
+    /// What the rule compares.
+    fn compare(
+        &mut self,
+        shared: &Shared,
+        handle: &RangeHandle,
+        directory: &Directory,
+        record: &RangeRecord,
+        configuration: &Configuration,
+        origins: &Origins,
+    ) -> (Desired, Actual) {
+        let desired = Desired {
+            at_rest: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
+            next: record.next().map(to_replicas),
+            leaving: record.leaving().to_vec(),
+            log_only: !handle.has_streams(),
+        };
+        let status = handle.group.status();
+        let leader = handle.group.replica();
+        let mut others = configuration.members();
+        others.extend(record.held());
+        others.remove(&leader);
+        let caught_up = self.last_index;
+        self.last_index = status.last_index;
+        let rests = |work| self.rests.get(&work).is_some_and(|until| Instant::now() < *until);
+        let may_lead = !rests(Work::Transfer);
+        let peer = |replica: ReplicaId| {
+            let answer = self.answers.get(&replica);
+            let matched = handle.group.matched(replica);
+            let is_member = configuration.members().contains(&replica);
+            let answers = match is_member {
+                true => !status.silent.contains(&replica),
+                false => is_live(shared, replica.node),
+            };
+            Peer {
+                answers,
+                exists: answer.map_or(matched.is_some(), |answer| answer.exists),
+                is_caught_up: matched.is_some_and(|matched| matched >= caught_up),
+                may_lead,
+                applied: answer.map_or(0, |answer| answer.applied),
+                is_gone: directory.is_gone(replica.node),
+            }
+        };
+        let peers = others.into_iter().map(|replica| (replica, peer(replica))).collect();
+        let newest = origins.iter().map(|origin| origin.admitted).max().unwrap_or_default();
+        if newest > self.admitted.0 {
+            self.admitted = (newest, Instant::now());
+        }
+        let at = handle.group.applied_position().0.index;
+        let mut state = |origin: &latitude_range::Origin| match origin.state {
+            latitude_range::OriginState::Active => OriginState::Active,
+            latitude_range::OriginState::Sealing => OriginState::Sealing,
+            latitude_range::OriginState::Sealed | latitude_range::OriginState::Lost => {
+                // Since when exactly is not known: a later entry serves as well.
+                OriginState::Sealed(*self.sealed.entry(origin.admitted).or_insert(at))
+            }
+        };
+        let origins = origins.iter().map(|origin| (origin.node, state(origin))).collect();
+        let actual = Actual {
+            leader,
+            voters: configuration.voters.clone(),
+            learners: configuration.learners.clone(),
+            at: configuration.at(),
+            synced: self.answers.get(&leader).map_or(0, |answer| answer.applied),
+            peers,
+            origins,
+            is_settled: self.admitted.1.elapsed() >= SETTLED_AFTER,
+        };
+        (desired, actual)
+    }
+}
+
+fn to_replicas(placement: &Placement) -> Replicas {
+    Replicas { voters: placement.voters.clone(), learners: placement.learners.clone() }
+}

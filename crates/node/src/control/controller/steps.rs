@@ -1,0 +1,163 @@
+//! How each step of a change of replicas is taken.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_consensus::{Configuration, LeaderToken, Origins};
+use latitude_directory::{ChangeError, Directory, Members, RangeRecord};
+use latitude_placement::Step;
+use latitude_range::{Body, Origin, OriginState};
+use latitude_rpc::pb::peer::MemberAnswer;
+use latitude_types::{NodeId, OriginTimestamps, ReplicaId, Timestamp};
+use tokio::time::{Instant, timeout};
+
+use super::{Outcome, Work};
+use crate::control::moves;
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::Shared;
+
+/// How long origins are waited for before a node is admitted. Then it is tried again.
+const FOLD_WITHIN: Duration = Duration::from_secs(10);
+/// A fold that was proposed and not applied within this is proposed again.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// What steps are taken with.
+pub(super) struct Context<'a> {
+    pub(super) shared: &'a Arc<Shared>,
+    pub(super) handle: &'a RangeHandle,
+    pub(super) directory: &'a Directory,
+    pub(super) record: &'a Arc<RangeRecord>,
+    pub(super) configuration: &'a Arc<Configuration>,
+    /// What the replicas have told this leader.
+    pub(super) answers: &'a BTreeMap<ReplicaId, MemberAnswer>,
+}
+
+impl Context<'_> {
+    /// The work of a step; `None` if it does itself: every replica is asked all the time.
+    ///
+    /// `clock`: what any member has said to be everywhere is below it.
+    pub(super) fn begin(
+        &self,
+        token: LeaderToken,
+        origins: &Origins,
+        clock: Timestamp,
+        step: Step,
+    ) -> Option<(Work, BoxFuture<'static, Outcome>)> {
+        let (shared, handle) = (Arc::clone(self.shared), self.handle.clone());
+        Some(match step {
+            Step::Ask { .. } => return None,
+            Step::Configure { voters, learners } => {
+                let seen = Arc::clone(self.configuration);
+                let change = async move {
+                    tracing::debug!(range = %handle.id(), ?voters, ?learners, "changing the members");
+                    outcome(handle.group.change_members(token, &seen, voters, &learners).await)
+                };
+                (Work::Log, change.boxed())
+            }
+            Step::Transfer(to) => {
+                let transfer = async move { outcome(handle.group.hand_over(to).await) };
+                (Work::Transfer, transfer.boxed())
+            }
+            Step::SendSnapshot(replica) => {
+                let make = async move { outcome(handle.group.make_replica(token, replica).await) };
+                (Work::Make(replica), make.boxed())
+            }
+            Step::Admit(node) => {
+                let admit = async move { outcome(admit(&shared, &handle, node, clock).await) };
+                (Work::Log, admit.boxed())
+            }
+            Step::Seal(node) => {
+                let origin = origins.iter().find(|origin| origin.node == node)?;
+                if origin.state == OriginState::Sealing {
+                    // It has left for ever. The folder does the rest.
+                    let at = self.held_by_any(origin)?;
+                    shared.local().stop_in_place(handle.id(), origin.admission(), at);
+                    return None;
+                }
+                let sealed = handle.proposer.change_origins(Body::Seal(origin.admission()));
+                (Work::Log, async move { outcome(sealed.await) }.boxed())
+            }
+            Step::Finish => (Work::Record, self.write(|record, members| record.finish(members))),
+            Step::Drop(replica) => {
+                let drop = |record: &RangeRecord, members: Members<'_>| {
+                    record.drop_leaving(replica, members)
+                };
+                (Work::Record, self.write(drop))
+            }
+        })
+    }
+
+    /// Up to where any member holds the local writes of an origin that has left for ever, once each has said so.
+    fn held_by_any(&self, origin: &Origin) -> Option<Timestamp> {
+        let members = self.configuration.members().into_iter();
+        let members = members.filter(|member| !self.directory.is_gone(member.node));
+        let held = members.map(|member| {
+            let held = &self.answers.get(&member)?.held;
+            let held = held.iter().find(|held| held.origin == origin.node.0)?;
+            Some(Timestamp(held.up_to))
+        });
+        held.collect::<Option<Vec<_>>>()?.into_iter().max()
+    }
+
+    /// Changes the record as the members allow it, which are committed.
+    fn write(
+        &self,
+        change: impl FnOnce(&RangeRecord, Members<'_>) -> Result<RangeRecord, ChangeError>,
+    ) -> BoxFuture<'static, Outcome> {
+        let Configuration { voters, learners, .. } = &**self.configuration;
+        let changed = change(self.record, Members { voters, learners });
+        let (shared, record) = (Arc::clone(self.shared), Arc::clone(self.record));
+        async move {
+            let changed = match changed {
+                Ok(changed) => changed,
+                Err(error) => return Outcome::Failed(error.to_string()),
+            };
+            outcome(moves::write_record(&shared, &record, &changed).await)
+        }
+        .boxed()
+    }
+}
+
+fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> Outcome {
+    match result {
+        Ok(()) => Outcome::Done,
+        Err(error) => Outcome::Failed(error.to_string()),
+    }
+}
+
+/// Has every origin folded up to `clock`, and then lets a node take local writes.
+async fn admit(
+    shared: &Arc<Shared>,
+    handle: &RangeHandle,
+    node: NodeId,
+    clock: Timestamp,
+) -> Result<(), String> {
+    let mut origins = handle.group.origins();
+    let give_up = Instant::now() + FOLD_WITHIN;
+    loop {
+        let mut missing = OriginTimestamps::default();
+        for origin in origins.borrow_and_update().iter() {
+            if origin.state < OriginState::Sealed && origin.folded < clock {
+                missing.raise(origin.node, clock);
+            }
+        }
+        if missing == OriginTimestamps::default() {
+            break;
+        }
+        if Instant::now() > give_up {
+            return Err("local writes of the others have not come".into());
+        }
+        let folded = async {
+            shared.local().propose_fold(handle.id(), missing).await?;
+            drop(timeout(LOOK_AGAIN, origins.changed()).await);
+            Ok::<(), latitude_types::Error>(())
+        };
+        if let Ok(Err(error)) = timeout(2 * LOOK_AGAIN, folded).await {
+            return Err(error.to_string());
+        }
+    }
+    handle.proposer.change_origins(Body::Admit(node)).await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,105 @@
+//! Notes what becomes of the changes of ranges' replicas, for operators.
+//!
+//! The node that begins a change writes its row. The leader of the meta range notes when it has ended, and drops old
+//! rows. Nothing else depends on them: see [`Move`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
+use latitude_rpc::pb::v1::{self, command::Operation};
+use latitude_types::{Error, Generation, NodeId};
+use tokio::time::Instant;
+
+use crate::control::moves::WRITE_WITHIN;
+use crate::kv::router::execute_meta;
+use crate::shared::Shared;
+
+/// Moves that have ended are kept up to this number.
+const ENDED_MAX: usize = 100;
+/// A move that is not in its range's record after so long never began.
+const BEGINS_WITHIN_MS: u64 = 60_000;
+
+/// Why a range's replicas change, and what for.
+#[derive(Clone, Debug)]
+pub(crate) struct Why {
+    pub(crate) reason: String,
+    pub(crate) from: Option<NodeId>,
+    pub(crate) to: Option<NodeId>,
+    pub(crate) bytes: u64,
+}
+
+/// The time by this node's clock, in milliseconds of the Unix epoch.
+pub(crate) fn now_ms(shared: &Shared) -> u64 {
+    shared.clock.hybrid().physical_us() / 1000
+}
+
+/// Notes a change that is about to be written into the range's record.
+pub(crate) async fn begin(
+    shared: &Arc<Shared>,
+    changed: &RangeRecord,
+    why: Why,
+) -> Result<Move, Error> {
+    let Why { reason, from, to, bytes } = why;
+    let generation = Generation(changed.next_generation().0 - 1);
+    let (range, began_ms) = (changed.id, now_ms(shared));
+    let begun = Move { range, generation, reason, from, to, bytes, began_ms, ended: None };
+    write(shared, &begun).await?;
+    Ok(begun)
+}
+
+/// Drops the note of a change that did not begin, or ended long ago.
+pub(crate) async fn forget(shared: &Arc<Shared>, old: &Move) -> Result<(), Error> {
+    let key = Bytes::copy_from_slice(old.key().as_bytes());
+    let delete = Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
+    execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await.map(drop)
+}
+
+async fn write(shared: &Arc<Shared>, noted: &Move) -> Result<(), Error> {
+    let put = Operation::Put(v1::Put {
+        key: Bytes::copy_from_slice(noted.key().as_bytes()),
+        value: noted.encode().into(),
+        ..v1::Put::default()
+    });
+    execute_meta(shared, put, Instant::now() + WRITE_WITHIN).await.map(drop)
+}
+
+/// Brings the notes up to date. Called by the leader of the meta range.
+pub(crate) async fn keep(shared: &Arc<Shared>, directory: &Directory) -> Result<(), Error> {
+    let now = now_ms(shared);
+    let mut ended = Vec::new();
+    for noted in directory.moves() {
+        match noted.stage(directory.range(noted.range).map(|record| &**record)) {
+            Stage::Joining | Stage::Leaving => {}
+            Stage::Announced if now < noted.began_ms + BEGINS_WITHIN_MS => {}
+            Stage::Announced => forget(shared, &noted).await?,
+            Stage::Ended(ending) => {
+                let took = now.saturating_sub(noted.began_ms);
+                if noted.ended.is_none() {
+                    tell(&noted, ending, took);
+                    write(shared, &Move { ended: Some((now, ending)), ..noted.clone() }).await?;
+                }
+                ended.push(noted);
+            }
+        }
+    }
+    ended.sort_by_key(|noted| noted.ended.map_or(now, |(at, _)| at));
+    for old in &ended[..ended.len().saturating_sub(ENDED_MAX)] {
+        forget(shared, old).await?;
+    }
+    Ok(())
+}
+
+fn tell(noted: &Move, ending: Ending, took_ms: u64) {
+    let Move { range, reason, .. } = noted;
+    let (from, to) = (name(noted.from), name(noted.to));
+    match ending {
+        Ending::Done => tracing::info!(%range, from, to, reason, took_ms, "a replica has moved"),
+        Ending::Cancelled => tracing::info!(%range, from, to, reason, "a move was cancelled"),
+        Ending::Dropped => {}
+    }
+}
+
+fn name(node: Option<NodeId>) -> String {
+    node.map_or_else(|| "-".into(), |node| node.to_string())
+}

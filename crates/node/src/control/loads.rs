@@ -1,0 +1,102 @@
+//! What nodes hold and serve.
+//!
+//! ```text
+//!   request ─▶ meters ─┬─▶ relief: the ranges led here split
+//!                      └─▶ report ─ from every node ─▶ Loads ─▶ planner, `admin hot`, `top`
+//! ```
+
+mod relief;
+mod report;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::{join, join_all};
+use latitude_placement::load::Traffic;
+use latitude_rpc::pb::peer::LoadAnswer;
+use latitude_rpc::pb::v1::Heat;
+use latitude_types::{NodeId, RangeId};
+use tokio::time::timeout;
+
+pub(crate) use crate::kv::meters::{Meters, count, region_of};
+pub(crate) use relief::why_no_split;
+pub(crate) use report::{add_traffic, own};
+
+use crate::cluster::liveness::{self, is_live};
+use crate::kv::meters;
+use crate::shared::Shared;
+
+/// Measures load and acts on it, for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let both = join(meters::keep(&shared), relief::keep(&shared));
+    shared.stop.run_until_cancelled(Box::pin(both)).await;
+}
+
+/// The reports of the nodes that answer.
+#[derive(Default)]
+pub(crate) struct Loads {
+    pub(crate) nodes: BTreeMap<NodeId, LoadAnswer>,
+    pub(crate) ranges: BTreeMap<RangeId, RangeLoad>,
+}
+
+/// What the replicas of a range report together.
+#[derive(Default)]
+pub(crate) struct RangeLoad {
+    pub(crate) bytes: u64,
+    /// Of the replica that is furthest.
+    pub(crate) applied: u64,
+    /// The leader, after its applied index: a deposed one is behind.
+    pub(crate) leader: Option<(u64, NodeId, Heat)>,
+    pub(crate) traffic: Traffic,
+    /// The reports before these did not know the range.
+    pub(crate) is_new: bool,
+}
+
+impl Loads {
+    /// Asks every live node.
+    pub(crate) async fn ask(shared: &Shared) -> Self {
+        let own_id = shared.node().unwrap_or_default();
+        let directory = shared.catalog.current();
+        let others = directory.nodes().map(|node| node.id);
+        let others = others.filter(|node| *node != own_id && is_live(shared, *node));
+        let patience = liveness::patience(shared);
+        let asked = others.map(|node| async move {
+            let answer = timeout(patience, shared.peers().load(node)).await;
+            Some((node, answer.ok()?.ok()?))
+        });
+        let answers = join_all(asked.collect::<Vec<_>>()).await;
+        let mut loads = Self::default();
+        for (node, answer) in answers.into_iter().flatten().chain([(own_id, own(shared))]) {
+            for range in &answer.ranges {
+                let known = loads.ranges.entry(RangeId(range.range_id)).or_default();
+                known.bytes = known.bytes.max(range.bytes);
+                known.applied = known.applied.max(range.applied);
+                let heat = Heat::try_from(range.heat).unwrap_or_default();
+                known.leader = known.leader.max(range.leads.then_some((range.applied, node, heat)));
+                add_traffic(&mut known.traffic, range);
+            }
+            loads.nodes.insert(node, answer);
+        }
+        loads
+    }
+
+    /// Replaces the reports by new ones.
+    pub(crate) async fn ask_again(&mut self, shared: &Shared) {
+        let earlier = std::mem::replace(self, Self::ask(shared).await);
+        self.ranges
+            .iter_mut()
+            .for_each(|(id, load)| load.is_new = !earlier.ranges.contains_key(id));
+    }
+
+    /// The size of a replica of the range, about; 0: not known.
+    pub(crate) fn bytes(&self, range: RangeId) -> u64 {
+        self.ranges.get(&range).map_or(0, |load| load.bytes)
+    }
+
+    /// What a node's disk holds, and could hold; 0: not known.
+    pub(crate) fn disk(&self, node: NodeId) -> (u64, u64) {
+        let of_node = self.nodes.get(&node);
+        let size = of_node.map_or(0, |load| load.disk_size);
+        (size.saturating_sub(of_node.map_or(0, |load| load.disk_free)), size)
+    }
+}

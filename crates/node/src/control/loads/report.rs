@@ -1,0 +1,87 @@
+//! What this node tells others of its load.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use latitude_placement::load::{Kind, Rate, Traffic, Verdict};
+use latitude_rpc::pb::peer::{KeyLoad, LoadAnswer, RangeLoad, RegionRates};
+use latitude_rpc::pb::v1::Heat;
+use latitude_storage::{Column, key};
+
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::{NO_PANIC, Shared};
+use crate::streams::unfolded_in_all;
+
+const KEYS_MAX: usize = 16;
+
+/// What this node holds and serves.
+pub(crate) fn own(shared: &Shared) -> LoadAnswer {
+    let thresholds = &shared.config.thresholds;
+    let replicas = shared.all_ranges().into_iter().map(|handle| {
+        let load = RangeLoad {
+            range_id: handle.id().0,
+            bytes: bytes(shared, &handle),
+            applied: handle.group.applied_position().0.index,
+            leads: handle.leads(),
+            ..RangeLoad::default()
+        };
+        (handle.id(), load)
+    });
+    let mut ranges: BTreeMap<_, _> = replicas.collect();
+    shared.meters.each(|id, meter| {
+        let load = ranges.entry(id).or_default();
+        (load.range_id, load.traffic) = (id.0, to_wire(&meter.traffic()));
+        load.heat = match meter.verdict(thresholds) {
+            Verdict::Calm => Heat::Unspecified,
+            Verdict::SplitAt(_) => Heat::Divisible,
+            Verdict::OneKey => Heat::OneKey,
+            Verdict::Moving => Heat::Moving,
+        } as i32;
+    });
+    let keys = shared.meters.hot_keys(thresholds, KEYS_MAX).into_iter();
+    let keys = keys.map(|(range, key, rate)| KeyLoad {
+        range_id: range.0,
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        rate,
+    });
+    let unfolded = unfolded_in_all(shared);
+    LoadAnswer {
+        disk_size: shared.engine.total_space().unwrap_or(0),
+        disk_free: shared.engine.free_space().unwrap_or(0),
+        ranges: ranges.into_values().collect(),
+        keys: keys.collect(),
+        unfolded_writes: unfolded.count as u64,
+        unfolded_age_ms: unfolded.oldest_ms,
+    }
+}
+
+/// The bytes of a replica on disk, about. An idle one is estimated once in a period, however often `top` asks.
+pub(super) fn bytes(shared: &Shared, handle: &RangeHandle) -> u64 {
+    let sizes = || shared.meters.sizes.lock().expect(NO_PANIC);
+    let state = (handle.group.epoch(), handle.group.applied_position().0.index);
+    let known = sizes().get(&handle.id()).copied().filter(|(at, _)| *at == state);
+    known.map(|(_, bytes)| bytes).unwrap_or_else(|| {
+        let rows = key::base::value_span(handle.record.keyspace, &handle.group.span());
+        let bytes = shared.engine.size_of(Column::Base, &rows);
+        sizes().insert(handle.id(), (state, bytes));
+        bytes
+    })
+}
+
+fn to_wire(traffic: &Traffic) -> Vec<RegionRates> {
+    let of_region = |region: &str| {
+        let rates = Kind::ALL.iter().map(|kind| traffic.sent_by(region, &[*kind]));
+        let (recent, mean) = rates.map(|rate| (rate.recent, rate.mean)).unzip();
+        RegionRates { region: region.into(), recent, mean }
+    };
+    traffic.regions().map(of_region).collect()
+}
+
+/// Adds what a node has reported of a range.
+pub(crate) fn add_traffic(sum: &mut Traffic, load: &RangeLoad) {
+    for sent in &load.traffic {
+        for ((kind, &recent), &mean) in Kind::ALL.iter().zip(&sent.recent).zip(&sent.mean) {
+            sum.add(&sent.region, *kind, Rate { recent, mean });
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Changes of ranges' replicas: how they begin, and what an operator does about them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_directory::{
+    Directory, Ending, Move, NodeRecord, Placement, RangeRecord, Stage, key as directory_key,
+};
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, Key, NodeId, RangeId, Reason, ReplicaId};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::cluster::catalog;
+use crate::cluster::liveness::{is_live, unheard};
+use crate::control::journal::{self, Why};
+use crate::control::loads::Loads;
+use crate::control::others::{ask_all, passed_on};
+use crate::control::planner::name_of_keyspace;
+use crate::kv::router;
+use crate::shared::{NO_PANIC, Shared};
+
+/// How long a record may take to be written.
+pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
+/// Between two attempts to learn the newest directory.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+/// Puts a record in place of the one that is known.
+pub(crate) async fn write_record(
+    shared: &Arc<Shared>,
+    known: &RangeRecord,
+    record: &RangeRecord,
+) -> Result<(), Error> {
+    let directory = shared.catalog.current();
+    swap(shared, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
+        .await
+}
+
+/// The same for a node's record.
+pub(crate) async fn write_node(
+    shared: &Arc<Shared>,
+    known: &NodeRecord,
+    record: &NodeRecord,
+) -> Result<(), Error> {
+    swap(shared, &directory_key::node(known.id), Some(known.encode()), record.encode()).await
+}
+
+/// Replaces a row of the meta range, if it is what is expected.
+pub(crate) async fn swap(
+    shared: &Arc<Shared>,
+    key: &Key,
+    expected: Option<Vec<u8>>,
+    value: Vec<u8>,
+) -> Result<(), Error> {
+    let expected = match expected {
+        Some(value) => v1::compare_and_set::Expected::Value(value.into()),
+        None => v1::compare_and_set::Expected::Absent(true),
+    };
+    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        expected: Some(expected),
+        new_value: Some(value.into()),
+    });
+    let deadline = Instant::now() + WRITE_WITHIN;
+    let result = router::execute_meta(shared, swap, deadline).await?.result;
+    shared.catalog.is_behind();
+    match result {
+        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
+        _ => {
+            let message = format!("{key:?} has changed in the meta range: try again");
+            Err(Error::new(Reason::RangeMoved, message))
+        }
+    }
+}
+
+/// Reads a row of the meta range, strictly.
+pub(crate) async fn get(
+    shared: &Arc<Shared>,
+    key: &Key,
+    deadline: Instant,
+) -> Result<Option<Bytes>, Error> {
+    let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
+    match router::execute_meta(shared, get, deadline).await?.result {
+        Some(v1::reply::Result::Get(found)) => Ok(found.value),
+        _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
+    }
+}
+
+/// Writes a row of the meta range.
+pub(crate) async fn put(shared: &Arc<Shared>, key: &Key, value: Bytes) -> Result<(), Error> {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let put = v1::command::Operation::Put(v1::Put { key, value, ..v1::Put::default() });
+    router::execute_meta(shared, put, Instant::now() + WRITE_WITHIN).await?;
+    shared.catalog.is_behind();
+    Ok(())
+}
+
+/// Removes a row of the meta range.
+pub(crate) async fn delete(shared: &Arc<Shared>, key: &Key) -> Result<(), Error> {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let delete = v1::command::Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
+    router::execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await?;
+    shared.catalog.is_behind();
+    Ok(())
+}
+
+/// Begins a change of a range's replicas, and notes it.
+pub(crate) async fn begin(
+    shared: &Arc<Shared>,
+    record: &RangeRecord,
+    changed: &RangeRecord,
+    why: Why,
+) -> Result<(), Error> {
+    let range = record.id;
+    let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
+    let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
+    let noted = journal::begin(shared, changed, why).await?;
+    let written = write_record(shared, record, changed).await;
+    match &written {
+        Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
+        // If it was written after all, the note is missing, and nothing else.
+        Err(error) if !error.may_have_applied() => drop(journal::forget(shared, &noted).await),
+        Err(_) => {}
+    }
+    written
+}
+
+/// Begins to move a replica, and waits for the end if that is wanted.
+pub(crate) async fn move_replica(
+    shared: &Arc<Shared>,
+    request: v1::MoveReplicaRequest,
+) -> Result<v1::MoveReplicaReply, Error> {
+    let own = shared.node()?;
+    let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
+    let (range, from, to) =
+        (RangeId(request.range_id), NodeId(request.from_node), NodeId(request.to_node));
+    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
+    let mut directory = newest(shared, deadline).await?;
+    let find = |directory: &Directory| {
+        let record = directory.range(range).cloned();
+        record.ok_or_else(|| invalid(format!("there is no range {range}")))
+    };
+    let mut record = find(&directory)?;
+    let is_moved = |record: &RangeRecord| {
+        let target = record.target();
+        target.replicas().any(|replica| replica.node == to)
+            && target.replicas().all(|replica| replica.node != from)
+    };
+    let was_moved =
+        |noted: &Move| (noted.range, noted.from, noted.to) == (range, Some(from), Some(to));
+    // A command that is repeated has the answer of the first.
+    if !is_moved(&record) || !directory.moves().any(|noted| was_moved(&noted)) {
+        if !is_live(shared, to) {
+            return Err(invalid(format!("{to} does not answer: choose another node")));
+        }
+        if let Some(lost) = record.joining().filter(|new| !is_live(shared, new.node)) {
+            // It would wait for that node for ever.
+            let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
+            write_record(shared, &record, &cancelled).await?;
+            tracing::info!(%range, node = %lost.node, "a move to a silent node is taken back");
+            directory = newest(shared, deadline).await?;
+            record = find(&directory)?;
+        }
+        let next = replaced(&record, from, to).map_err(invalid)?;
+        let (level, oldest) = shared.peers().lowest_level(own);
+        if level == 0 {
+            return Err(unheard(oldest));
+        }
+        let changed = record.begin(next, &directory, level);
+        let changed = changed.map_err(|error| invalid(error.to_string()))?;
+        let bytes = Loads::ask(shared).await.bytes(range);
+        let (from, to) = (Some(from), Some(to));
+        let why = Why { reason: "command".into(), from, to, bytes };
+        begin(shared, &record, &changed, why).await?;
+        newest(shared, deadline).await?;
+    }
+    let ended = shared.catalog.wait_for(|directory| match directory.range(range) {
+        // Its keyspace was dropped.
+        None => Some(true),
+        Some(record) if !is_moved(record) => Some(false),
+        Some(record) => waits_for(record).is_none().then_some(true),
+    });
+    let done = timeout_at(deadline, ended).await.unwrap_or(false);
+    if !done && shared.catalog.current().range(range).is_some_and(|record| !is_moved(record)) {
+        return Err(invalid(format!("the move of {range} was cancelled")));
+    }
+    let waits_for = match waits_for(&*find(&shared.catalog.current())?) {
+        Some(known) => progress(shared).await.remove(&range).unwrap_or(known),
+        None => String::new(),
+    };
+    Ok(v1::MoveReplicaReply { done, waits_for })
+}
+
+/// Takes back the change that is under way.
+pub(crate) async fn cancel(
+    shared: &Arc<Shared>,
+    request: &v1::CancelMoveRequest,
+) -> Result<v1::CancelMoveReply, Error> {
+    shared.node()?;
+    let range = RangeId(request.range_id);
+    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
+    let directory = newest(shared, Instant::now()).await?;
+    let record = directory.range(range);
+    let record = record.ok_or_else(|| invalid(format!("there is no range {range}")))?;
+    if let (None, [old, ..]) = (record.next(), record.leaving()) {
+        let message =
+            format!("too late: the new replica serves, and the old one leaves {}", old.node);
+        return Err(invalid(message));
+    }
+    if let Some(new) = record.joining().filter(|new| record.replica_on(new.node).is_some()) {
+        return Err(invalid(format!(
+            "the damaged replica of {range} on {} is being rebuilt, which cannot be cancelled: wait for it to finish",
+            new.node
+        )));
+    }
+    let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
+    write_record(shared, record, &cancelled).await?;
+    tracing::info!(%range, "a move is taken back");
+    Ok(v1::CancelMoveReply {})
+}
+
+/// The changes that are under way, and the last that have ended. `passed_on`: another node wants to know how far those
+/// are whose ranges this one leads.
+pub(crate) async fn list(shared: &Shared, passed_on: bool) -> Result<v1::ListMovesReply, Error> {
+    shared.node()?;
+    if passed_on {
+        let told = shared.progress.lock().expect(NO_PANIC).clone();
+        let moves = told.into_iter().map(|(range, progress)| v1::MoveStatus {
+            range_id: range.0,
+            progress,
+            ..v1::MoveStatus::default()
+        });
+        return Ok(v1::ListMovesReply { moves: moves.collect(), ..v1::ListMovesReply::default() });
+    }
+    let directory = shared.catalog.current();
+    let mut moves: Vec<_> = directory.moves().collect();
+    moves.sort_by_key(|noted| noted.began_ms);
+    let is_over = |noted: &Move| matches!(stage(&directory, noted), Stage::Ended(_));
+    let progress = match moves.iter().all(is_over) {
+        true => BTreeMap::new(),
+        false => progress(shared).await,
+    };
+    let moves = moves.iter().filter_map(|noted| status(&directory, noted, &progress));
+    Ok(v1::ListMovesReply {
+        moves: moves.collect(),
+        paused: directory.is_paused(),
+        now_unix_ms: journal::now_ms(shared),
+    })
+}
+
+fn stage(directory: &Directory, noted: &Move) -> Stage {
+    noted.stage(directory.range(noted.range).map(|record| &**record))
+}
+
+/// What the leaders of ranges whose replicas change say that these wait for.
+async fn progress(shared: &Shared) -> BTreeMap<RangeId, String> {
+    let request = || passed_on(v1::ListMovesRequest {});
+    let told = ask_all(shared, |mut admin| async move { admin.list_moves(request()).await }).await;
+    let told = told.into_iter().flat_map(|reply| reply.moves);
+    let mut progress: BTreeMap<_, _> = told.map(|of| (RangeId(of.range_id), of.progress)).collect();
+    progress.extend(shared.progress.lock().expect(NO_PANIC).clone());
+    progress
+}
+
+/// A move as an operator sees it; `None`: it has not begun yet.
+fn status(
+    directory: &Directory,
+    noted: &Move,
+    progress: &BTreeMap<RangeId, String>,
+) -> Option<v1::MoveStatus> {
+    let state = match stage(directory, noted) {
+        Stage::Announced => return None,
+        Stage::Joining => v1::MoveState::Joining,
+        Stage::Leaving => v1::MoveState::Leaving,
+        Stage::Ended(Ending::Done) => v1::MoveState::Done,
+        Stage::Ended(Ending::Cancelled) => v1::MoveState::Cancelled,
+        Stage::Ended(Ending::Dropped) => v1::MoveState::Dropped,
+    };
+    let is_under_way = matches!(state, v1::MoveState::Joining | v1::MoveState::Leaving);
+    let known = || waits_for(directory.range(noted.range)?);
+    let waits_for = progress.get(&noted.range).cloned().or_else(known);
+    Some(v1::MoveStatus {
+        range_id: noted.range.0,
+        keyspace: name_of_keyspace(directory, noted.range),
+        reason: noted.reason.clone(),
+        from_node: noted.from.unwrap_or_default().0,
+        to_node: noted.to.unwrap_or_default().0,
+        bytes: noted.bytes,
+        began_unix_ms: noted.began_ms,
+        ended_unix_ms: noted.ended.map_or(0, |(at, _)| at),
+        state: state as i32,
+        progress: waits_for.filter(|_| is_under_way).unwrap_or_default(),
+    })
+}
+
+/// The directory as it is now. While the meta range changes its leader it is waited for.
+pub(crate) async fn newest(shared: &Shared, deadline: Instant) -> Result<Arc<Directory>, Error> {
+    let give_up = deadline.max(Instant::now() + WRITE_WITHIN);
+    while !catalog::refresh(shared).await {
+        if Instant::now() >= give_up {
+            let message = "the newest directory is not known here: too few nodes answer";
+            return Err(Error::new(Reason::Unreachable, message));
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+    Ok(shared.catalog.current())
+}
+
+/// The replicas of a range with that on `to` in the place of that on `from`.
+fn replaced(record: &RangeRecord, from: NodeId, to: NodeId) -> Result<Placement, String> {
+    let range = record.id;
+    if record.replicas().all(|replica| replica.node != from) {
+        return Err(format!("{from} has no replica of range {range}"));
+    }
+    if record.target().replicas().any(|replica| replica.node == to) {
+        return Err(format!("{to} has a replica of range {range} already"));
+    }
+    let new = ReplicaId { node: to, generation: record.next_generation() };
+    let replace = |replicas: &[ReplicaId]| {
+        let replica = |replica: &ReplicaId| if replica.node == from { new } else { *replica };
+        replicas.iter().map(replica).collect()
+    };
+    Ok(Placement { voters: replace(&record.voters), learners: replace(&record.learners) })
+}
+
+/// What a change of a range's replicas waits for, if one is under way.
+fn waits_for(record: &RangeRecord) -> Option<String> {
+    let list = |replicas: &[ReplicaId]| {
+        replicas.iter().map(|replica| replica.node.to_string()).collect::<Vec<_>>().join(", ")
+    };
+    match (record.next(), record.joining(), record.leaving()) {
+        (Some(_), Some(new), _) => Some(format!("{} gets its replica", new.node)),
+        (Some(_), None, _) => Some("the voters change".into()),
+        (None, _, []) => None,
+        (None, _, leaving) => Some(format!("the old replica leaves {}", list(leaving))),
+    }
+}

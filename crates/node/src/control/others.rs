@@ -1,0 +1,102 @@
+//! What a node asks other nodes when an operator asks it: a command is passed on to the node that can carry it out, and
+//! a question goes to all nodes if no node knows the whole answer.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use latitude_directory::RangeRecord;
+use latitude_rpc::pb::v1::admin_client::AdminClient;
+use latitude_types::{Error, NodeId, Reason, ReplicaId};
+use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::cluster::liveness::is_live;
+use crate::replica::proposer::not_leader;
+use crate::shared::Shared;
+
+/// Marks a request that a node has passed on. The node that gets it answers from what it knows, so that two nodes that
+/// each take the other for the leader do not pass it to and fro.
+const PASSED_ON: &str = "latitude-passed-on";
+/// How long another node may take to answer a question that goes to all.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The request, marked as passed on.
+pub(crate) fn passed_on<T>(request: T) -> Request<T> {
+    let mut request = Request::new(request);
+    request.metadata_mut().insert(PASSED_ON, MetadataValue::from_static("1"));
+    request
+}
+
+/// Whether another node has passed a request on.
+pub(crate) fn is_passed_on<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(PASSED_ON)
+}
+
+/// The administration of another node.
+pub(crate) fn admin_of(shared: &Shared, node: NodeId) -> Result<AdminClient<Channel>, Error> {
+    let address = shared.peers().address_of(node).unwrap_or_default();
+    let channel = shared.peers().channel(&address);
+    channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
+}
+
+/// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then live voters.
+pub(crate) fn likely_leaders(shared: &Shared, record: &RangeRecord) -> Vec<NodeId> {
+    let known = known_leader(shared, record).map(|leader| leader.node);
+    let voters = record.voters.iter().map(|voter| voter.node);
+    let mut voters: Vec<_> = voters.filter(|node| Some(*node) != known).collect();
+    voters.sort_by_key(|node| !is_live(shared, *node));
+    known.into_iter().chain(voters).collect()
+}
+
+fn known_leader(shared: &Shared, record: &RangeRecord) -> Option<ReplicaId> {
+    shared.range(record.id)?.group.leadership().leader
+}
+
+/// Passes a call on to the leader of a range that is not led here, unless it was `passed_on` already.
+pub(crate) async fn at_leader<T, F>(
+    shared: &Shared,
+    record: &RangeRecord,
+    passed_on: bool,
+    call: impl Fn(NodeId) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let (own, known) = (shared.node()?, known_leader(shared, record));
+    let mut refusal = not_leader(record.id, known);
+    let is_electing = known.is_none() && shared.range(record.id).is_some();
+    if passed_on || is_electing {
+        return Err(refusal);
+    }
+    for node in likely_leaders(shared, record).into_iter().filter(|node| *node != own) {
+        match call(node).await {
+            Err(error) if error.reason == Reason::NotLeader && !error.may_have_applied() => {
+                refusal = error
+            }
+            answer => return answer,
+        }
+    }
+    Err(refusal)
+}
+
+/// Asks all other live nodes. Those that do not answer soon are left out.
+pub(crate) async fn ask_all<R, F>(
+    shared: &Shared,
+    ask: impl Fn(AdminClient<Channel>) -> F,
+) -> Vec<R>
+where
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    let own = shared.node().ok();
+    let directory = shared.catalog.current();
+    let others = directory.nodes().map(|node| node.id);
+    let others = others.filter(|node| Some(*node) != own && is_live(shared, *node));
+    let answers = others.filter_map(|node| {
+        let admin = admin_of(shared, node).ok()?;
+        Some(timeout(ANSWER_WITHIN, ask(admin)))
+    });
+    let answers = join_all(answers.collect::<Vec<_>>()).await;
+    answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
+}

@@ -1,0 +1,169 @@
+//! Plans where replicas go, while this node leads the meta range: the rule is `latitude-placement`'s.
+//!
+//! ```text
+//!   directory, liveness, loads ─▶ cluster as the rule sees it ─▶ plan ─▶ records, by conditional writes ─▶ controllers
+//! ```
+//!
+//! Two planners at once, around an election, do no harm: a change begins only while there is none. Also here, because
+//! one node must do it: what the cluster's records say of its nodes follows what happens to them.
+
+mod departures;
+pub(crate) mod view;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::{
+    Directory, LEVEL, NodeRecord, Placement, RangeRecord, key as directory_key,
+};
+use latitude_placement::plan::{Action, Blocked, Limits, Plan, Proposal};
+use latitude_placement::{Replicas, plan};
+use latitude_types::{Error, NodeId, RangeId, Reason};
+use tokio::time::{Instant, sleep};
+
+pub(crate) use crate::admin::explain::explain;
+pub(crate) use crate::admin::preview::{answer, name_of_keyspace};
+use departures::Departures;
+use view::cluster;
+
+use crate::cluster::liveness::{is_live, silence};
+use crate::control::journal::{self, Why};
+use crate::control::loads::Loads;
+use crate::control::moves;
+use crate::shared::Shared;
+
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A silent node whose address another store has taken over is lost after so long, or earlier if every silent one is.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+
+/// Plans for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut blocked = Vec::new();
+    let window = shared.config.thresholds.window;
+    let mut loads = Loads::default();
+    let mut departures = Departures::default();
+    // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
+    let mut asked: Option<(Instant, usize)> = None;
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(LOOK_EVERY.min(window)) => {}
+        }
+        let leads = shared.range(RangeId::META).is_some_and(|meta| meta.leads());
+        if !leads || *shared.draining.borrow() {
+            continue;
+        }
+        let directory = shared.catalog.current();
+        if let Err(error) = follow_nodes(&shared, &directory, &mut departures).await {
+            tracing::debug!(%error, "the records of the nodes are not up to date");
+            continue;
+        }
+        let ranges = directory.ranges().count();
+        if asked.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
+            asked = Some((Instant::now(), ranges));
+            loads.ask_again(&shared).await;
+        }
+        let cluster = cluster(&shared, &directory, &loads);
+        let Plan { next, blocked: now } = plan(&cluster, &Limits::default());
+        if now != blocked {
+            now.iter().filter(|one| !blocked.contains(one)).for_each(tell_blocked);
+            blocked = now;
+        }
+        for proposal in next.into_iter().filter(|one| may_begin(&shared, &directory, one)) {
+            let Some(record) = directory.range(proposal.range) else { continue };
+            let (range, reason) = (proposal.range, proposal.reason);
+            if let Err(error) = begin(&shared, &directory, record, proposal).await {
+                tracing::debug!(%range, %reason, %error, "no change has begun");
+            }
+        }
+    }
+}
+
+fn tell_blocked(blocked: &Blocked) {
+    let Blocked { range, reason, why } = blocked;
+    tracing::warn!(%range, %reason, why, "a replica cannot move");
+}
+
+/// While the rebalancer is off or paused, replicas only leave the nodes that an operator has told to leave. A
+/// pause does not stop the rebuild of a damaged replica, which stays on its node.
+fn may_begin(shared: &Shared, directory: &Directory, proposal: &Proposal) -> bool {
+    let is_on = shared.config.rebalance && !directory.is_paused();
+    let leaves = |node| directory.node(node).is_some_and(|node| node.state.is_leaving());
+    let rebuilds =
+        shared.config.rebalance && proposal.from.is_some() && proposal.from == proposal.to;
+    is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
+}
+
+/// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have
+/// left.
+async fn follow_nodes(
+    shared: &Arc<Shared>,
+    directory: &Directory,
+    departures: &mut Departures,
+) -> Result<(), Error> {
+    let (level, _) = shared.peers().lowest_level(shared.node()?);
+    if level.min(LEVEL) > directory.level() {
+        moves::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
+    }
+    journal::keep(shared, directory).await?;
+    departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
+    for node in directory.nodes() {
+        let changed = if node.state.is_leaving() {
+            match node.retire(directory) {
+                Ok(gone) if departures.is_due(shared, node.id).await => Some(gone),
+                _ => None,
+            }
+        } else if let Some(other) = replaced_by(shared, directory, node) {
+            tracing::warn!(node = %node.id, by = %other, "lost: another store has its address");
+            node.forget(level).ok()
+        } else {
+            None
+        };
+        if let Some(changed) = changed {
+            moves::write_node(shared, node, &changed).await?;
+            tracing::info!(node = %node.id, "the node has left the cluster");
+        }
+    }
+    Ok(())
+}
+
+/// The node that has taken a silent one's address, on another store: the old store is lost.
+fn replaced_by(shared: &Shared, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
+    let lost_after = LOST_AFTER.min(shared.config.replace_after);
+    if is_live(shared, node.id) || silence(shared, node.id) < lost_after {
+        return None;
+    }
+    let takes_over = |other: &&NodeRecord| {
+        other.id > node.id && other.address == node.address && is_live(shared, other.id)
+    };
+    directory.nodes().find(takes_over).map(|other| other.id)
+}
+
+/// Writes what was proposed into the range's record.
+async fn begin(
+    shared: &Arc<Shared>,
+    directory: &Directory,
+    record: &RangeRecord,
+    proposal: Proposal,
+) -> Result<(), Error> {
+    let (level, _) = shared.peers().lowest_level(shared.node()?);
+    let Proposal { reason, from, to, bytes, .. } = proposal;
+    let why = Why { reason: reason.to_string(), from, to, bytes };
+    let refused = |error: latitude_directory::ChangeError| {
+        Error::new(Reason::ArgumentInvalid, error.to_string())
+    };
+    match proposal.action {
+        Action::Begin(Replicas { voters, learners }) => {
+            let changed = record.begin(Placement { voters, learners }, directory, level);
+            moves::begin(shared, record, &changed.map_err(refused)?, why).await
+        }
+        Action::Cancel => {
+            moves::write_record(shared, record, &record.cancel().map_err(refused)?).await
+        }
+        Action::Prefer(node) => {
+            let changed = record.prefer(node, level).map_err(refused)?;
+            moves::write_record(shared, record, &changed).await
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! When a leaving node is noted as gone, once no record names it.
+//!
+//! Its peers refuse it from then on. If it has not read those records by then, it never deletes its last replicas.
+
+use std::collections::BTreeMap;
+
+use latitude_rpc::pb::peer::LoadAnswer;
+use latitude_types::NodeId;
+use tokio::time::timeout;
+
+use crate::cluster::liveness::{self, is_live};
+use crate::control::loads;
+use crate::shared::Shared;
+
+/// A node that keeps a replica is asked so often. Then it leaves with the replica on its disk.
+const ASKED_MAX: u32 = 6;
+
+/// How often each leaving node has reported a replica.
+#[derive(Default)]
+pub(super) struct Departures(BTreeMap<NodeId, u32>);
+
+impl Departures {
+    /// Forgets the nodes that stay after all: their next departure is waited for as long as the first.
+    pub(super) fn retain(&mut self, is_leaving: impl Fn(NodeId) -> bool) {
+        self.0.retain(|node, _| is_leaving(*node));
+    }
+
+    /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
+    pub(super) async fn is_due(&mut self, shared: &Shared, node: NodeId) -> bool {
+        let report = if shared.node().is_ok_and(|own| own == node) {
+            Some(loads::own(shared))
+        } else if is_live(shared, node) {
+            let asked = timeout(liveness::patience(shared), shared.peers().load(node));
+            asked.await.ok().and_then(Result::ok)
+        } else {
+            Some(LoadAnswer::default())
+        };
+        self.note(node, report.as_ref())
+    }
+
+    /// `None`: a live node has not answered.
+    fn note(&mut self, node: NodeId, report: Option<&LoadAnswer>) -> bool {
+        let asked = self.0.entry(node).or_default();
+        *asked += 1;
+        // A report also has the traffic of replicas that have left.
+        let is_empty = |report: &LoadAnswer| report.ranges.iter().all(|range| range.applied == 0);
+        let is_due = *asked > ASKED_MAX || report.is_some_and(is_empty);
+        if is_due {
+            self.0.remove(&node);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_rpc::pb::peer::RangeLoad;
+
+    use super::*;
+
+    #[test]
+    fn a_node_with_an_open_replica_is_waited_for_but_not_for_ever() {
+        let report = |applied| LoadAnswer {
+            ranges: vec![RangeLoad { applied, ..RangeLoad::default() }],
+            ..LoadAnswer::default()
+        };
+        let mut departures = Departures::default();
+        assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
+        assert!(!departures.note(NodeId(2), None));
+        assert!(departures.note(NodeId(2), Some(&report(0))));
+        assert!(departures.note(NodeId(1), Some(&report(7))));
+
+        for _ in 0..2 {
+            assert!((0..ASKED_MAX).all(|_| !departures.note(NodeId(1), Some(&report(7)))));
+            departures.retain(|_| false);
+        }
+    }
+}

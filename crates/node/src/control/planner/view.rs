@@ -1,0 +1,155 @@
+//! The cluster as the planner's rule sees it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use latitude_directory::{
+    Directory, KeyspaceRecord, NodeRecord, NodeState, Placement, RangeRecord, RegionReplicas, Stage,
+};
+use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Prefer, Range};
+use latitude_placement::{Desired, PerRegion, Policy, Replicas};
+use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
+
+use crate::admin::prefer::FOLLOW_LOAD;
+use crate::cluster::liveness::{is_live, silence};
+use crate::control::condition::{damaged_replicas, has_damaged_store};
+use crate::control::journal::now_ms;
+use crate::control::loads::Loads;
+use crate::shared::Shared;
+
+/// A range is left alone for so long after its replicas have changed.
+const REST: Duration = Duration::from_secs(15);
+/// A larger range has many keys, so it can split.
+const DIVISIBLE_BYTES: u64 = 64 << 20;
+
+/// The cluster as this node sees it.
+pub(crate) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> Cluster {
+    let thresholds = shared.config.thresholds;
+    let moves = Moves::of(directory, now_ms(shared), thresholds.rest());
+    let node = |record: &NodeRecord| {
+        let (disk_used, disk_size) = loads.disk(record.id);
+        Node {
+            region: record.region.clone(),
+            zone: record.zone.clone(),
+            health: health(shared, record.id, &moves),
+            is_leaving: record.state != NodeState::Up,
+            disk_used,
+            disk_size,
+        }
+    };
+    // A range does not split while it moves, and its halves move faster.
+    let splits_first = |record: &RangeRecord| {
+        shared.config.auto_split
+            && record.id != RangeId::META
+            && loads.bytes(record.id) > thresholds.bytes.max(DIVISIBLE_BYTES)
+    };
+    let reported = damaged_replicas(shared);
+    let range = |record: &RangeRecord| Range {
+        damaged: record.held().filter(|held| is_damaged(&reported, record.id, *held)).collect(),
+        keyspace: record.keyspace,
+        record: Desired {
+            at_rest: Replicas { voters: record.voters.clone(), learners: record.learners.clone() },
+            next: record.next().map(to_replicas),
+            leaving: record.leaving().to_vec(),
+            log_only: record.log_only,
+        },
+        next_generation: record.next_generation(),
+        bytes: loads.bytes(record.id),
+        traffic: loads.ranges.get(&record.id).map(|of| of.traffic.clone()).unwrap_or_default(),
+        is_unmeasured: is_unmeasured(record, loads),
+        rests: moves.lately.contains(&record.id) || splits_first(record),
+    };
+    let mut keyspaces: BTreeMap<_, _> =
+        directory.keyspaces().map(|record| (record.id, keyspace(directory, record))).collect();
+    keyspaces.insert(KeyspaceId::META, Keyspace { is_meta: true, ..Keyspace::default() });
+    Cluster {
+        nodes: directory.nodes().map(|record| (record.id, node(record))).collect(),
+        keyspaces,
+        thresholds,
+        ranges: directory.ranges().map(|record| (record.id, range(record))).collect(),
+    }
+}
+
+/// After a cancelled rebuild a node reports a later generation than the record names. A report of an earlier one is
+/// stale.
+fn is_damaged(
+    reported: &BTreeSet<(RangeId, ReplicaId)>,
+    range: RangeId,
+    replica: ReplicaId,
+) -> bool {
+    let last = ReplicaId { generation: Generation(u32::MAX), ..replica };
+    reported.range((range, replica)..=(range, last)).next().is_some()
+}
+
+fn is_unmeasured(record: &RangeRecord, loads: &Loads) -> bool {
+    let has_split_off =
+        record.epoch > Epoch(1) && loads.ranges.get(&record.id).is_none_or(|load| load.is_new);
+    has_split_off || record.replicas().any(|replica| !loads.nodes.contains_key(&replica.node))
+}
+
+/// What the rule must know of changes that were made before.
+struct Moves {
+    /// Ranges that have changed a moment ago.
+    lately: BTreeSet<RangeId>,
+    /// Nodes that were lost, and whose replicas are being replaced.
+    replaced: BTreeSet<NodeId>,
+}
+
+impl Moves {
+    fn of(directory: &Directory, now_ms: u64, rest_after_load: Duration) -> Self {
+        let (mut lately, mut replaced) = (BTreeSet::new(), BTreeSet::new());
+        for noted in directory.moves() {
+            if let Some((at, _)) = noted.ended {
+                let rest = if noted.reason == "load" { rest_after_load } else { REST };
+                if now_ms < at + rest.as_millis() as u64 {
+                    lately.insert(noted.range);
+                }
+                continue;
+            }
+            let stage = noted.stage(directory.range(noted.range).map(|record| &**record));
+            if stage == Stage::Joining && noted.reason == "repair" && noted.from != noted.to {
+                replaced.extend(noted.from);
+            }
+        }
+        Self { lately, replaced }
+    }
+}
+
+fn health(shared: &Shared, node: NodeId, moves: &Moves) -> Health {
+    match is_live(shared, node) {
+        // Its replicas never vote again, so there is nothing to wait for.
+        _ if has_damaged_store(shared, node) => Health::Dead,
+        true if moves.replaced.contains(&node) => Health::Back,
+        true => Health::Answers,
+        false if silence(shared, node) >= shared.config.replace_after => Health::Dead,
+        false => Health::Silent,
+    }
+}
+
+fn to_replicas(placement: &Placement) -> Replicas {
+    Replicas { voters: placement.voters.clone(), learners: placement.learners.clone() }
+}
+
+fn per_region(regions: &[RegionReplicas]) -> PerRegion {
+    let regions = regions.iter().map(|of| (of.region.clone(), of.replicas)).collect();
+    // It was checked when the keyspace was made.
+    PerRegion::new(regions).unwrap_or_default()
+}
+
+fn keyspace(directory: &Directory, record: &KeyspaceRecord) -> Keyspace {
+    let voters = match record.place.is_empty() {
+        true => Policy::Spread,
+        false => Policy::PerRegion(per_region(&record.place)),
+    };
+    let prefer = directory.prefer(record.id).map(|text| match text {
+        FOLLOW_LOAD => Prefer::FollowLoad,
+        region => Prefer::Region(region.into()),
+    });
+    Keyspace {
+        voters,
+        learners: per_region(&record.learners),
+        prefer,
+        follows_readers: directory.follows_readers(record),
+        is_meta: false,
+    }
+}

@@ -1,0 +1,111 @@
+//! Finishes splits that a failure interrupted: writes missing records, and creates the replicas of members that did
+//! not apply the split.
+//!
+//! Any replica does this, because a child may have no leader until it is done.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use latitude_directory::Directory;
+use latitude_types::{Epoch, RangeId, ReplicaId};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::cluster::liveness::is_live;
+use crate::replica::awake::Visits;
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::Shared;
+
+/// How often the replicas are checked. Work begins when two checks in a row find it.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// What a range may lack.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Lack {
+    Record,
+    Replica(ReplicaId),
+}
+
+/// Repairs for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let mut visits = Visits::default();
+    let mut suspected: BTreeSet<(RangeId, Lack)> = BTreeSet::new();
+    let (mut under_way, mut done) = (BTreeSet::new(), BTreeSet::new());
+    let mut working = FuturesUnordered::new();
+    let mut next = Instant::now();
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            Some((work, is_done)) = working.next(), if !working.is_empty() => {
+                under_way.remove(&work);
+                if is_done {
+                    done.insert(work);
+                }
+                continue;
+            }
+            () = sleep_until(next) => next = Instant::now() + LOOK_EVERY,
+        }
+        let directory = shared.catalog.current();
+        if !directory.has_splits() {
+            continue;
+        }
+        let before = std::mem::take(&mut suspected);
+        for handle in visits.next(&shared) {
+            for lack in lacks(&shared, &directory, &handle) {
+                let work = (handle.id(), lack);
+                suspected.insert(work);
+                handle.group.wake();
+                if before.contains(&work) && !done.contains(&work) && under_way.insert(work) {
+                    let (shared, handle) = (&shared, handle.clone());
+                    working.push(async move {
+                        let repaired = Box::pin(repair(shared, &handle, lack)).await;
+                        let log = |why: &String| tracing::debug!(?work, %why, "a split is not finished yet");
+                        (work, repaired.inspect_err(log).is_ok())
+                    });
+                }
+            }
+        }
+        done.retain(|work| suspected.contains(work));
+    }
+}
+
+/// What a range may lack, as this replica sees it.
+fn lacks(shared: &Shared, directory: &Directory, handle: &RangeHandle) -> Vec<Lack> {
+    if handle.group.epoch() == Epoch(1) {
+        return Vec::new();
+    }
+    let Some(record) = directory.range(handle.id()) else {
+        let is_dropped = directory.range_at(handle.record.keyspace, &[]).is_none();
+        return if is_dropped { Vec::new() } else { vec![Lack::Record] };
+    };
+    let (own, leadership) = (handle.group.replica(), handle.group.leadership());
+    let is_other = |replica: &ReplicaId| *replica != own && is_live(shared, replica.node);
+    if leadership.leader.as_ref().is_some_and(is_other) {
+        return Vec::new();
+    }
+    // Also a member that is leaving: it has to report its last local write.
+    let unheard = record.replicas().filter(|member| handle.group.matched(*member).is_none());
+    let is_member =
+        |replica: &ReplicaId| handle.group.configuration().borrow().members().contains(replica);
+    unheard.filter(is_other).filter(is_member).map(Lack::Replica).collect()
+}
+
+async fn repair(shared: &Arc<Shared>, handle: &RangeHandle, lack: Lack) -> Result<(), String> {
+    let member = match lack {
+        Lack::Record => {
+            return super::write_record(shared, &handle.record)
+                .await
+                .map_err(|error| error.to_string());
+        }
+        Lack::Replica(member) => member,
+    };
+    let answer = timeout(ANSWER_WITHIN, shared.peers().ask_member(member, handle.id())).await;
+    if answer.map_err(|error| error.to_string())?.map_err(|error| error.0)?.exists {
+        return Ok(());
+    }
+    handle.group.seed(member).await.map_err(|error| error.to_string())
+}

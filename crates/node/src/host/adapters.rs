@@ -1,0 +1,119 @@
+//! The real world behind the ports: the system's clocks and randomness, and threads that sync the disk and hash
+//! passwords.
+
+use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use argon2::{Argon2, PasswordHasher, PasswordVerifier};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_clock::PhysicalClock;
+use latitude_consensus::Flush;
+use latitude_storage::{Engine, Error, Kind, Result};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_blocking;
+
+use crate::host::ports::Secrets;
+
+/// The system's clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct SystemClock {
+    origin: Instant,
+}
+
+impl SystemClock {
+    /// The clocks, with now as the origin of the monotonic one.
+    #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+    pub fn new() -> Self {
+        Self { origin: Instant::now() }
+    }
+}
+
+impl Default for SystemClock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl PhysicalClock for SystemClock {
+    #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+    fn wall_us(&self) -> u64 {
+        // A system clock before 1970 reads as 1970, which every peer refuses.
+        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+    }
+
+    fn monotonic_us(&self) -> u64 {
+        self.origin.elapsed().as_micros() as u64
+    }
+}
+
+/// Syncs an engine on a thread of its own, so that no task waits for the disk on a runtime thread.
+pub struct FlushThread {
+    /// Dropped to end the thread.
+    orders: Option<mpsc::UnboundedSender<oneshot::Sender<Result<()>>>>,
+    thread: Option<std::thread::JoinHandle<()>>,
+}
+
+impl FlushThread {
+    /// Starts the thread; it has ended, and let go of the engine, once this is dropped. A thread that
+    /// outlived the process's `main` would use the engine's library while it is torn down.
+    #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+    pub fn start(engine: Arc<dyn Engine>) -> Self {
+        let (orders, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<Result<()>>>();
+        let thread = std::thread::spawn(move || {
+            while let Some(answer) = waiting.blocking_recv() {
+                // Who asked and went away does not need the answer.
+                let _ = answer.send(engine.sync());
+            }
+        });
+        Self { orders: Some(orders), thread: Some(thread) }
+    }
+}
+
+impl Drop for FlushThread {
+    fn drop(&mut self) {
+        drop(self.orders.take());
+        if let Some(thread) = self.thread.take() {
+            // If it panicked, the request that waited for its answer has an error.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Flush for FlushThread {
+    fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
+        let (answer, result) = oneshot::channel();
+        if let Some(orders) = &self.orders {
+            let _ = orders.send(answer);
+        }
+        async move {
+            result
+                .await
+                .unwrap_or_else(|_| Err(Error::new(Kind::Fatal, "the syncing thread ended")))
+        }
+        .boxed()
+    }
+}
+
+/// Randomness seeded by the system, and Argon2id with 19 MiB and two passes.
+#[derive(Debug, Clone, Copy)]
+pub struct SystemSecrets;
+
+#[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
+impl Secrets for SystemSecrets {
+    fn random(&self) -> [u8; 32] {
+        rand::random()
+    }
+
+    fn hash(&self, password: String) -> BoxFuture<'static, Option<String>> {
+        let salt = self.random();
+        let hash =
+            move || Argon2::default().hash_password_with_salt(password.as_bytes(), &salt[..16]);
+        spawn_blocking(hash).map(|hash| Some(hash.ok()?.ok()?.to_string())).boxed()
+    }
+
+    fn verify(&self, password: String, hash: String) -> BoxFuture<'static, bool> {
+        let verify = move || Argon2::default().verify_password(password.as_bytes(), hash.as_str());
+        spawn_blocking(verify).map(|verified| matches!(verified, Ok(Ok(())))).boxed()
+    }
+}

@@ -1,0 +1,310 @@
+//! What a node counts, for Prometheus. One registry per node: several nodes can live in one process.
+//!
+//! `docs/monitoring.md` lists them all. A name that was released stays.
+
+mod certificates;
+mod elections;
+mod format;
+mod process;
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use latitude_consensus::Group;
+use latitude_directory::CHANGES_LEVEL;
+use latitude_rpc::FromWire;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation;
+use latitude_types::{Level, RangeId};
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::text::{encode, encode_registry};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
+
+use self::certificates::Certificates;
+use self::elections::Elections;
+pub(crate) use self::format::Format;
+use self::process::Process;
+use crate::api::heat::Heat;
+use crate::api::readings::Readings;
+use crate::auth::access::Asker;
+use crate::shared::{NO_PANIC, Shared};
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct RequestLabels {
+    operation: &'static str,
+    result: String,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct KindLabels {
+    operation: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ResultLabels {
+    operation: &'static str,
+    level: &'static str,
+    result: String,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct OperationLabels {
+    operation: &'static str,
+    level: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct AuditLabels {
+    verdict: &'static str,
+}
+
+/// What a command asks for, as metrics tell it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Asked {
+    operation: &'static str,
+    /// `None`: its keyspace's default, which is not known yet.
+    level: Option<Level>,
+}
+
+impl Asked {
+    pub(crate) fn of(command: &v1::Command) -> Self {
+        let operation = match &command.operation {
+            Some(Operation::Get(_)) => "get",
+            Some(Operation::Scan(_)) => "scan",
+            Some(Operation::Put(_)) => "put",
+            Some(Operation::Delete(_)) => "delete",
+            Some(Operation::CompareAndSet(_)) => "compare_and_set",
+            Some(Operation::CounterAdd(_)) => "counter_add",
+            Some(Operation::CounterReset(_)) => "counter_reset",
+            Some(Operation::SetAdd(_)) => "set_add",
+            Some(Operation::SetRemove(_)) => "set_remove",
+            Some(Operation::MapPut(_)) => "map_put",
+            Some(Operation::MapRemove(_)) => "map_remove",
+            Some(Operation::FlagEnable(_)) => "flag_enable",
+            Some(Operation::FlagDisable(_)) => "flag_disable",
+            None => "none",
+        };
+        Self { operation, level: Option::<Level>::from_wire(command.level).unwrap_or_default() }
+    }
+
+    /// Notes the level that a command without one is served at.
+    pub(crate) fn at(&mut self, level: Level) {
+        self.level = Some(level);
+    }
+
+    fn level(self) -> &'static str {
+        match self.level {
+            Some(Level::Strict) => "strict",
+            Some(Level::Sequential) => "sequential",
+            Some(Level::Causal) => "causal",
+            Some(Level::Eventual) => "eventual",
+            None => "default",
+        }
+    }
+}
+
+/// What a node counts.
+pub(crate) struct Metrics {
+    registry: Mutex<Registry>,
+    readings: Readings,
+    certificates: Certificates,
+    pub(crate) heat: Heat,
+    operations: Family<ResultLabels, Counter>,
+    operation_seconds: Family<OperationLabels, Histogram>,
+    passed_on: Counter,
+    named_fold_bytes: Counter,
+    named_folds_refused: Counter,
+    elections: Elections,
+    requests: Family<RequestLabels, Counter>,
+    request_seconds: Family<KindLabels, Histogram>,
+    entry_operations: Histogram,
+    sequential_waits: Counter,
+    local_write_folded: Histogram,
+    audits: Family<AuditLabels, Counter>,
+}
+
+/// The first 64 bytes of a user's text as a label value. Bytes that would end a label or its line are percent-encoded.
+pub(crate) fn label(text: &[u8]) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
+    percent_encode(&text[..text.len().min(64)], ESCAPED).to_string()
+}
+
+/// From a tenth of a millisecond to 13 s.
+fn latencies() -> Histogram {
+    Histogram::new(exponential_buckets(0.0001, 2.0, 18))
+}
+
+impl Metrics {
+    pub(crate) fn new() -> Self {
+        let mut registry = Registry::with_prefix("latitude");
+        let metrics = Self {
+            readings: Readings::register(&mut registry),
+            certificates: Certificates::register(&mut registry),
+            heat: Heat::register(&mut registry),
+            operations: Family::default(),
+            operation_seconds: Family::new_with_constructor(latencies),
+            passed_on: Counter::default(),
+            named_fold_bytes: Counter::default(),
+            named_folds_refused: Counter::default(),
+            elections: Elections::default(),
+            requests: Family::default(),
+            request_seconds: Family::new_with_constructor(latencies),
+            entry_operations: Histogram::new(exponential_buckets(1.0, 2.0, 11)),
+            sequential_waits: Counter::default(),
+            // Up to 15 s, each bucket an eighth wider: a wide-area round trip more or less must show.
+            local_write_folded: Histogram::new(exponential_buckets(0.005, 1.125, 69)),
+            audits: Family::default(),
+            registry: Mutex::default(),
+        };
+        let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
+        let build = build.into_iter().chain([("feature_level", CHANGES_LEVEL.to_string())]);
+        registry.register("build", "What runs here", Info::new(build.collect::<Vec<_>>()));
+        registry.register(
+            "operations",
+            "Operations answered, by level and by reason of failure",
+            metrics.operations.clone(),
+        );
+        registry.register(
+            "operation_seconds",
+            "Time an operation took on this node",
+            metrics.operation_seconds.clone(),
+        );
+        registry.register(
+            "passed_on",
+            "Operations that another node served for this one: both count them",
+            metrics.passed_on.clone(),
+        );
+        registry.register(
+            "named_fold_bytes",
+            "Bytes of log entries that leaders did not send, because this node had the deltas",
+            metrics.named_fold_bytes.clone(),
+        );
+        registry.register(
+            "named_folds_refused",
+            "Appends that leaders had to send again, because this node lacked a delta",
+            metrics.named_folds_refused.clone(),
+        );
+        registry.register(
+            "elections",
+            "Elections won by replicas of this node",
+            metrics.elections.won.clone(),
+        );
+        registry.register(
+            "requests",
+            "Requests answered, by the kind of answer; latitude_operations_total says more",
+            metrics.requests.clone(),
+        );
+        registry.register(
+            "request_seconds",
+            "Time a request took on this node; latitude_operation_seconds says more",
+            metrics.request_seconds.clone(),
+        );
+        registry.register(
+            "entry_operations",
+            "Operations in one log entry",
+            metrics.entry_operations.clone(),
+        );
+        registry.register(
+            "sequential_waits",
+            "Sequential reads that waited until the replica knew enough",
+            metrics.sequential_waits.clone(),
+        );
+        registry.register(
+            "local_write_folded_seconds",
+            "Time from a local write taken by this node to its fold being applied here",
+            metrics.local_write_folded.clone(),
+        );
+        registry.register(
+            "audits",
+            "Audits of ranges run from here, by what they found",
+            metrics.audits.clone(),
+        );
+        Self { registry: Mutex::new(registry), ..metrics }
+    }
+
+    pub(crate) fn observe_entry(&self, operations: usize) {
+        self.entry_operations.observe(operations as f64);
+    }
+
+    pub(crate) fn observe_sequential_wait(&self) {
+        self.sequential_waits.inc();
+    }
+
+    /// Where the time is counted from a local write taken here to its fold being applied here, in seconds.
+    pub(crate) fn local_write_folded(&self) -> Histogram {
+        self.local_write_folded.clone()
+    }
+
+    pub(crate) fn observe_audit(&self, verdict: &'static str) {
+        self.audits.get_or_create(&AuditLabels { verdict }).inc();
+    }
+
+    pub(crate) fn observe_fold_restored(&self, saved: usize) {
+        self.named_fold_bytes.inc_by(saved as u64);
+    }
+
+    pub(crate) fn observe_fold_refused(&self) {
+        self.named_folds_refused.inc();
+    }
+
+    pub(crate) fn observe_passed_on(&self) {
+        self.passed_on.inc();
+    }
+
+    /// Counts the leaderships that a replica wins and loses, for as long as it runs.
+    pub(crate) fn count_elections(&self, group: Group) -> impl Future<Output = ()> + Send + use<> {
+        self.elections.clone().count(group)
+    }
+
+    /// How often in the last minute this node's replica lost its leadership without a transfer.
+    pub(crate) fn times_deposed(&self, range: RangeId) -> u32 {
+        self.elections.times_deposed(range)
+    }
+
+    pub(crate) fn observe_reply(&self, asked: Asked, reply: &v1::Reply, took: Duration) {
+        use v1::reply::Result as Answer;
+        let (kind, result) = match &reply.result {
+            Some(Answer::Get(_)) => ("get", "ok".to_string()),
+            Some(Answer::Write(_)) => ("write", "ok".to_string()),
+            Some(Answer::CompareAndSet(_)) => ("compare_and_set", "ok".to_string()),
+            Some(Answer::CounterAdd(_)) => ("counter_add", "ok".to_string()),
+            Some(Answer::Scan(_)) => ("scan", "ok".to_string()),
+            Some(Answer::Error(error)) => ("any", error.reason.clone()),
+            None => ("any", "INTERNAL".to_string()),
+        };
+        let (operation, level, seconds) = (asked.operation, asked.level(), took.as_secs_f64());
+        let labels = ResultLabels { operation, level, result: result.clone() };
+        self.operations.get_or_create(&labels).inc();
+        self.operation_seconds
+            .get_or_create(&OperationLabels { operation, level })
+            .observe(seconds);
+        self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
+        self.request_seconds.get_or_create(&KindLabels { operation: kind }).observe(seconds);
+    }
+
+    /// All metrics as OpenMetrics text. `health` is `None` if it is not known.
+    pub(crate) fn render(
+        &self,
+        shared: &Shared,
+        asker: Option<&Asker>,
+        health: Option<&v1::ClusterHealth>,
+    ) -> String {
+        let registry = self.registry.lock().expect(NO_PANIC);
+        self.readings.refresh(shared, health);
+        self.certificates.refresh(shared);
+        self.heat.refresh(shared, asker);
+        // Its names have no prefix.
+        let mut process = Registry::default();
+        process.register_collector(Box::new(Process));
+        let mut text = String::new();
+        let encoded =
+            encode_registry(&mut text, &process).and_then(|()| encode(&mut text, &registry));
+        encoded.expect("writing to a string cannot fail");
+        text
+    }
+}

@@ -1,0 +1,8 @@
+//! Routes and serves reads and writes.
+
+pub(crate) mod lookup;
+pub(crate) mod meters;
+pub(crate) mod request;
+pub(crate) mod router;
+pub(crate) mod serve;
+pub(crate) mod typed;

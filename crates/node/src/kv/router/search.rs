@@ -1,0 +1,258 @@
+//! The search for a node that serves a command, on behalf of a client that talks to one node alone.
+//!
+//! ```text
+//!   who is named ─▶ this node ─▶ the others that are heard, nearest first ─▶ a pause ─▶ all of them again
+//!        ▲                                       │
+//!        └───────────── a hint ──────────────────┘
+//! ```
+//!
+//! It ends with an answer, with an error that no other node can mend, after one round if the range is known to have no
+//! quorum, or shortly before the deadline, so that the client receives the reason.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use latitude_consistency::Route;
+use latitude_directory::RangeRecord;
+use latitude_range::OriginState;
+use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
+use tokio::time::Instant;
+
+use crate::cluster::liveness::{self, is_live, is_mute};
+use crate::kv::request::Request;
+use crate::kv::serve::{give_up_at, quorum};
+use crate::replica::range_handle::{RangeHandle, no_quorum};
+use crate::shared::Shared;
+
+/// Pause before all are asked again: doubles up to the last.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
+/// A request that may be served at a weaker level is after so many pauses.
+const PAUSES_BEFORE_GIVING_WAY: u32 = 4;
+/// A silent node is waited for at least so long; with each one that was, twice as long, up to so many times.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const PATIENCE_DOUBLINGS_MAX: u32 = 4;
+/// On top of round trips: the node works.
+const PATIENCE_WORK: Duration = Duration::from_millis(500);
+
+/// What to do next.
+pub(super) enum Next {
+    /// Serve it from the replica here.
+    Here,
+    /// Pass it on.
+    PassTo(NodeId),
+    /// Wait so long, and look again.
+    Pause(Duration),
+    /// It cannot be had in time.
+    GiveUp(Error),
+}
+
+/// One search.
+pub(super) struct Search<'a> {
+    shared: &'a Shared,
+    request: &'a Request,
+    began: Instant,
+    /// Nothing is begun after this.
+    until: Instant,
+    /// The node that is being asked.
+    at: Option<NodeId>,
+    /// Who was asked since the last pause.
+    asked: BTreeSet<NodeId>,
+    /// The node to ask next, as another node said.
+    named: Option<NodeId>,
+    /// Whether there is nothing to do before a pause.
+    rests: bool,
+    pauses: u32,
+    /// How many were silent.
+    silent: u32,
+    /// Whether an attempt of a write may have happened.
+    unknown: bool,
+    /// What a node said last, or why none did.
+    told: Option<Error>,
+    /// A node's `NO_QUORUM` error.
+    no_quorum: Option<Error>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(shared: &'a Shared, request: &'a Request, started: Instant) -> Self {
+        Self {
+            shared,
+            request,
+            began: Instant::now(),
+            until: give_up_at(shared, request.deadline, started),
+            at: None,
+            asked: BTreeSet::new(),
+            named: None,
+            rests: false,
+            pauses: 0,
+            silent: 0,
+            unknown: false,
+            told: None,
+            no_quorum: None,
+        }
+    }
+
+    /// Whether an attempt of a write may have happened.
+    pub(super) fn may_have_applied(&self) -> bool {
+        self.unknown
+    }
+
+    /// How long the node that is asked may be silent.
+    pub(super) fn patience(&self) -> Duration {
+        let round_trip = self.at.and_then(|node| self.shared.peers().state(node).round_trip);
+        let patience = (round_trip.unwrap_or_default() * 4 + PATIENCE_WORK).max(PATIENCE_MIN);
+        patience * 2u32.pow(self.silent.min(PATIENCE_DOUBLINGS_MAX))
+    }
+
+    /// What to do next for a key of this range, of which `here` is the replica of this node.
+    pub(super) fn next(&mut self, record: &RangeRecord, here: Option<&RangeHandle>) -> Next {
+        if self.told.is_some() && Instant::now() >= self.until {
+            return Next::GiveUp(self.late(record));
+        }
+        if std::mem::take(&mut self.rests) {
+            return self.pause(record);
+        }
+        let own = self.shared.node().ok();
+        let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
+        let named = self.named.take().filter(|node| self.is_left(*node)).filter(may_serve);
+        let own_turn = own.filter(|node| here.is_some() && self.is_left(*node));
+        let next = named.or(own_turn).or_else(|| self.nearest(record, here));
+        let Some(node) = next else { return self.pause(record) };
+        self.at = Some(node);
+        if Some(node) == own { Next::Here } else { Next::PassTo(node) }
+    }
+
+    /// Notes why the node that was asked has not served it.
+    ///
+    /// # Errors
+    /// The error of the whole, if no other node can mend it.
+    pub(super) fn failed(&mut self, error: Error) -> Result<(), Error> {
+        self.unknown |= self.request.operation.is_write() && error.may_have_applied();
+        // What a client routes by it must learn again itself.
+        let moved = error.reason == Reason::RangeMoved && self.request.routed_by.is_some();
+        if moved || !matches!(error.kind(), Kind::Redirect | Kind::Unavailable) {
+            return Err(self.sealed(error));
+        }
+        if let Some(at) = self.at {
+            self.asked.insert(at);
+        }
+        self.named = error.leader.as_ref().map(|hint| hint.node);
+        if error.reason == Reason::NotFolded && self.named.is_none() {
+            // The leader's own word: no other node can do more.
+            self.named = self.at;
+            self.rests = true;
+        }
+        if error.reason == Reason::NoQuorum {
+            self.no_quorum = Some(error.clone());
+        }
+        if error.reason == Reason::Unreachable {
+            self.silent += u32::from(error.may_have_applied());
+            self.told.get_or_insert(error);
+        } else {
+            self.told = Some(error);
+        }
+        Ok(())
+    }
+
+    /// An error of the whole: what an earlier attempt may have done no later refusal undoes.
+    pub(super) fn sealed(&self, error: Error) -> Error {
+        let outcome = if self.unknown { Outcome::Unknown } else { error.outcome };
+        let is_write = self.request.operation.is_write();
+        Error { outcome: if is_write { outcome } else { Outcome::NotApplied }, ..error }
+    }
+
+    /// Whether a node is still to be asked in this round, and may answer.
+    fn is_left(&self, node: NodeId) -> bool {
+        !self.asked.contains(&node) && is_live(self.shared, node) && !is_mute(self.shared, node)
+    }
+
+    /// Whether only the range's leader can serve it.
+    fn wants_leader(&self) -> bool {
+        matches!(self.request.plan.route, Route::ThroughLog | Route::ReadIndex)
+    }
+
+    /// The nearest other node that may serve it; before it the one that leads if all is well.
+    fn nearest(&self, record: &RangeRecord, here: Option<&RangeHandle>) -> Option<NodeId> {
+        let active_origins = |handle: &RangeHandle| {
+            let origins = handle.group.origins();
+            let active: Vec<_> = origins
+                .borrow()
+                .iter()
+                .filter(|origin| origin.state == OriginState::Active)
+                .map(|origin| origin.node)
+                .collect();
+            active
+        };
+        let wants_origin = match self.request.plan.route {
+            Route::LocalWrite => true,
+            Route::CausalRead => here.is_some_and(RangeHandle::has_streams),
+            _ => false,
+        };
+        let nodes = match here.filter(|_| wants_origin) {
+            Some(handle) => active_origins(handle),
+            None => record.replicas().map(|replica| replica.node).collect(),
+        };
+        let own = self.shared.node().ok();
+        let leads = record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
+        let left = nodes.into_iter().filter(|node| Some(*node) != own && self.is_left(*node));
+        left.min_by_key(|node| {
+            let round_trip = self.shared.peers().state(*node).round_trip;
+            (Some(*node) != leads, round_trip.unwrap_or(Duration::MAX))
+        })
+    }
+
+    /// All that are heard were asked.
+    fn pause(&mut self, record: &RangeRecord) -> Next {
+        if let Some(error) = self.refusal_without_quorum(record) {
+            return Next::GiveUp(self.sealed(error));
+        }
+        let gives_way = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_GIVING_WAY;
+        // In a minority no other answer will come. Of whom a node that has just started has not heard yet, it will
+        // soon.
+        let heard_out = self.began.elapsed() >= liveness::patience(self.shared);
+        let silent = liveness::silent(self.shared, &record.voters);
+        let is_minority = silent.len() * 2 >= record.voters.len();
+        if self.wants_leader() && heard_out && is_minority {
+            return Next::GiveUp(self.sealed(no_quorum(record.id, record.voters.len(), silent)));
+        }
+        let pause = (PAUSE.0 * 2u32.pow(self.pauses.min(8))).min(PAUSE.1);
+        if gives_way || Instant::now() + pause >= self.until {
+            return Next::GiveUp(self.late(record));
+        }
+        self.pauses += 1;
+        self.asked.clear();
+        Next::Pause(pause)
+    }
+
+    /// The error of a request for which another round is useless, because the range has no quorum.
+    fn refusal_without_quorum(&self, record: &RangeRecord) -> Option<Error> {
+        let falls_back = self.request.may_fall_back();
+        let missing = quorum::missing_by_record(self.shared, record);
+        if self.wants_leader() {
+            // The report of one node is enough for a fallback, but not for an error: an election may be due.
+            return missing.or_else(|| self.no_quorum.clone().filter(|_| falls_back));
+        }
+        // At the local levels the missing writes may still arrive from another replica.
+        let gives_up = falls_back || self.request.plan.route == Route::ClosedTime;
+        (missing.is_some() && gives_up).then(|| self.late(record))
+    }
+
+    /// The error of a command that no node has served in time.
+    fn late(&self, record: &RangeRecord) -> Error {
+        let unanswered = || {
+            let message = format!("no node with a replica of range {} is heard here", record.id);
+            Error::new(Reason::Unreachable, message)
+        };
+        let last = self.told.clone().unwrap_or_else(unanswered);
+        // A client that goes nowhere does not need to know where to go.
+        let error = match last.kind() {
+            Kind::Redirect => {
+                let message = format!(
+                    "the deadline passed before a node that serves this answered; the last word was: {last}"
+                );
+                Error { reason: Reason::DeadlineExceeded, message, ..last }
+            }
+            _ => last,
+        };
+        self.sealed(Error { leader: None, ..error })
+    }
+}

@@ -1,0 +1,217 @@
+//! Serving a request from a replica of this node: by its log, by a read index, or by a closed timestamp.
+//!
+//! ```text
+//!   ThroughLog ─▶ proposer ─▶ committed, applied ─┐
+//!   ReadIndex ──▶ quorum ───▶ one snapshot ───────┼─▶ result, receipt, the session's new token
+//!   ClosedTime ─▶ closed ≥ s? one snapshot ───────┤
+//!   LocalWrite ─▶ past met? delta, synced here ───┤
+//!   Causal-, EventualRead ─▶ base and overlay ────┘
+//! ```
+
+mod causal;
+mod durable;
+mod fold;
+mod fresh;
+mod local;
+pub(crate) mod quorum;
+mod read;
+mod sequential;
+mod write;
+
+pub(crate) use self::fold::session_of_own_writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_consistency::{Route, Token};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Dependencies, Error, Outcome, Reason};
+use tokio::time::Instant;
+
+use crate::kv::request::Request;
+use crate::replica::proposer::not_leader;
+use crate::replica::range_handle::RangeHandle;
+use crate::shared::Shared;
+
+/// How long a replica waits for what may come soon, on top of round trips.
+const BRIEFLY: Duration = Duration::from_millis(400);
+
+/// An answer, before it becomes a message.
+pub(crate) struct Answer {
+    result: v1::reply::Result,
+    receipt: v1::Receipt,
+    session: Option<Token>,
+}
+
+/// A request being served here.
+struct Serving<'a> {
+    shared: &'a Arc<Shared>,
+    handle: &'a RangeHandle,
+    request: &'a Request,
+    started: Instant,
+}
+
+/// Serves a request from this node's replica.
+pub(crate) async fn serve(
+    shared: &Arc<Shared>,
+    handle: &RangeHandle,
+    request: &Request,
+    started: Instant,
+) -> Result<Answer, Error> {
+    let is_write = request.operation.is_write();
+    if is_write {
+        shared.maybe_unanswered(handle.id())?;
+    }
+    let serving = Serving { shared, handle, request, started };
+    let served = match request.plan.route {
+        Route::ThroughLog => serving.write().await,
+        Route::ReadIndex => serving.strict_read().await,
+        Route::ClosedTime => serving.sequential_read().await,
+        Route::LocalWrite => serving.local_write().await,
+        Route::CausalRead => serving.causal_read().await,
+        Route::EventualRead => serving.eventual_read().await,
+    };
+    if let Err(error) = &served
+        && error.reason == Reason::ReplicaQuarantined
+    {
+        crate::control::reconciler::report_damage(shared, handle, &error.message);
+    }
+    let mut answer = served.map_err(|error| explained(shared, handle, error))?;
+    if is_write {
+        shared.maybe_unanswered(handle.id())?;
+    }
+    crate::control::loads::count(shared, handle, request);
+    if let Some(session) = &mut answer.session {
+        let here = shared.local();
+        let replicas = here.applied_by_all();
+        session.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
+    }
+    Ok(answer)
+}
+
+impl Serving<'_> {
+    /// The session that the answer continues, if the client will look at it.
+    fn session(&self) -> Option<Token> {
+        let has_one = self.request.session.is_some() && !self.request.session_is_ours;
+        let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
+        let cluster = self.shared.cluster().filter(|_| wanted)?;
+        Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
+    }
+
+    /// What a write of the session follows, without what need not be said.
+    fn past(&self) -> Dependencies {
+        let Some(session) = &self.request.session else { return Dependencies::default() };
+        let mut past = session.past().clone();
+        let here = self.shared.local();
+        let replicas = here.applied_by_all();
+        past.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
+        past
+    }
+
+    /// The instant at which waiting makes no more sense: a round trip before the deadline, so that the
+    /// error that says why is there in time.
+    fn give_up_at(&self) -> Instant {
+        give_up_at(self.shared, self.request.deadline, self.started)
+    }
+
+    /// The instant up to which a replica waits for what may come soon, before it says that it is not there: the client
+    /// may ask again, here or elsewhere.
+    fn soon(&self) -> Instant {
+        let round_trips = 4 * self.shared.peers().round_trip_max();
+        self.give_up_at().min(Instant::now() + round_trips + BRIEFLY)
+    }
+
+    /// The part of the receipt that every answer has.
+    fn receipt(&self) -> v1::Receipt {
+        let Self { shared, handle, request, .. } = self;
+        if request.receipt == v1::ReceiptDetail::None {
+            return v1::Receipt::default();
+        }
+        let mut receipt = v1::Receipt {
+            level_asked: request.level_asked.to_wire(),
+            level_given: request.plan.level.to_wire(),
+            node: shared.node().map_or(0, |node| node.0),
+            region: shared.config.region.clone(),
+            range_id: handle.id().0,
+            range_epoch: handle.group.epoch().0,
+            keyspace_id: handle.record.keyspace.0,
+            fallback_reason: request.fallback.map_or_else(String::new, |why| why.name().into()),
+            ..v1::Receipt::default()
+        };
+        receipt.set_role(handle.role());
+        receipt
+    }
+
+    /// The `NO_QUORUM` error, if the range is known to have no quorum.
+    fn missing_quorum(&self) -> Option<Error> {
+        quorum::missing(self.shared, self.handle)
+    }
+
+    fn is_full(&self) -> bool {
+        self.request.receipt == v1::ReceiptDetail::Full
+    }
+
+    /// The error of a request whose time is up, with the nodes that are silent.
+    fn late(&self) -> Error {
+        let handle = self.handle;
+        let status = handle.group.status();
+        let needed = status.voters.len() / 2 + 1;
+        let silent = status.silent_voters();
+        let error = if status.leadership.token.is_none() {
+            not_leader(handle.id(), status.leadership.leader)
+        } else if status.voters.len() - silent.len() < needed {
+            handle.no_quorum(silent)
+        } else {
+            let message = "the deadline passed before the range had answered";
+            Error::new(Reason::DeadlineExceeded, message)
+        };
+        // A write handed to the proposer may be in the log.
+        let is_write = self.request.operation.is_write();
+        let outcome = if is_write { Outcome::Unknown } else { Outcome::NotApplied };
+        Error { outcome, ..error }
+    }
+}
+
+/// The instant at which a request that came at `started` is given up: see [`Serving::give_up_at`].
+pub(crate) fn give_up_at(shared: &Shared, deadline: Instant, started: Instant) -> Instant {
+    let whole = deadline.saturating_duration_since(started);
+    let round_trip = shared.peers().round_trip_max().max(Duration::from_millis(5));
+    deadline - round_trip.min(whole / 4)
+}
+
+/// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve
+/// the request.
+fn explained(shared: &Shared, handle: &RangeHandle, error: Error) -> Error {
+    if !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
+        return error;
+    }
+    match quorum::missing(shared, handle) {
+        Some(missing) => Error { outcome: error.outcome, ..missing },
+        None => error,
+    }
+}
+
+/// A fault of the store, or of ours; or the replica has left this node while it was asked.
+fn internal(error: latitude_range::ApplyError) -> Error {
+    let reason = match &error {
+        latitude_range::ApplyError::Missing(_) => Reason::RangeNotHere,
+        latitude_range::ApplyError::Storage(error)
+            if error.kind == latitude_storage::Kind::Corrupt =>
+        {
+            Reason::ReplicaQuarantined
+        }
+        _ => Reason::Internal,
+    };
+    Error::new(reason, error.to_string())
+}
+
+impl Answer {
+    pub(crate) fn into_reply(self) -> v1::Reply {
+        let receipt = (self.receipt != v1::Receipt::default()).then_some(self.receipt);
+        // The token's clock covers its parts, and no more: were it this node's, a node whose clock is wrong
+        // would spoil every session that it only lets read.
+        let token = self.session.map(|session| session.encode()).unwrap_or_default().into();
+        v1::Reply { result: Some(self.result), receipt, token, ..v1::Reply::default() }
+    }
+}

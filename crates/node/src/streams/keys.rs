@@ -1,0 +1,276 @@
+//! Which replica here holds the local writes of which keys.
+//!
+//! ```text
+//!   parent [a, z) ── split at m ──▶ parent [a, m), gap [m, z) ── the child opens ──▶ parent, child
+//! ```
+//!
+//! A gap lasts a moment if the parent applied the split, and until the child's snapshot arrives if it did not. Its
+//! unfolded deltas are unclaimed, and stay in the store. The node still sends its own, and calls nothing stable,
+//! because it does not know the child's members.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use latitude_range::Delta;
+use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
+
+use super::{Local, State};
+use crate::kv::request::RoutingKey;
+
+/// Stands for the range of keys without a replica here.
+pub(super) const NOWHERE: RangeId = RangeId(u64::MAX);
+
+/// The owner of some keys at this node.
+#[derive(Clone, Debug)]
+pub(super) enum Owner {
+    Range(RangeId),
+    Gap {
+        /// The store has this node's own deltas above this.
+        own_above: Option<Timestamp>,
+        /// The parent's watermarks when it gave the keys away.
+        marks: Vec<(NodeId, Timestamp)>,
+    },
+}
+
+impl Owner {
+    pub(super) fn range(&self) -> Option<RangeId> {
+        match self {
+            Self::Range(range) => Some(*range),
+            Self::Gap { .. } => None,
+        }
+    }
+}
+
+/// Stored deltas that are in no overlay, because no replica with their keys takes part in the streams yet.
+#[derive(Default)]
+pub(super) struct Unclaimed(BTreeMap<KeyspaceId, BTreeMap<Key, Vec<Arc<Delta>>>>);
+
+impl Unclaimed {
+    pub(super) fn insert(&mut self, delta: Arc<Delta>) {
+        self.0.entry(delta.keyspace).or_default().entry(delta.key.clone()).or_default().push(delta);
+    }
+
+    pub(super) fn has(&self, keyspace: KeyspaceId, key: &[u8]) -> bool {
+        self.0.get(&keyspace).is_some_and(|keys| keys.contains_key(key))
+    }
+
+    pub(super) fn take(&mut self, keyspace: KeyspaceId, span: &KeySpan) -> Vec<Arc<Delta>> {
+        let Some(keys) = self.0.get_mut(&keyspace) else { return Vec::new() };
+        let bounds =
+            (Bound::Included(span.start()), span.end().map_or(Bound::Unbounded, Bound::Excluded));
+        let taken: Vec<_> = keys.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
+        taken.iter().filter_map(|key| keys.remove(key)).flatten().collect()
+    }
+}
+
+impl Local {
+    /// The range here in which a request would begin.
+    pub(crate) fn range_at(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<RangeId> {
+        self.state().owner(keyspace, at)?.range()
+    }
+
+    /// Gives up gaps and unclaimed deltas, except where a replica with their keys may still open.
+    pub(crate) fn give_up_all_but(&self, may_open: impl Fn(KeyspaceId, &KeySpan) -> bool) {
+        let mut state = self.state();
+        let State { owners, unclaimed, kept, .. } = &mut *state;
+        let over = owners.iter().filter(|(keyspace, span, owner)| {
+            owner.range().is_none() && !may_open(*keyspace, span)
+        });
+        let over: Vec<_> = over.map(|(keyspace, span, _)| (keyspace, span.clone())).collect();
+        over.iter().for_each(|(keyspace, span)| owners.clear(*keyspace, span));
+        for (keyspace, keys) in &mut unclaimed.0 {
+            keys.retain(|key, deltas| {
+                let stays = owners.at(*keyspace, key.as_bytes()).is_some()
+                    || may_open(*keyspace, &KeySpan::of_key(key));
+                if !stays {
+                    deltas
+                        .iter()
+                        .for_each(|delta| kept.stored(delta.origin, NOWHERE, delta.position));
+                }
+                stays
+            });
+        }
+        if !over.is_empty() {
+            state.own_changes += 1;
+            state.count_gaps();
+        }
+    }
+}
+
+impl State {
+    pub(super) fn owner(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<&Owner> {
+        match at {
+            RoutingKey::At(key) => self.owners.at(keyspace, key),
+            RoutingKey::Below(end) => self.owners.below(keyspace, Some(end)),
+            RoutingKey::Last => self.owners.below(keyspace, None),
+        }
+    }
+
+    /// The range here that has a key now, or [`NOWHERE`].
+    pub(super) fn range_of(&self, keyspace: KeyspaceId, key: &[u8]) -> RangeId {
+        self.owners.at(keyspace, key).and_then(Owner::range).unwrap_or(NOWHERE)
+    }
+
+    /// A replica here has these keys.
+    pub(super) fn claim(&mut self, range: RangeId, keyspace: KeyspaceId, span: &KeySpan) {
+        // A child may open before its parent has reported the split.
+        if let Some(Owner::Range(parent)) = self.owners.at(keyspace, span.start()) {
+            self.shrink(*parent, span.start());
+        }
+        if let Some([Owner::Gap { marks, .. }]) = self.owners.covering(keyspace, span).as_deref() {
+            self.standing.inherit(range, marks);
+        }
+        let fills_gap = self.owners.overlapping(keyspace, span).next().is_some();
+        self.owners.set(keyspace, span, Owner::Range(range));
+        self.own_changes += 1;
+        self.keys.insert(range, (keyspace, span.clone()));
+        self.kept.share(NOWHERE, range);
+        if fills_gap {
+            self.count_gaps();
+        }
+    }
+
+    /// A range has no keys from `end` on. This precedes every later fold of it, which says nothing about those keys.
+    pub(super) fn shrink(&mut self, range: RangeId, end: &[u8]) {
+        let Some((keyspace, span)) =
+            self.keys.get_mut(&range).filter(|(_, span)| span.contains(end))
+        else {
+            return;
+        };
+        let halves = KeySpan::new(span.start(), Some(end)).zip(KeySpan::new(end, span.end()));
+        let Some((kept, given)) = halves else { return };
+        *span = kept;
+        let own_above = self.own_above.get(&range).copied();
+        self.owners.set(
+            *keyspace,
+            &given,
+            Owner::Gap { own_above, marks: self.marks.of_range(range).collect() },
+        );
+        let moved = self.overlays.get_mut(&range).map(|overlay| overlay.split_off(end));
+        moved.into_iter().flatten().for_each(|delta| self.unclaimed.insert(delta));
+        self.kept.share(range, NOWHERE);
+        // A refusal may have been about the other keys, and then no fold of this range would end it.
+        self.refused_below.retain(|(_, refused), _| *refused != range);
+        self.splits += 1;
+        self.own_changes += 1;
+        self.count_gaps();
+    }
+
+    /// The replica of a range has left. If it never opened, its deltas stay unclaimed: a later replica may need them.
+    pub(super) fn release(&mut self, range: RangeId) {
+        let Some((keyspace, span)) = self.keys.remove(&range) else { return };
+        self.owners.clear(keyspace, &span);
+        self.own_changes += 1;
+    }
+
+    pub(super) fn has_gaps(&self) -> bool {
+        self.owners.iter().any(|(.., owner)| owner.range().is_none())
+    }
+
+    /// Nothing is stable while there is a gap.
+    pub(super) fn count_gaps(&mut self) {
+        match self.has_gaps() {
+            true => self.standing.expect(NOWHERE),
+            false => self.standing.leave(NOWHERE),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_consensus::Origins;
+    use latitude_rpc::pb::peer as pb;
+    use latitude_storage::Engine;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+    use latitude_types::OriginTimestamps;
+
+    use super::super::serve_pull;
+    use super::super::testing::{HERE, keyspace, local, origins, row};
+    use super::*;
+
+    const PARENT: RangeId = RangeId(3);
+    const CHILD: RangeId = RangeId(4);
+
+    /// A node with an unfolded write of the key `k` at 10.
+    fn node() -> Local {
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        engine.write(row(HERE, PARENT, 10)).unwrap();
+        local(&(Arc::new(engine) as Arc<dyn Engine>))
+    }
+
+    fn base(start: &str, end: Option<&str>, folded: u64) -> Arc<Origins> {
+        let span = KeySpan::new(start.as_bytes(), end.map(str::as_bytes)).unwrap();
+        Arc::new(Origins { span, ..Origins::clone(&origins(PARENT, &[(HERE, folded)])) })
+    }
+
+    fn unfolded(local: &Local) -> [usize; 2] {
+        [PARENT, CHILD].map(|range| local.state().overlays[&range].len())
+    }
+
+    #[tokio::test]
+    async fn m31_a_later_fold_of_the_parent_drops_no_delta_of_the_child() {
+        for child_opens_first in [false, true] {
+            let local = node();
+            local.open_range(PARENT, &base("", None, 5), true);
+            let mut steps: [&dyn Fn(); 2] =
+                [&|| local.folded(PARENT, &base("", Some("g"), 20)), &|| {
+                    local.open_range(CHILD, &base("g", None, 5), true)
+                }];
+            steps.rotate_left(child_opens_first.into());
+            steps.iter().for_each(|step| step());
+            assert_eq!(unfolded(&local), [0, 1]);
+            assert!(!local.state().has_gaps());
+        }
+    }
+
+    #[tokio::test]
+    async fn m32_after_a_restart_a_delta_belongs_to_the_range_of_its_key() {
+        let local = node();
+        local.open_range(PARENT, &base("", Some("g"), 20), true);
+        local.open_range(CHILD, &base("g", None, 5), true);
+        assert_eq!(unfolded(&local), [0, 1]);
+    }
+
+    /// The origin may have acknowledged the write as being on this disk, and be lost.
+    #[tokio::test]
+    async fn after_a_restart_a_stored_delta_is_held_and_relayed_without_a_noted_mark() {
+        let other = NodeId(2);
+        let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
+        engine.write(row(other, PARENT, 10)).unwrap();
+        let local = local(&(Arc::new(engine) as Arc<dyn Engine>));
+        let origins = origins(PARENT, &[(HERE, 5), (other, 5)]);
+        local.open_range(CHILD, &origins, true);
+        assert_eq!(local.hold_no_more(CHILD, &origins[1]), Timestamp(10));
+        assert_eq!(local.state().marks.kept(CHILD, other), Some((Timestamp(5), Timestamp(10))));
+    }
+
+    #[tokio::test]
+    async fn a_node_sends_its_writes_in_a_gap_and_calls_nothing_stable() {
+        let (local, whole) = (node(), base("", None, 5));
+        local.know_members(PARENT, 0, [HERE]);
+        local.open_range(PARENT, &whole, true);
+        assert!(local.stable(HERE) > Timestamp::ZERO);
+        local.folded(PARENT, &base("", Some("g"), 5));
+        assert_eq!(local.stable(HERE), Timestamp::ZERO);
+        for (subscription, range, start, end, sent) in
+            [(1, PARENT, "", None, 1), (2, CHILD, "g", None, 1), (3, PARENT, "", Some("g"), 0)]
+        {
+            let asked = pb::SubscribedRange {
+                range_id: range.0,
+                after: 5,
+                keyspace_id: keyspace(PARENT).0,
+                start: start.into(),
+                end: end.map(Into::into),
+            };
+            let pull = pb::Pull { subscription, ranges: vec![asked], ..Default::default() };
+            let stretch = serve_pull(&local, NodeId(2), pull).await;
+            assert_eq!((stretch.deltas.len(), stretch.refused.len()), (sent, 0), "{subscription}");
+        }
+        // A sequential read took its snapshot before the split, and checks the overlay after it.
+        let own = OriginTimestamps { floor: Timestamp(10), ..OriginTimestamps::default() };
+        assert_eq!(local.own_unfolded(PARENT, &whole.span, &whole, &own), Some(HERE));
+        local.give_up_all_but(|_, _| false);
+        assert!(local.stable(HERE) > Timestamp::ZERO);
+    }
+}

@@ -1,0 +1,103 @@
+//! Which deltas a fold names for a follower, and where the follower finds them: in its overlay.
+//!
+//! A follower holds its own deltas, and is expected to hold those that their streams had time to bring.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use latitude_consensus::{Class, Streams, Transport, TransportError};
+use latitude_probe::Mark;
+use latitude_range::NamedEntry;
+use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
+
+use super::Local;
+use super::batching::STRETCHES;
+use crate::cluster::peers::Peers;
+use crate::host::metrics::Metrics;
+use crate::shared::Shared;
+
+/// The time that a stream takes beside the distance: the sender's gathering, and two syncs.
+pub(super) const STREAMED_WITHIN: Duration =
+    STRETCHES.most().saturating_add(Duration::from_millis(40));
+
+impl Local {
+    /// Up to where an origin's stream is expected to reach any node before a message that leaves here now. The direct
+    /// way is no longer than the way through this node.
+    pub(super) fn delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
+        let age = STREAMED_WITHIN + peers.state(origin).round_trip.unwrap_or_default() / 2;
+        Timestamp::from_ms(
+            self.inner.clock.hybrid().peek().ms().saturating_sub(age.as_millis() as u64),
+        )
+    }
+}
+
+/// The transport of this node's replicas.
+pub(crate) struct WithStreams {
+    peers: Peers,
+    local: Local,
+    metrics: Arc<Metrics>,
+    promises_lease: bool,
+}
+
+impl WithStreams {
+    pub(crate) fn new(shared: &Shared) -> Self {
+        Self {
+            peers: shared.peers().clone(),
+            local: shared.local().clone(),
+            metrics: Arc::clone(&shared.metrics),
+            promises_lease: shared.leases.any_promised([]),
+        }
+    }
+}
+
+impl Transport for WithStreams {
+    fn call(
+        &self,
+        to: ReplicaId,
+        range: RangeId,
+        class: Class,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        self.peers.call(to, range, class, body)
+    }
+
+    fn streams(&self) -> Option<&dyn Streams> {
+        Some(self)
+    }
+
+    fn promises_lease(&self) -> bool {
+        self.promises_lease
+    }
+}
+
+impl Streams for WithStreams {
+    fn name(&self, to: NodeId, entry: &Bytes) -> Option<NamedEntry> {
+        let held = |origin| match origin == to {
+            true => Timestamp(u64::MAX),
+            false => self.local.delivered(&self.peers, origin),
+        };
+        NamedEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
+    }
+
+    fn restore(&self, range: RangeId, entry: &NamedEntry) -> Option<Bytes> {
+        let restored = entry.restore(|origin, from, to| {
+            let state = self.local.state();
+            let overlay = state.overlays.get(&range);
+            overlay
+                .into_iter()
+                .flat_map(|overlay| overlay.of_origin(origin, from, to))
+                .cloned()
+                .collect()
+        });
+        if restored.is_some() {
+            Mark::FoldRestored.hit();
+            self.metrics.observe_fold_restored(entry.saved());
+        } else {
+            Mark::FoldRefused.hit();
+            self.metrics.observe_fold_refused();
+        }
+        restored
+    }
+}

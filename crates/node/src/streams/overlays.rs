@@ -1,0 +1,84 @@
+//! The overlays of all ranges of a node, and their total size.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use latitude_range::Overlay;
+use latitude_types::RangeId;
+
+/// A map of overlays that returns their total size without visiting each of them.
+#[derive(Default)]
+pub(super) struct Overlays {
+    by_range: BTreeMap<RangeId, Overlay>,
+    /// The range whose overlay was last borrowed mutably. No other overlay can have changed since.
+    borrowed: Option<RangeId>,
+    /// The total size of the other overlays.
+    other_bytes: usize,
+}
+
+impl Overlays {
+    /// The memory that all deltas take.
+    pub(super) fn bytes(&self) -> usize {
+        self.other_bytes + self.borrowed.map_or(0, |range| self.bytes_of(range))
+    }
+
+    pub(super) fn get_mut(&mut self, range: &RangeId) -> Option<&mut Overlay> {
+        self.switch_to(*range);
+        self.by_range.get_mut(range)
+    }
+
+    /// The overlay of a range, which is created if necessary.
+    pub(super) fn open(&mut self, range: RangeId) -> &mut Overlay {
+        self.switch_to(range);
+        self.by_range.entry(range).or_default()
+    }
+
+    pub(super) fn close(&mut self, range: RangeId) {
+        self.switch_to(range);
+        self.by_range.remove(&range);
+    }
+
+    fn switch_to(&mut self, range: RangeId) {
+        self.other_bytes = self.bytes() - self.bytes_of(range);
+        self.borrowed = Some(range);
+    }
+
+    fn bytes_of(&self, range: RangeId) -> usize {
+        self.by_range.get(&range).map_or(0, Overlay::bytes)
+    }
+}
+
+impl Deref for Overlays {
+    type Target = BTreeMap<RangeId, Overlay>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.by_range
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::streams::testing::{HERE, delta, origins};
+
+    #[test]
+    fn the_total_follows_inserts_folds_and_closed_ranges() {
+        let mut overlays = Overlays::default();
+        for position in 1..200 {
+            let range = RangeId(position % 5);
+            match position % 7 {
+                0 => overlays.close(range),
+                1 => {
+                    if let Some(overlay) = overlays.get_mut(&range) {
+                        overlay.prune(&origins(range, &[(HERE, position / 2)]));
+                    }
+                }
+                _ => assert!(overlays.open(range).insert(Arc::new(delta(HERE, range, position)))),
+            }
+            assert_eq!(overlays.bytes(), overlays.values().map(Overlay::bytes).sum::<usize>());
+        }
+        assert!(overlays.bytes() > 0);
+    }
+}
