@@ -250,4 +250,4 @@ fn no_register(key: &str, step: &MicroOp) -> io::Error {
 }
 
 #[cfg(test)]
-mod edn_test;
+mod tests;

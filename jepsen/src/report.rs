@@ -110,4 +110,4 @@ pub fn render(run: &Run<'_>, events: &[Event]) -> String {
 }
 
 #[cfg(test)]
-mod report_test;
+mod tests;

@@ -17,7 +17,8 @@ pub(crate) fn upgrade() -> Result<()> {
     setup()?;
     let released = released()?;
     run(&mut cargo(&["build", "--workspace", "--bin", "latitude"]))?;
-    let test = ["test", "--workspace", "--test", "rolling", "--", "--ignored", "an_upgrade"];
+    let test =
+        ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::an_upgrade"];
     run(cargo(&test).env("LATITUDE_RELEASED_BIN", released))
 }
 

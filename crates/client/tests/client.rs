@@ -1,13 +1,11 @@
 //! The client against a scripted cluster. Time is paused: what takes seconds here takes none.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod support;
-
+use crate::support;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::support::{Act, Cluster, FakeRange, address, id_expired, id_retired, not_leader};
 use bytes::Bytes;
 use futures::future::join_all;
 use latitude_client::wire::CreateKeyspaceRequest;
@@ -17,7 +15,6 @@ use latitude_client::{
 };
 use latitude_rpc::status_from_error;
 use latitude_types::{KeyspaceId, Timestamp};
-use support::{Act, Cluster, FakeRange, address, id_expired, id_retired, not_leader};
 use tokio::time::Instant;
 use tonic::Status;
 

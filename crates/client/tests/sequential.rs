@@ -1,13 +1,11 @@
 //! Sessions and sequential reads against a scripted cluster. Time is paused.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod support;
-
+use crate::support;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::support::{Act, Cluster, FakeRange, Seen, address, not_leader, token_from_future};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::future::join_all;
@@ -17,7 +15,6 @@ use latitude_client::{
 };
 use latitude_consistency::Token;
 use latitude_rpc::pb::v1;
-use support::{Act, Cluster, FakeRange, Seen, address, not_leader, token_from_future};
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

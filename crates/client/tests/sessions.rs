@@ -1,12 +1,8 @@
 //! A client is a session by itself, against a scripted cluster. Time is paused.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
+use crate::support::{Act, Cluster, NODES, address, token_from_future};
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod support;
-
 use latitude_client::{Client, Error, Level, Reason, ReceiptDetail, Session};
-use support::{Act, Cluster, NODES, address, token_from_future};
 
 fn client(cluster: &Cluster) -> Client {
     let net = std::sync::Arc::clone(&cluster.net) as _;

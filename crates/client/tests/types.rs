@@ -1,15 +1,11 @@
 //! Counters, sets, maps, flags and siblings against a scripted cluster. Time is paused.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
+use crate::support::{Act, Cluster};
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod support;
-
 use bytes::Bytes;
 use latitude_client::{
     AddOutcome, Keyspace, Level, Operation, Outcome, Reason, ReceiptDetail, TypedValue,
 };
-use support::{Act, Cluster};
 
 async fn things() -> (Cluster, Keyspace) {
     let cluster = Cluster::start().await;

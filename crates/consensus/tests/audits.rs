@@ -1,10 +1,8 @@
 //! Audits: every replica checks exactly the state right after the entry, also if its batch has other entries.
 
-mod common;
-
 use std::collections::BTreeSet;
 
-use common::{Cluster, written};
+use crate::common::{Cluster, written};
 use latitude_consensus::AuditOutcome;
 use latitude_range::Audited;
 

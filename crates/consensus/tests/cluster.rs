@@ -1,10 +1,8 @@
 //! Three replicas together: elections, proposals, reads, transfers, cuts.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, RANGE, replica, written};
+use crate::common::{Cluster, RANGE, replica, written};
 use latitude_consensus::{
     DispatchError, LeaderToken, LogPosition, ProposeError, ReadError, TransferError,
 };

@@ -1,10 +1,8 @@
 //! What replicas still have after a power loss, a stop, or a disk that lost something.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, RANGE, replica, written};
+use crate::common::{Cluster, RANGE, replica, written};
 use latitude_consensus::Group;
 use latitude_storage::{Batch, Column, Damage, Engine, View, key};
 use latitude_types::Generation;

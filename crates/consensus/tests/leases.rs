@@ -4,11 +4,9 @@
 //! promised to be silent restart. It must never happen that a lease holds on one replica while another one
 //! has committed something that the first does not know.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, replica, written};
+use crate::common::{Cluster, replica, written};
 use latitude_consensus::{LeaderToken, ReadError};
 use latitude_types::NodeId;
 use tokio::time::{Instant, sleep};

@@ -1,11 +1,9 @@
 //! Changes of members: a snapshot creates a replica, which follows, votes and leads; another one leaves.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::{Cluster, Expecting, RANGE, replica, written};
+use crate::common::{Cluster, Expecting, RANGE, replica, written};
 use latitude_consensus::{Bases, LeaderToken, SnapshotSettings, Step};
 use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};

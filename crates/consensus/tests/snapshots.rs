@@ -1,12 +1,10 @@
 //! A replica behind a purged log catches up by a snapshot, despite all faults on the way.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::common::{Cluster, RANGE, replica, written};
 use bytes::Bytes;
-use common::{Cluster, RANGE, replica, written};
 use latitude_consensus::{LeaderToken, SnapshotSettings, Step, TransferError};
 use latitude_range::Reader;
 use latitude_storage::{Column, Engine, Scan, View, key};

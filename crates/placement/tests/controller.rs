@@ -7,8 +7,6 @@ use proptest::prelude::*;
 
 use crate::model::Range;
 
-mod model;
-
 const NODES: u32 = 6;
 
 #[derive(Clone, Debug)]

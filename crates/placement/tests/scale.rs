@@ -1,8 +1,6 @@
 //! The planner in its simulator, at a small size. `examples/scale.rs` runs it at any.
 
-mod world;
-
-use world::{SPOT_RANGES, SPOT_RATE, World};
+use crate::world::{SPOT_RANGES, SPOT_RATE, World};
 
 #[test]
 fn joins_deaths_and_hot_spots_cost_few_moves() {

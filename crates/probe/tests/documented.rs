@@ -1,7 +1,5 @@
 //! `docs/testing.md` lists exactly the existing marks and bugs, with their places in the code.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 

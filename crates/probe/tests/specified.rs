@@ -1,7 +1,5 @@
 //! `docs/spec.md` has every pitfall that the code cites, and every test that it names exists.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,6 @@
 //! Properties of every log: the invariants of the state machine, each compared with a simpler model.
 
-mod folds;
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod replica;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 

@@ -38,11 +38,9 @@
 //! At the end of every script its entries are applied again in batches of every size, each on a new
 //! replica: base and replies must be the same (INV-9).
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-range --test scripts` rewrites the outputs.
+//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-range scripts` rewrites the outputs.
 
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod replica;
-
 use std::error::Error;
 use std::fmt::Write as _;
 

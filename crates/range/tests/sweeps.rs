@@ -10,8 +10,6 @@
 //! Horizons that are known to be wrong show that the property notices errors.
 
 #[allow(dead_code, reason = "each test binary uses its part of it")]
-mod replica;
-#[path = "sweeps/world.rs"]
 mod world;
 
 use latitude_range::ValueType;

@@ -24,7 +24,7 @@
 //! Each change of V of an origin is shown, with what holds it back. The runner refuses a stretch beyond D,
 //! which no node would send.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-streams --test scripts` rewrites the outputs.
+//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-streams scripts` rewrites the outputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;

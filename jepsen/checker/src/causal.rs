@@ -264,4 +264,4 @@ impl fmt::Display for Doubt {
 }
 
 #[cfg(test)]
-mod causal_test;
+mod tests;

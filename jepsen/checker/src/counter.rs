@@ -261,4 +261,4 @@ fn some_sum_is(amounts: &[i64], wanted: i128) -> bool {
 const ADDITIONS_SHOWN_MAX: usize = 5;
 
 #[cfg(test)]
-mod counter_test;
+mod tests;

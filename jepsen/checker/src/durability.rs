@@ -207,4 +207,4 @@ fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
 const SUSPECTS_SHOWN_MAX: usize = 3;
 
 #[cfg(test)]
-mod durability_test;
+mod tests;

@@ -176,4 +176,4 @@ impl HistoryError {
 }
 
 #[cfg(test)]
-mod history_test;
+mod tests;

@@ -195,6 +195,6 @@ impl fmt::Display for Doubt {
 #[cfg(test)]
 mod definition;
 #[cfg(test)]
-mod linearizable_test;
+mod object_tests;
 #[cfg(test)]
-mod objects_test;
+mod tests;

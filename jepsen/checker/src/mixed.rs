@@ -194,4 +194,4 @@ fn is_local_write(operation: &Operation) -> bool {
 }
 
 #[cfg(test)]
-mod mixed_test;
+mod tests;

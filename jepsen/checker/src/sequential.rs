@@ -237,4 +237,4 @@ impl fmt::Display for Doubt {
 }
 
 #[cfg(test)]
-mod sequential_test;
+mod tests;

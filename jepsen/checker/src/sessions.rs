@@ -448,4 +448,4 @@ impl fmt::Display for Guarantee {
 }
 
 #[cfg(test)]
-mod sessions_test;
+mod tests;

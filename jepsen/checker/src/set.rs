@@ -273,4 +273,4 @@ fn judge_read(
 }
 
 #[cfg(test)]
-mod set_test;
+mod tests;

@@ -1,12 +1,8 @@
 //! Folding by name. This program has one test, because marks are counted for the whole process.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod common;
-
 use std::time::Duration;
 
-use common::run_near;
+use crate::common::run_near;
 use futures::future::try_join_all;
 use latitude_client::{Level, wire};
 use latitude_probe::Mark;

@@ -1,7 +1,5 @@
 //! Tests clusters of a stand-in with Latitude's command line: start, faults, repair and error messages.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic as tests do")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

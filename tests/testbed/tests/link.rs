@@ -1,7 +1,5 @@
 //! Tests links: bytes keep their order and content, are delayed, and stop, wait or break as configured.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic as tests do")]
-
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Tests the wide-area network: distances and partitions between regions, with an echo server in each.
 
-#![expect(clippy::unwrap_used, reason = "the helpers of tests may panic as tests do")]
-
 use std::net::SocketAddr;
 use std::time::Duration;
 

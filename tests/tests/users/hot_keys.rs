@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use latitude_tests::eventually;
 
-use crate::{Secured, keyspace};
+use crate::users::{Secured, keyspace};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hot_key_is_named_only_to_a_user_who_may_read_it() -> Result<()> {

@@ -16,7 +16,7 @@ use latitude_rpc::{error_from_status, net};
 use latitude_tests::bed::PATIENCE;
 use latitude_tests::{eventually, raw};
 
-use crate::{HOUR, Secured, keyspace, refused};
+use crate::users::{HOUR, Secured, keyspace, refused};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<()> {

@@ -6,7 +6,7 @@ use latitude_client::{Client, Credentials, Rate, Url};
 use latitude_tests::bed::PATIENCE;
 use latitude_tests::eventually;
 
-use crate::{Secured, keyspace, refused};
+use crate::users::{Secured, keyspace, refused};
 
 const PASSWORD: &str = "correct/horse";
 

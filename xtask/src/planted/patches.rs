@@ -33,7 +33,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/node/src/cluster/leases.rs",
         right: "self.promised_us() > 0 || others.into_iter().any(promises)",
         wrong: "false && others.into_iter().any(promises)",
-        program: "-p latitude-sim --test directed",
+        program: "-p latitude-sim --test sim",
         test: "p33_an_early_election_bypasses_no_lease",
     },
     Patch {
@@ -41,7 +41,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/successor.rs",
         right: "if !self.promises_lease()",
         wrong: "if true",
-        program: "-p latitude-consensus --test leases",
+        program: "-p latitude-consensus --test consensus",
         test: "pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election",
     },
     Patch {
@@ -114,7 +114,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/bases.rs",
         right: "meta.overlaps(keys)",
         wrong: "meta.id == keys.id",
-        program: "-p latitude-consensus --test members",
+        program: "-p latitude-consensus --test consensus",
         test: "m30_a_replica_is_not_made_while_another_base_has_its_keys",
     },
     Patch {
@@ -138,7 +138,7 @@ pub(super) const ALL: &[Patch] = &[
         file: "crates/consensus/src/child.rs",
         right: "batch.put(Column::Node,",
         wrong: "Batch::new().put(Column::Node,",
-        program: "-p latitude-sim --test directed",
+        program: "-p latitude-sim --test sim",
         test: "m28_m35_m38_a_split_survives_a_power_cut_at_every_stage",
     },
 ];

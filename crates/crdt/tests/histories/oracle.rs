@@ -8,7 +8,7 @@ use bytes::Bytes;
 use latitude_crdt::{Content, Op, State, ValueType};
 use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 
-use crate::world::{Delta, Entry, Remover, World, Wrong, name_if_adding};
+use crate::histories::world::{Delta, Entry, Remover, World, Wrong, name_if_adding};
 
 /// Everything that happened to the key, in one order: first the log, then what is not folded.
 enum Event<'a> {

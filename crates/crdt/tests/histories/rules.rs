@@ -8,7 +8,7 @@ use latitude_crdt::{
 };
 use latitude_types::{ClientId, CommitTimestamp, OperationId, OperationKind, Timestamp};
 
-use crate::world::{Delta, Entry, NODES};
+use crate::histories::world::{Delta, Entry, NODES};
 
 /// The rules of the crate, or the one that is broken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use latitude_crdt::{Fate, Op, State, Transient, ValueType, Write};
 use latitude_types::{ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp};
 
-use crate::oracle;
-use crate::rules::{Base, Rules};
+use crate::histories::oracle;
+use crate::histories::rules::{Base, Rules};
 
 pub(crate) const NODES: usize = 3;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_streams::{Applied, Followers, Frontier, Members, Visible, Watermarks};
 use latitude_types::{CommitTimestamp, Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
-use crate::log::{State, Takes};
+use crate::members::log::{State, Takes};
 
 pub(crate) struct Node {
     pub(crate) clock: u64,

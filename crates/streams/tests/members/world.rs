@@ -12,9 +12,9 @@ use rand::{RngExt, SeedableRng};
 
 use self::controller::Change;
 use self::streams::Message;
-use crate::log::{Entry, Log};
-use crate::node::{Node, Replica};
-use crate::rule::Rule;
+use crate::members::log::{Entry, Log};
+use crate::members::node::{Node, Replica};
+use crate::members::rule::Rule;
 
 const NODES: u32 = 5;
 const STEPS: usize = 500;

@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::world::{KEYS, address_of, cluster, command, new_id, put};
+use crate::local::world::{KEYS, address_of, cluster, command, new_id, put};
 
 /// How far clocks may differ.
 const OFFSET_MAX: Duration = Duration::from_millis(500);

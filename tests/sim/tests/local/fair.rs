@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster};
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{KEYS, ONE_WAY, cluster, leader_of};
+use crate::local::world::{KEYS, ONE_WAY, cluster, leader_of};
 
 /// Clients that put one value after another.
 const CROWD: usize = 24;

@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::world::{KEYS, cluster};
+use crate::local::world::{KEYS, cluster};
 
 /// The time that the contract's tests allow after healing.
 const HEALED_WITHIN: Duration = Duration::from_secs(5);

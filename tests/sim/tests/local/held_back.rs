@@ -10,7 +10,7 @@ use latitude_sim::{ClientHost, Cluster};
 use tokio::time::sleep;
 
 use crate::common::run_near;
-use crate::world::{KEYS, address_of, cluster, command, leader_of, new_id, others, put};
+use crate::local::world::{KEYS, address_of, cluster, command, leader_of, new_id, others, put};
 
 /// What a node reports of its own unfolded writes in the range of a key, if it has any.
 async fn own(

@@ -8,7 +8,7 @@ use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::world::{KEYS, cluster_of};
+use crate::local::world::{KEYS, cluster_of};
 
 const WRITES: usize = 40;
 const VALUE_LEN: usize = 500;

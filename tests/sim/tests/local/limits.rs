@@ -10,7 +10,7 @@ use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::world::{KEYS, ONE_WAY, cluster_of, command, get_at, mend, new_id, others, put};
+use crate::local::world::{KEYS, ONE_WAY, cluster_of, command, get_at, mend, new_id, others, put};
 
 /// For each range at each node.
 const QUOTA: usize = 16 << 10;

@@ -12,7 +12,7 @@ use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
 use crate::common::run_near;
-use crate::world::{KEYS, cluster};
+use crate::local::world::{KEYS, cluster};
 
 /// How long one call of an operator may take ...
 const PATIENCE: Duration = Duration::from_secs(5);

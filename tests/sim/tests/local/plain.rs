@@ -11,7 +11,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{
+use crate::local::world::{
     KEYS, cluster, cluster_of, command, create, decoded, leader_of, new_id, others, put,
 };
 

@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Layout};
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
+use crate::local::world::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
 
 /// The time allowed besides one round trip, for 99 of 100 writes.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);

@@ -9,7 +9,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::{KEYS, cluster};
+use crate::local::{KEYS, cluster};
 
 /// How often a busy client writes.
 const BUSY: Duration = Duration::from_millis(100);

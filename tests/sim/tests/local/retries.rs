@@ -11,7 +11,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::run_near;
-use crate::world::{ONE_WAY, cluster_of, command, create, leader_of, mend, new_id, others};
+use crate::local::world::{ONE_WAY, cluster_of, command, create, leader_of, mend, new_id, others};
 
 const COUNTERS: &str = "counters";
 const BASE: i64 = 100;

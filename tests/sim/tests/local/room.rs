@@ -8,7 +8,7 @@ use latitude_client::{Level, NodeId, Reason, ReceiptDetail, wire};
 use latitude_sim::{ClientHost, Layout};
 
 use crate::common::run_near;
-use crate::world::{cluster_of, leader_of, others};
+use crate::local::world::{cluster_of, leader_of, others};
 
 const MAPS: &str = "maps";
 const KEY: &str = "key";

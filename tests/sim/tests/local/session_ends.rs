@@ -8,7 +8,7 @@ use latitude_client::{
 };
 
 use crate::common::run_near;
-use crate::world::{cluster, create, leader_of, others};
+use crate::local::world::{cluster, create, leader_of, others};
 
 /// The delay of everything that the node sends which accepted the write.
 const LATE: Duration = Duration::from_millis(300);

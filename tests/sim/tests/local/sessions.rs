@@ -9,7 +9,7 @@ use latitude_sim::Cluster;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::world::{
+use crate::local::world::{
     KEYS, ONE_WAY, cluster, command, create, decoded, get_at, leader_of, new_id, others, put,
 };
 

@@ -10,7 +10,7 @@ use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{
+use crate::local::world::{
     KEYS, address_of, cluster, cluster_of, command, get_at, leader_of, mend, new_id, others, put,
 };
 

@@ -14,7 +14,7 @@ use latitude_types::Reason;
 use tokio::time::sleep;
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{command, decoded, new_id};
+use crate::local::world::{command, decoded, new_id};
 
 const COUNTERS: &str = "counters";
 const KEY: &str = "k";

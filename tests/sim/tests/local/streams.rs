@@ -13,7 +13,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::world::{KEYS, cluster, cluster_of, command, get_at, leader_of, new_id, put};
+use crate::local::world::{KEYS, cluster, cluster_of, command, get_at, leader_of, new_id, put};
 
 /// From one region of the layout to another and back.
 const ROUND_TRIP: Duration = Duration::from_millis(80);

@@ -12,8 +12,8 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_types::Timestamp;
 
 use crate::common::{WITHIN, run_near};
-use crate::world::{command, leader_of, new_id, others, put};
-use crate::{KEYS, cluster};
+use crate::local::world::{command, leader_of, new_id, others, put};
+use crate::local::{KEYS, cluster};
 
 /// How far a session has seen the stream of a node.
 fn seen_of(session: &Session, node: u32) -> anyhow::Result<Timestamp> {

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use latitude_types::{CommitTimestamp, NodeId, OriginTimestamps, Timestamp};
 
 use super::World;
-use crate::log::{Entry, Takes};
-use crate::rule::Rule;
+use crate::members::log::{Entry, Takes};
+use crate::members::rule::Rule;
 
 /// A running change of a range's members.
 pub(super) struct Change {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use latitude_types::{NodeId, Timestamp};
 
 use super::{Range, World};
-use crate::log::{State, Takes};
-use crate::node::{Node, Replica};
-use crate::rule::Rule;
+use crate::members::log::{State, Takes};
+use crate::members::node::{Node, Replica};
+use crate::members::rule::Rule;
 
 impl World {
     /// INV-12 by its definition, for every replica that may serve.

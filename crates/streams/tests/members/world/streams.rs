@@ -5,8 +5,8 @@ use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::controller::Change;
 use super::{NODES, World};
-use crate::log::{Entry, Takes};
-use crate::rule::Rule;
+use crate::members::log::{Entry, Takes};
+use crate::members::rule::Rule;
 
 pub(super) enum Message {
     /// A node's progress in the stream and the logs of another.

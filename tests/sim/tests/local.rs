@@ -1,11 +1,7 @@
 //! Causal and eventual operations in a cluster over three regions: served by a nearby node, even while the
 //! region is cut off, and folded into the log once; and sessions over all levels.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 mod clocks;
-#[path = "../common/mod.rs"]
-mod common;
 mod fair;
 mod healing;
 mod held_back;
@@ -35,7 +31,7 @@ use latitude_sim::Cluster;
 use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 
-use common::{WITHIN, run_near};
+use crate::common::{WITHIN, run_near};
 use world::{KEYS, ONE_WAY, cluster};
 
 #[test]

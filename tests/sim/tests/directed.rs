@@ -1,14 +1,10 @@
 //! Directed runs of whole clusters: each provokes a named case that seeds hit only by luck. They are one
 //! program, because linking the simulation takes as long as running them.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 mod adversary;
 mod audits;
 mod catalog;
 mod cluster;
-#[path = "../common/mod.rs"]
-mod common;
 mod disk;
 mod health;
 mod learners;

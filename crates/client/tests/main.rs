@@ -1,0 +1,9 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod client;
+mod sequential;
+mod sessions;
+mod support;
+mod types;

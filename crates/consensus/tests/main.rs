@@ -1,0 +1,9 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+mod audits;
+mod cluster;
+mod common;
+mod durability;
+mod leases;
+mod members;
+mod snapshots;

@@ -1,0 +1,6 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+mod histories;
+mod laws;
+mod layout;
+mod log_writes;

@@ -1,0 +1,4 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+mod members;
+mod scripts;

@@ -1,0 +1,5 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+mod command;
+mod planted;
+mod verdicts;

@@ -1,0 +1,29 @@
+//! The integration tests of this crate. They are one program, because each program takes long to link.
+
+mod bad_input;
+mod bench;
+mod certificates;
+mod connections;
+mod copies;
+mod elastic;
+mod encryption;
+mod exactly_once;
+mod files;
+mod grpc;
+mod histories;
+mod import;
+mod levels;
+mod load;
+mod memory;
+mod own_writes;
+mod probes;
+mod ranges;
+mod released;
+mod rolling;
+mod settings;
+mod snapshots;
+mod starts;
+mod stores;
+mod tunnels;
+mod types;
+mod users;
