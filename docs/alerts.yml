@@ -1,4 +1,4 @@
-# Alerts for Prometheus. They expect the nodes to be scraped as the job `latitude`: docs/monitoring.md.
+# Alerts for Prometheus. They expect the nodes to be scraped as the job `latitude`: docs/operating/monitoring.md.
 groups:
   - name: latitude
     rules:
@@ -95,7 +95,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The {{ $labels.role }} certificate {{ $labels.subject }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Renew it: see docs/security.md."
+          description: "Renew it: see docs/operating/security.md."
       - alert: LatitudeClockUnsynced
         expr: latitude_clock_unsynced == 1
         for: 30s
@@ -125,7 +125,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the operations at {{ $labels.instance }} fail"
-          description: "latitude_operations_total has the reasons, docs/errors.md what they mean."
+          description: "latitude_operations_total has the reasons, docs/reference/errors.md what they mean."
       - alert: LatitudeManyElections
         expr: sum(increase(latitude_elections_total[10m])) > 5 * sum(latitude_leaders)
         for: 5m

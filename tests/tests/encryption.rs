@@ -169,7 +169,7 @@ async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<(
     .await
 }
 
-/// The steps of docs/security.md.
+/// The steps of docs/operating/security.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an_error()
 -> Result<()> {

@@ -1,4 +1,4 @@
-//! Runs the Python program of `docs/grpc.md` with Python's gRPC library.
+//! Runs the Python program of `docs/guide/grpc.md` with Python's gRPC library.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use latitude_tests::bed::Kept;
 use latitude_tests::single::Single;
 
-const PAGE: &str = include_str!("../../docs/grpc.md");
+const PAGE: &str = include_str!("../../docs/guide/grpc.md");
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,7 +20,7 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
         Err(error) if std::env::var_os("CI").is_some_and(|ci| ci == "true") => return Err(error),
         Err(error) => {
             // Not with `eprintln!`, because the output of a test that passes is not shown.
-            writeln!(std::io::stderr(), "docs/grpc.md is not tried out: {error:#}")?;
+            writeln!(std::io::stderr(), "docs/guide/grpc.md is not tried out: {error:#}")?;
             dir.discard();
             return Ok(());
         }

@@ -18,7 +18,7 @@ use tonic_health::pb::health_client::HealthClient;
 const NAMING: [(&str, &str); 3] = [
     ("docs/grafana.json", include_str!("../../docs/grafana.json")),
     ("docs/alerts.yml", include_str!("../../docs/alerts.yml")),
-    ("docs/monitoring.md", include_str!("../../docs/monitoring.md")),
+    ("docs/operating/monitoring.md", include_str!("../../docs/operating/monitoring.md")),
 ];
 /// The metrics of released versions, which external dashboards may use.
 const RELEASED: &str = "

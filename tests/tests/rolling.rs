@@ -1,5 +1,5 @@
 //! Planned operations must not cause client errors: rolling restarts, an upgrade, the replacement of disks, leadership
-//! transfers. The steps are those of docs/operating.md.
+//! transfers. The steps are those of docs/operating/cluster.md.
 
 use std::fs;
 use std::os::unix::fs::symlink;

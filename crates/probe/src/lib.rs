@@ -1,7 +1,7 @@
 //! Hooks for tests in production code.
 //!
 //! * A [`Mark`] counts how often a rare branch is taken. A simulation that never takes it shows nothing about
-//!   it, so its standard run must take them all; `docs/testing.md` lists them.
+//!   it, so its standard run must take them all; `docs/internals/testing.md` lists them.
 //! * A [`InjectedBug`] is a bug at its real place in the code. It is compiled only with the feature `planted`,
 //!   which only `latitude-sim` forwards, and there one is selected at run time. A simulation that does not
 //!   find it is not worth much.

@@ -1,4 +1,4 @@
-//! `docs/testing.md` lists exactly the existing marks and bugs, with their places in the code.
+//! `docs/internals/testing.md` lists exactly the existing marks and bugs, with their places in the code.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -42,8 +42,11 @@ fn table<'a>(title: &str, all: impl Iterator<Item = (&'a str, &'a str, String)>)
 }
 
 fn is_documented(table: &str) {
-    let documented = fs::read_to_string(root().join("docs/testing.md")).unwrap();
-    assert!(documented.contains(table), "docs/testing.md should have this table:\n\n{table}");
+    let documented = fs::read_to_string(root().join("docs/internals/testing.md")).unwrap();
+    assert!(
+        documented.contains(table),
+        "docs/internals/testing.md should have this table:\n\n{table}"
+    );
 }
 
 #[test]

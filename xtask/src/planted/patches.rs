@@ -227,7 +227,7 @@ mod tests {
         let read = |file| fs::read_to_string(root().join(file)).unwrap();
         for patch in ALL {
             patch.apply(&read(patch.file)).unwrap();
-            assert!(read("docs/testing.md").contains(patch.name), "{}", patch.name);
+            assert!(read("docs/internals/testing.md").contains(patch.name), "{}", patch.name);
         }
     }
 

@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_every_call_in_the_row_of_its_door() {
-        let manual = include_str!("../../../../docs/security.md");
+        let manual = include_str!("../../../../docs/operating/security.md");
         let rows = [
             (Door::Probe, "| nothing |"),
             (Door::Known, "| a user |"),

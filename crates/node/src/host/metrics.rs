@@ -1,6 +1,6 @@
 //! What a node counts, for Prometheus. One registry per node: several nodes can live in one process.
 //!
-//! `docs/monitoring.md` lists them all. A name that was released stays.
+//! `docs/operating/monitoring.md` lists them all. A name that was released stays.
 
 mod certificates;
 mod elections;
