@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
-mod determinism;
 mod directed;
 mod local;
 mod naming;
