@@ -101,51 +101,57 @@ impl Outcome {
         result: Option<v1::reply::Result>,
     ) -> Result<Self> {
         use v1::reply::Result as Wire;
-        let parsed = match (operation, result) {
-            (Operation::Get { .. }, Some(Wire::Get(result))) if result.typed.is_some() => {
-                Held::from_wire(result).ok().map(Self::GotTyped)
-            }
-            (Operation::Get { .. }, Some(Wire::Get(v1::GetResult { value, version, .. }))) => {
-                match (value, version) {
-                    (Some(bytes), Some(version)) => WriteTime::from_wire(&version)
-                        .ok()
-                        .map(|version| Self::Got(Some(Value { bytes, version }))),
-                    (None, _) => Some(Self::Got(None)),
-                    (Some(_), None) => None,
+        let parsed = match operation {
+            Operation::Get { .. } => match result {
+                Some(Wire::Get(result)) => Self::of_get(result),
+                _ => None,
+            },
+            Operation::CompareAndSet { .. } => match result {
+                Some(Wire::CompareAndSet(result)) => Self::of_comparison(&result),
+                _ => None,
+            },
+            Operation::Add { .. } | Operation::AddWithin { .. } => match result {
+                Some(Wire::CounterAdd(result)) => {
+                    AddOutcome::from_wire(result).ok().map(Self::Added)
                 }
-            }
-            (Operation::CompareAndSet { .. }, Some(Wire::CompareAndSet(result))) => {
-                match result.version.as_ref().map(WriteTime::from_wire).transpose() {
-                    Ok(Some(version)) if result.applied => {
-                        Some(Self::Compared(CasOutcome::Applied { version }))
-                    }
-                    Ok(found) if !result.applied => {
-                        Some(Self::Compared(CasOutcome::Mismatch { found }))
-                    }
-                    _ => None,
+                _ => None,
+            },
+            Operation::Put { .. }
+            | Operation::Delete { .. }
+            | Operation::PutSibling { .. }
+            | Operation::DeleteSiblings { .. }
+            | Operation::Reset { .. }
+            | Operation::SetAdd { .. }
+            | Operation::SetRemove { .. }
+            | Operation::MapPut { .. }
+            | Operation::MapRemove { .. }
+            | Operation::Enable { .. }
+            | Operation::Disable { .. } => match result {
+                Some(Wire::Write(v1::WriteResult { version: Some(version) })) => {
+                    WriteTime::from_wire(&version).ok().map(Self::Written)
                 }
-            }
-            (
-                Operation::Add { .. } | Operation::AddWithin { .. },
-                Some(Wire::CounterAdd(result)),
-            ) => AddOutcome::from_wire(result).ok().map(Self::Added),
-            (
-                Operation::Put { .. }
-                | Operation::Delete { .. }
-                | Operation::PutSibling { .. }
-                | Operation::DeleteSiblings { .. }
-                | Operation::Reset { .. }
-                | Operation::SetAdd { .. }
-                | Operation::SetRemove { .. }
-                | Operation::MapPut { .. }
-                | Operation::MapRemove { .. }
-                | Operation::Enable { .. }
-                | Operation::Disable { .. },
-                Some(Wire::Write(v1::WriteResult { version: Some(version) })),
-            ) => WriteTime::from_wire(&version).ok().map(Self::Written),
-            _ => None,
+                _ => None,
+            },
         };
         parsed.ok_or_else(|| unfitting(operation.name(), operation.is_write()))
+    }
+
+    fn of_get(result: v1::GetResult) -> Option<Self> {
+        if result.typed.is_some() {
+            return Held::from_wire(result).ok().map(Self::GotTyped);
+        }
+        let Some(bytes) = result.value else { return Some(Self::Got(None)) };
+        let version = WriteTime::from_wire(&result.version?).ok()?;
+        Some(Self::Got(Some(Value { bytes, version })))
+    }
+
+    fn of_comparison(result: &v1::CompareAndSetResult) -> Option<Self> {
+        let version = result.version.as_ref().map(WriteTime::from_wire).transpose().ok()?;
+        Some(Self::Compared(if result.applied {
+            CasOutcome::Applied { version: version? }
+        } else {
+            CasOutcome::Mismatch { found: version }
+        }))
     }
 }
 

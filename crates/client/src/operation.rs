@@ -258,13 +258,43 @@ impl Operation {
     }
 
     pub(crate) fn is_write(&self) -> bool {
-        !matches!(self, Self::Get { .. })
+        match self {
+            Self::Get { .. } => false,
+            Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::CompareAndSet { .. }
+            | Self::PutSibling { .. }
+            | Self::DeleteSiblings { .. }
+            | Self::Add { .. }
+            | Self::AddWithin { .. }
+            | Self::Reset { .. }
+            | Self::SetAdd { .. }
+            | Self::SetRemove { .. }
+            | Self::MapPut { .. }
+            | Self::MapRemove { .. }
+            | Self::Enable { .. }
+            | Self::Disable { .. } => true,
+        }
     }
 
     /// Judged in the log, at every level. The removal of a counter is, too; but only the server knows that
     /// it is one, and sends the client to the leader.
     pub(crate) fn is_conditional(&self) -> bool {
-        matches!(self, Self::CompareAndSet { .. } | Self::AddWithin { .. } | Self::Reset { .. })
+        match self {
+            Self::CompareAndSet { .. } | Self::AddWithin { .. } | Self::Reset { .. } => true,
+            Self::Get { .. }
+            | Self::Put { .. }
+            | Self::Delete { .. }
+            | Self::PutSibling { .. }
+            | Self::DeleteSiblings { .. }
+            | Self::Add { .. }
+            | Self::SetAdd { .. }
+            | Self::SetRemove { .. }
+            | Self::MapPut { .. }
+            | Self::MapRemove { .. }
+            | Self::Enable { .. }
+            | Self::Disable { .. } => false,
+        }
     }
 
     pub(crate) fn to_wire(&self) -> v1::command::Operation {

@@ -47,7 +47,7 @@ pub use content::{Content, Element, LogPlace};
 pub use gc::Horizon;
 pub use ids::{Fate, Ids, Transient};
 pub use merge::{MergeError, Outcome, State, Write};
-pub use op::{Expected, Misfit, Op};
+pub use op::{Expected, Misfit, Op, Returns, Traits};
 pub use room::CONTENT_LEN_MAX;
 pub use value::{SEEN_KEPT, SEEN_KEPT_OF_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

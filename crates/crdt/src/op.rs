@@ -1,10 +1,15 @@
 //! The operations on a key, and which types and levels allow them.
 
+mod traits;
+
 use bytes::Bytes;
 use latitude_types::{Error, OperationKind, Reason, WriteTime};
 use serde::{Deserialize, Serialize};
 
+pub use self::traits::{Returns, Traits};
 use crate::ValueType;
+
+static EMPTY: Bytes = Bytes::new();
 
 /// The operation of a write on one key.
 ///
@@ -125,25 +130,12 @@ impl From<Misfit> for Error {
 impl Op {
     /// Whether the answer depends on what the key held before.
     pub fn tells_what_it_found(&self) -> bool {
-        matches!(self, Self::CompareAndSet { .. } | Self::Add { .. } | Self::AddWithin { .. })
+        self.traits().reads_value()
     }
 
     /// The operation's name in error messages.
     pub fn name(&self) -> &'static str {
-        match self {
-            Self::Put { .. } => "put",
-            Self::Delete => "delete",
-            Self::CompareAndSet { .. } => "compare and set",
-            Self::Add { .. } => "add",
-            Self::AddWithin { .. } => "add within bounds",
-            Self::Reset => "reset",
-            Self::SetAdd { .. } => "add element",
-            Self::SetRemove { .. } => "remove element",
-            Self::MapPut { .. } => "put field",
-            Self::MapRemove { .. } => "remove field",
-            Self::Enable => "enable",
-            Self::Disable => "disable",
-        }
+        self.traits().name
     }
 
     /// Checks that values of this type have the operation, and that it may be a write of this kind.
@@ -151,21 +143,10 @@ impl Op {
     /// # Errors
     /// [`Misfit`], which becomes the request's error.
     pub fn check(&self, value_type: ValueType, kind: OperationKind) -> Result<(), Misfit> {
-        use ValueType::{Counter, Flag, Map, Register, Set, Siblings};
-        let (fits, log_only) = match self {
-            Self::Put { .. } => (matches!(value_type, Register | Siblings), false),
-            Self::Delete => (value_type != Flag, value_type == Counter),
-            Self::CompareAndSet { .. } => (value_type == Register, true),
-            Self::Add { .. } => (value_type == Counter, false),
-            Self::AddWithin { .. } | Self::Reset => (value_type == Counter, true),
-            Self::SetAdd { .. } | Self::SetRemove { .. } => (value_type == Set, false),
-            Self::MapPut { .. } | Self::MapRemove { .. } => (value_type == Map, false),
-            Self::Enable | Self::Disable => (value_type == Flag, false),
-        };
-        let op = self.name();
-        if !fits {
+        let Traits { name: op, value_types, log_only, .. } = self.traits();
+        if !value_types.contains(&value_type) {
             Err(Misfit::Type { op, value_type })
-        } else if log_only && kind == OperationKind::Local {
+        } else if kind == OperationKind::Local && log_only.contains(&value_type) {
             Err(Misfit::LogOnly { op, value_type })
         } else {
             Ok(())
@@ -174,11 +155,35 @@ impl Op {
 
     /// The set element or map field that it changes; empty if it changes the whole value.
     pub(crate) fn name_of_element(&self) -> &Bytes {
-        static NONE: Bytes = Bytes::new();
         match self {
             Self::SetAdd { element } | Self::SetRemove { element } => element,
             Self::MapPut { field, .. } | Self::MapRemove { field } => field,
-            _ => &NONE,
+            Self::Put { .. }
+            | Self::Delete
+            | Self::CompareAndSet { .. }
+            | Self::Add { .. }
+            | Self::AddWithin { .. }
+            | Self::Reset
+            | Self::Enable
+            | Self::Disable => &EMPTY,
+        }
+    }
+
+    /// The name and value of the element that it adds to siblings, a set, a map or a flag.
+    pub(crate) fn added_element(&self) -> Option<(&Bytes, &Bytes)> {
+        match self {
+            Self::Put { value } => Some((&EMPTY, value)),
+            Self::SetAdd { element } => Some((element, &EMPTY)),
+            Self::MapPut { field, value } => Some((field, value)),
+            Self::Enable => Some((&EMPTY, &EMPTY)),
+            Self::Delete
+            | Self::CompareAndSet { .. }
+            | Self::Add { .. }
+            | Self::AddWithin { .. }
+            | Self::Reset
+            | Self::SetRemove { .. }
+            | Self::MapRemove { .. }
+            | Self::Disable => None,
         }
     }
 }

@@ -27,12 +27,8 @@ impl State {
     ///
     /// Always true for a write that adds nothing, and for one that does not make the key larger.
     pub fn has_room_for(&self, value_type: ValueType, op: &Op, named: &[OperationId]) -> bool {
-        let added = match op {
-            Op::Put { value } => value.len(),
-            Op::SetAdd { element } => element.len(),
-            Op::MapPut { field, value } => field.len() + value.len(),
-            _ => return true,
-        };
+        let Some((name, value)) = op.added_element() else { return true };
+        let added = name.len() + value.len();
         let stays = |element: &Element| match value_type {
             ValueType::Siblings => !named.contains(&element.id),
             _ => element.name != *op.name_of_element(),

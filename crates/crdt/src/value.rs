@@ -109,27 +109,30 @@ impl State {
     pub fn named_by(&self, id: &OperationId, op: &Op) -> Vec<OperationId> {
         let of_same_name = |element: &&Element| element.name == *op.name_of_element();
         let live = self.elements().iter();
+        let replaced = |kept: usize| {
+            if id.kind != OperationKind::Local {
+                return Vec::new();
+            }
+            let same = self.elements().iter().filter(of_same_name);
+            let mut seen: Vec<_> = same.map(|element| (element.time(), element.id)).collect();
+            seen.sort();
+            seen.truncate(seen.len().saturating_sub(kept));
+            let time = WriteTime::of_local_write(id);
+            seen.retain(|(seen, _)| *seen < time);
+            seen.into_iter().map(|(_, id)| id).collect()
+        };
         match op {
             Op::Delete | Op::Disable => live.map(|element| element.id).collect(),
             Op::SetRemove { .. } | Op::MapRemove { .. } => {
                 live.filter(of_same_name).map(|element| element.id).collect()
             }
-            Op::SetAdd { .. } | Op::MapPut { .. } | Op::Enable
-                if id.kind == OperationKind::Local =>
-            {
-                let mut seen: Vec<_> =
-                    live.filter(of_same_name).map(|element| (element.time(), element.id)).collect();
-                seen.sort();
-                let kept = match op {
-                    Op::MapPut { .. } => SEEN_KEPT_OF_FIELD,
-                    _ => SEEN_KEPT,
-                };
-                seen.truncate(seen.len().saturating_sub(kept));
-                let time = WriteTime::of_local_write(id);
-                seen.retain(|(seen, _)| *seen < time);
-                seen.into_iter().map(|(_, id)| id).collect()
-            }
-            _ => Vec::new(),
+            Op::SetAdd { .. } | Op::Enable => replaced(SEEN_KEPT),
+            Op::MapPut { .. } => replaced(SEEN_KEPT_OF_FIELD),
+            Op::Put { .. }
+            | Op::CompareAndSet { .. }
+            | Op::Add { .. }
+            | Op::AddWithin { .. }
+            | Op::Reset => Vec::new(),
         }
     }
 }

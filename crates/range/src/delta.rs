@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec::{self, DecodeError};
-use crate::entry::{Extension, op_size};
+use crate::entry::Extension;
 
 const VERSION: u8 = 1;
 const CHECKSUM_LEN: usize = 8;
@@ -113,7 +113,7 @@ impl Delta {
         size_of::<Self>()
             + IN_OVERLAY
             + self.key.as_bytes().len()
-            + op_size(&self.op)
+            + self.op.traits().data_len
             + self.named.len() * size_of::<OperationId>()
             + self.past.size()
     }

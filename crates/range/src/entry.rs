@@ -10,7 +10,7 @@
 //! feature level, which only rises through the log, so no leader proposes an entry that a voter cannot apply.
 
 use bytes::Bytes;
-use latitude_crdt::{Expected, Op};
+use latitude_crdt::Op;
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Key, KeySpan, KeyspaceId, Level, NodeId, OperationId,
     OriginTimestamps, RangeId, Timestamp,
@@ -165,30 +165,7 @@ impl Operation {
     /// Its approximate size in bytes.
     pub fn size(&self) -> usize {
         let named = self.named.len() * size_of::<OperationId>();
-        self.key.as_bytes().len() + op_size(&self.op) + named
-    }
-}
-
-/// The size of an operation's data, in bytes.
-pub(crate) fn op_size(op: &Op) -> usize {
-    match op {
-        Op::Put { value } => value.len(),
-        Op::CompareAndSet { expected, new_value } => {
-            let compared = match expected {
-                Expected::Value(value) => value.len(),
-                _ => 0,
-            };
-            compared + new_value.as_ref().map_or(0, Bytes::len)
-        }
-        Op::SetAdd { element } | Op::SetRemove { element } => element.len(),
-        Op::MapPut { field, value } => field.len() + value.len(),
-        Op::MapRemove { field } => field.len(),
-        Op::Delete
-        | Op::Add { .. }
-        | Op::AddWithin { .. }
-        | Op::Reset
-        | Op::Enable
-        | Op::Disable => 0,
+        self.key.as_bytes().len() + self.op.traits().data_len + named
     }
 }
 
@@ -341,6 +318,7 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
+    use latitude_crdt::Expected;
     use latitude_types::{ClientId, OperationKind};
 
     use super::*;

@@ -47,7 +47,9 @@ pub use entry::{Admission, Body, Carried, Entry, EntryKind, Extension, Operation
 pub use fold::{FoldCursor, capped, has_folded};
 pub use ids::{Answer, IdTable, Lookup};
 pub use image::{ImageChecksum, image_spans};
-pub use latitude_crdt::{Content, Element, Expected, Misfit, Op, Sibling, Value, ValueType};
+pub use latitude_crdt::{
+    Content, Element, Expected, Misfit, Op, Returns, Sibling, Traits, Value, ValueType,
+};
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 pub use named::NamedEntry;
 pub use overlay::{Overlay, Shown, Unfolded};

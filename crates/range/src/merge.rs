@@ -1,7 +1,8 @@
 //! Merges writes into the rows of a key: log writes at their place, and folded deltas.
 
 use latitude_crdt::{
-    Content, Element, Ids, LogPlace, MergeError, Op, Outcome, State, Value, ValueType, Write,
+    Content, Element, Ids, LogPlace, MergeError, Op, Outcome, Returns, State, Value, ValueType,
+    Write,
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
@@ -49,8 +50,8 @@ impl Place {
             Merged::Full => return Ok(Err(Refusal::Full)),
             Merged::Mismatch { found, past } => (Done::Mismatch { found }, past),
             Merged::OutOfBounds { found, past } => (Done::OutOfBounds { found }, past),
-            Merged::Into(row) => match op {
-                Op::Add { .. } | Op::AddWithin { .. } => {
+            Merged::Into(row) => match op.traits().returns {
+                Returns::Sum => {
                     let sum = match row.read(self.value_type) {
                         Value::Counter(sum) => sum.unwrap_or_default(),
                         _ => 0,
@@ -58,10 +59,10 @@ impl Place {
                     (Done::Added { version: row.version, sum }, row.past)
                 }
                 // A client whose condition held has learnt the previous value.
-                op if op.tells_what_it_found() => {
-                    (Done::Written { version: row.version }, row.past)
+                Returns::Comparison => (Done::Written { version: row.version }, row.past),
+                Returns::Version => {
+                    (Done::Written { version: row.version }, Dependencies::default())
                 }
-                _ => (Done::Written { version: row.version }, Dependencies::default()),
             },
         }))
     }
@@ -91,9 +92,20 @@ impl Place {
     /// because a reader of the new one is above the entry. Other types still hold, or may show again, something of what
     /// was merged before.
     fn overwrites(&self, write: &Write<'_>) -> bool {
-        self.value_type == ValueType::Register
-            && write.logged.is_some()
-            && matches!(write.op, Op::Put { .. } | Op::Delete)
+        let replaces_value = match write.op {
+            Op::Put { .. } | Op::Delete => true,
+            Op::CompareAndSet { .. }
+            | Op::Add { .. }
+            | Op::AddWithin { .. }
+            | Op::Reset
+            | Op::SetAdd { .. }
+            | Op::SetRemove { .. }
+            | Op::MapPut { .. }
+            | Op::MapRemove { .. }
+            | Op::Enable
+            | Op::Disable => false,
+        };
+        self.value_type == ValueType::Register && write.logged.is_some() && replaces_value
     }
 
     fn merge(

@@ -471,7 +471,7 @@ impl Range {
             Ok(written) => written,
             Err(refusal) => return Ok(Reply::refused(refusal)),
         };
-        if operation.op.tells_what_it_found() {
+        if operation.op.traits().reads_value() {
             // The record of a missing key may have been dropped; such commit timestamps are below the entry's.
             follows.join(&self.meta.gc_past);
         }

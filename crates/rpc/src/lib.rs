@@ -15,12 +15,14 @@ mod credentials;
 #[cfg(test)]
 mod fuzz;
 pub mod net;
+mod operation;
 mod rate;
 mod status;
 
 pub use commands::{COMMANDS_MAX, Commands};
 pub use convert::{FromWire, ToWire};
 pub use credentials::Credentials;
+pub use operation::{OperationClass, WireTraits};
 pub use status::{error_from_status, error_to_pb, status_from_error};
 
 /// Code generated from `/proto`; documented there.

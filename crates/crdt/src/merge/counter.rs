@@ -27,7 +27,7 @@ pub(super) fn merge<I: Ids>(
     // An add ends nothing: adds that are counted cannot be subtracted, so adds that end others would not
     // commute. A reset or a delete has a place in the log. Adds that it names and that are not folded yet
     // never count.
-    if matches!(write.op, Op::Reset | Op::Delete) {
+    if write.op.traits().removes_observed.contains(&ValueType::Counter) {
         write.named.iter().try_for_each(|id| spend(id, ids))?;
     }
     state.raise_version(write.time());
@@ -40,8 +40,15 @@ pub(super) fn merge<I: Ids>(
             Content::Counter(sum.wrapping_add(i128::from(*amount)))
         }
         Op::Reset => Content::Counter(0),
-        // Delete, the only other operation of a counter.
-        _ => Content::Deleted,
+        Op::Delete => Content::Deleted,
+        Op::Put { .. }
+        | Op::CompareAndSet { .. }
+        | Op::SetAdd { .. }
+        | Op::SetRemove { .. }
+        | Op::MapPut { .. }
+        | Op::MapRemove { .. }
+        | Op::Enable
+        | Op::Disable => return Err(write.unsupported_by(ValueType::Counter)),
     };
     Ok(Outcome::Applied { superseded: false })
 }

@@ -25,7 +25,8 @@ pub(super) fn merge<I: Ids>(
     }
     state.raise_version(write.time());
     let is_new = takes_effect(write, ids)?;
-    if is_new && let Some((name, value)) = added(write.op) {
+    if is_new && let Some((name, value)) = write.op.added_element() {
+        let (name, value) = (name.clone(), value.clone());
         let element = Element { id: *write.id, logged: write.logged, name, value };
         if let Err(at) = live.binary_search_by(|other| order(other).cmp(&order(&element))) {
             live.insert(at, element);
@@ -60,18 +61,14 @@ fn end_what_is_here(live: &mut Vec<Element>, value_type: ValueType, write: &Writ
         Op::Put { .. } => {}
         Op::Delete if value_type == ValueType::Siblings && !write.named.is_empty() => {}
         Op::Delete => live.clear(),
-        op => live.retain(|element| element.name != *op.name_of_element()),
-    }
-}
-
-/// Returns the name and value of the element that an adding operation creates.
-fn added(op: &Op) -> Option<(Bytes, Bytes)> {
-    match op {
-        Op::Put { value } => Some((Bytes::new(), value.clone())),
-        Op::SetAdd { element } => Some((element.clone(), Bytes::new())),
-        Op::MapPut { field, value } => Some((field.clone(), value.clone())),
-        Op::Enable => Some((Bytes::new(), Bytes::new())),
-        _ => None,
+        Op::SetAdd { .. }
+        | Op::SetRemove { .. }
+        | Op::MapPut { .. }
+        | Op::MapRemove { .. }
+        | Op::Enable
+        | Op::Disable => live.retain(|element| element.name != *write.op.name_of_element()),
+        // Registers and counters have no elements.
+        Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. } | Op::Reset => {}
     }
 }
 

@@ -90,6 +90,10 @@ impl<'a> Write<'a> {
         self.logged.map_or_else(|| WriteTime::of_local_write(self.id), LogPlace::time)
     }
 
+    fn unsupported_by<E>(&self, value_type: ValueType) -> MergeError<E> {
+        MergeError::Misfit(Misfit::Type { op: self.op.name(), value_type })
+    }
+
     fn kind(&self) -> OperationKind {
         match self.logged {
             Some(_) => OperationKind::Log,

@@ -18,8 +18,16 @@ pub(super) fn merge<E>(state: &mut State, write: &Write<'_>) -> Result<Outcome, 
             }
             new_value.clone().map_or(Content::Deleted, Content::Plain)
         }
-        // Delete, the only other operation of a register.
-        _ => Content::Deleted,
+        Op::Delete => Content::Deleted,
+        Op::Add { .. }
+        | Op::AddWithin { .. }
+        | Op::Reset
+        | Op::SetAdd { .. }
+        | Op::SetRemove { .. }
+        | Op::MapPut { .. }
+        | Op::MapRemove { .. }
+        | Op::Enable
+        | Op::Disable => return Err(write.unsupported_by(ValueType::Register)),
     };
     let time = Some(write.time());
     if state.version == time {

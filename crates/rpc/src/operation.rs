@@ -1,0 +1,106 @@
+//! The table of traits for the operations of a wire command.
+//!
+//! These traits are known before a command is parsed. `latitude_crdt::Op::traits` describes a parsed write.
+
+use bytes::Bytes;
+
+use crate::pb::v1::command::Operation;
+use crate::pb::v1::compare_and_set::Expected;
+
+/// The properties of a wire operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WireTraits {
+    /// The operation's field name in `Command`, which is also its label in metrics.
+    pub name: &'static str,
+    /// Whether it reads one key, reads a span or writes.
+    pub class: OperationClass,
+    /// The total length of its keys, values, elements, fields and contexts, in bytes.
+    pub data_len: usize,
+}
+
+/// The class of a wire operation. It determines how large the reply can be.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OperationClass {
+    /// Reads one key. The reply holds its value.
+    Get,
+    /// Reads a span. The reply holds many rows.
+    Scan,
+    /// Writes one key. The reply is short.
+    Write,
+}
+
+impl Operation {
+    /// Returns the operation's row of the table.
+    #[inline]
+    pub fn traits(&self) -> WireTraits {
+        use OperationClass::{Get, Scan, Write};
+        let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let (name, class, data_len) = match self {
+            Self::Get(op) => ("get", Get, op.key.len()),
+            Self::Scan(op) => ("scan", Scan, op.start.len() + len(&op.end)),
+            Self::Put(op) => ("put", Write, op.key.len() + op.value.len() + op.context.len()),
+            Self::Delete(op) => ("delete", Write, op.key.len() + op.context.len()),
+            Self::CompareAndSet(op) => {
+                let expected = match &op.expected {
+                    Some(Expected::Value(value)) => value.len(),
+                    Some(Expected::Absent(_) | Expected::Version(_)) | None => 0,
+                };
+                ("compare_and_set", Write, op.key.len() + expected + len(&op.new_value))
+            }
+            Self::CounterAdd(op) => ("counter_add", Write, op.key.len()),
+            Self::CounterReset(op) => ("counter_reset", Write, op.key.len()),
+            Self::SetAdd(op) => ("set_add", Write, op.key.len() + op.element.len()),
+            Self::SetRemove(op) => ("set_remove", Write, op.key.len() + op.element.len()),
+            Self::MapPut(op) => ("map_put", Write, op.key.len() + op.field.len() + op.value.len()),
+            Self::MapRemove(op) => ("map_remove", Write, op.key.len() + op.field.len()),
+            Self::FlagEnable(op) => ("flag_enable", Write, op.key.len()),
+            Self::FlagDisable(op) => ("flag_disable", Write, op.key.len()),
+        };
+        WireTraits { name, class, data_len }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use prost::encoding::{WireType, encode_key};
+    use prost_types::FileDescriptorSet;
+
+    use super::*;
+    use crate::FILE_DESCRIPTOR_SET;
+    use crate::pb::v1;
+
+    #[test]
+    fn every_operation_is_named_after_its_field_in_the_proto() {
+        let files = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap().file;
+        let api = files.iter().filter(|file| file.package() == "latitude.v1");
+        let mut messages = api.flat_map(|file| &file.message_type);
+        let command = messages.find(|message| message.name() == "Command").unwrap();
+        let oneof =
+            command.oneof_decl.iter().position(|oneof| oneof.name() == "operation").unwrap();
+        let fields = command.field.iter().filter(|field| field.oneof_index == Some(oneof as i32));
+        let mut reads = Vec::new();
+        for field in fields {
+            // A command with an empty message in this field.
+            let mut bytes = Vec::new();
+            encode_key(field.number() as u32, WireType::LengthDelimited, &mut bytes);
+            bytes.push(0);
+            let traits = v1::Command::decode(&bytes[..]).unwrap().operation.unwrap().traits();
+            assert_eq!(traits.name, field.name());
+            if traits.class != OperationClass::Write {
+                reads.push((traits.name, traits.class));
+            }
+        }
+        assert_eq!(reads, [("get", OperationClass::Get), ("scan", OperationClass::Scan)]);
+    }
+
+    #[test]
+    fn the_data_length_counts_the_key_and_both_values_of_a_comparison() {
+        let compare = Operation::CompareAndSet(v1::CompareAndSet {
+            key: "k".into(),
+            expected: Some(Expected::Value("old".into())),
+            new_value: Some("newer".into()),
+        });
+        assert_eq!(compare.traits().data_len, 9);
+    }
+}
