@@ -1,4 +1,4 @@
-//! `docs/spec.md` has every pitfall that the code cites, and every test that it names exists.
+//! `docs/internals/pitfalls.md` has every pitfall that the code cites, and every test that it names exists.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,19 +21,19 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The texts of `crates`, `jepsen`, `tests` and `docs`, without the specification.
+/// The texts of `crates`, `jepsen`, `tests` and `docs`, without the page of pitfalls.
 fn texts() -> Vec<String> {
     let mut found = Vec::new();
     for directory in ["crates", "jepsen", "tests", "docs"] {
         files(&root().join(directory), &mut found);
     }
-    let others = found.into_iter().filter(|path| !path.ends_with("docs/spec.md"));
+    let others = found.into_iter().filter(|path| !path.ends_with("docs/internals/pitfalls.md"));
     others.filter_map(|path| fs::read_to_string(path).ok()).collect()
 }
 
-/// The first cell and the last one of each row of section 3.
+/// The first cell and the last one of each row of the table.
 fn rows(spec: &str) -> Vec<(String, String)> {
-    let section = spec.split("## 3. Pitfalls").nth(1).unwrap();
+    let section = spec.split("# Pitfalls").nth(1).unwrap();
     let rows = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| |"));
     let cells = rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>());
     cells
@@ -61,18 +61,18 @@ fn cited(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_pitfall_that_is_cited_has_a_row() {
-    let spec = fs::read_to_string(root().join("docs/spec.md")).unwrap();
+    let spec = fs::read_to_string(root().join("docs/internals/pitfalls.md")).unwrap();
     let known: BTreeSet<_> = rows(&spec).into_iter().map(|(number, _)| number).collect();
     assert!(known.contains("1") && known.contains("B19"), "{known:?}");
     let cited: BTreeSet<_> = texts().iter().flat_map(|text| cited(text)).collect();
     assert!(["12", "B7", "M8"].iter().all(|number| cited.contains(*number)), "{cited:?}");
     let missing: Vec<_> = cited.difference(&known).collect();
-    assert!(missing.is_empty(), "docs/spec.md has no row for {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/pitfalls.md has no row for {missing:?}");
 }
 
 #[test]
 fn every_test_that_it_names_exists() {
-    let spec = fs::read_to_string(root().join("docs/spec.md")).unwrap();
+    let spec = fs::read_to_string(root().join("docs/internals/pitfalls.md")).unwrap();
     let texts = texts();
     for (number, test) in rows(&spec) {
         let test = test.trim_matches('`');

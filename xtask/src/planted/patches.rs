@@ -26,7 +26,7 @@ pub(super) struct Patch {
 const CONTROLLER: &str = "crates/placement/src/controller.rs";
 const PLACEMENT: &str = "-p latitude-placement --lib";
 
-/// Each name begins with its pitfall in `docs/spec.md`.
+/// Each name begins with its pitfall in `docs/internals/pitfalls.md`.
 pub(super) const ALL: &[Patch] = &[
     Patch {
         name: "p33-promises-ignored",
