@@ -31,6 +31,7 @@ mod acks;
 mod audit;
 mod base;
 mod bases;
+mod campaign;
 mod child;
 mod commit_steps;
 mod committer;

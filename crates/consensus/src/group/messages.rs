@@ -1,0 +1,108 @@
+//! Handles the messages that a replica receives from the other members.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use latitude_probe::Mark;
+use latitude_types::NodeId;
+use openraft::Raft;
+use openraft::errors::RaftError;
+use openraft::raft::{VoteRequest, VoteResponse};
+
+use super::Group;
+use crate::machine::StateMachine;
+use crate::naming;
+use crate::types::TypeConfig;
+use crate::wire::{self, Request, Response};
+
+impl Group {
+    /// Answers the message of a replica on the node `sender`.
+    ///
+    /// The message takes its place in Raft's queue when the future is first polled, so the order of first
+    /// polls is the order of messages.
+    pub(crate) fn handle(
+        self: &Arc<Self>,
+        sender: NodeId,
+        body: &[u8],
+    ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
+        let mut request = wire::decode::<Request>(body)?;
+        naming::restore(self.network.transport.streams(), self.range(), &mut request);
+        let mut agreed = true;
+        match &request {
+            Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),
+            Request::Leads { vote } => agreed = self.leads_by(*vote),
+            Request::Vote(_) | Request::TransferLeader { .. } => self.wake_to_elect(),
+            Request::Append { .. } | Request::PreVote(_) | Request::Snapshot(_) | Request::Wake => {
+                self.wake()
+            }
+        }
+        let (group, silent) = (Arc::clone(self), self.is_silent());
+        let answer = async move {
+            let Self { raft, receiver, activity, .. } = &*group;
+            let response = match request {
+                Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {
+                    Response::Agreed(agreed)
+                }
+                // This includes the vote of a transfer: it makes voters break their promise to the leader
+                // that began it, which may have been another incarnation of that leader (pitfall 9).
+                Request::Vote(_) | Request::PreVote(_) if silent => {
+                    Mark::SilentVoteRefused.hit();
+                    refuse_vote(raft).await?
+                }
+                Request::PreVote(_) if group.trusts_leader() => refuse_vote(raft).await?,
+                Request::TransferLeader { .. } if silent => {
+                    return Err(io::Error::other("the node has just started and keeps silent"));
+                }
+                Request::Append { vote, prev, entries, leader_commit } => {
+                    match wire::append_request(vote, prev, entries, leader_commit) {
+                        Some(request) => {
+                            raft.append_entries(request).await.map_err(stopped)?.into()
+                        }
+                        None => Response::LacksDeltas,
+                    }
+                }
+                Request::Vote(body) => {
+                    let mut request: VoteRequest<TypeConfig> = body.into();
+                    // Boxed, or every message would carry the room for it.
+                    request.leadership_transfer = request.leadership_transfer
+                        && Box::pin(group.may_bypass_lease(request.vote.leader_id.node_id)).await;
+                    Response::from(&raft.vote(request).await.map_err(stopped)?)
+                }
+                Request::PreVote(body) => {
+                    Response::from(&raft.pre_vote(body.into()).await.map_err(stopped)?)
+                }
+                Request::TransferLeader { from, to, last } => {
+                    group.admit_transfer(sender, from.leadership(), to)?;
+                    let result =
+                        raft.handle_transfer_leader(wire::transfer_request(from, to, last)).await;
+                    Response::TransferLeader(result.map_err(io::Error::other)?.map_err(Into::into))
+                }
+                // Boxed, or every message would carry the room for it.
+                Request::Snapshot(part) => {
+                    Response::Snapshot(Box::pin(receiver.take(raft, part)).await?)
+                }
+            };
+            if response.acknowledges() {
+                activity.heard_leader();
+            }
+            Ok(wire::encode(&response))
+        };
+        // Outside tokio's budget: if the first poll were delayed because the task that reads the connection
+        // has already done much, the next message would overtake this one.
+        Ok(tokio::task::unconstrained(answer).boxed())
+    }
+}
+
+/// The answer of a silent replica to a request for its vote: a refusal with its own vote and last log id, so
+/// that the candidate learns of a higher term or a longer log.
+async fn refuse_vote(raft: &Raft<TypeConfig, StateMachine>) -> io::Result<Response> {
+    let refused = raft.with_raft_state(|state| {
+        VoteResponse::new(state.vote_ref(), state.log_ids.last().cloned(), false)
+    });
+    Ok(Response::from(&refused.await.map_err(io::Error::other)?))
+}
+
+fn stopped(error: RaftError<TypeConfig>) -> io::Error {
+    io::Error::other(error)
+}

@@ -1,0 +1,111 @@
+//! Reads of a replica: the lease, the applied position and the base.
+
+use std::io;
+use std::time::Duration;
+
+use latitude_probe::Mark;
+use latitude_storage::View;
+use latitude_types::{CommitTimestamp, Key, NodeId, ReplicaId, Timestamp};
+use openraft::LinearizerOption;
+use openraft::errors::{LinearizableReadError, RaftError};
+
+use super::{Group, LogPosition};
+use crate::base::{Base, Summary};
+use crate::machine::{self, Progress};
+
+/// Why there is no read index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadError {
+    /// This replica does not lead.
+    NotLeader(Option<ReplicaId>),
+    /// Too few other voters answered; these replicas did.
+    NoQuorum {
+        /// Their nodes.
+        heard: Vec<NodeId>,
+    },
+    /// The group stopped.
+    Stopped,
+}
+
+impl Group {
+    /// The index that must be applied for a linearizable read which began before this call, if a quorum has
+    /// acknowledged a message that this leader sent less than `age_max` ago; `None` otherwise. Waits for no message.
+    ///
+    /// The caller must make sure that `age_max` is less than what the voters keep (see the rule of leases in
+    /// `latitude-consistency`).
+    pub async fn lease_index(&self, age_max: Duration) -> Result<Option<u64>, ReadError> {
+        let leadership = self.leadership();
+        let token = leadership.token.ok_or(ReadError::NotLeader(leadership.leader))?;
+        self.wake();
+        let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
+        // Only openraft knows whether a transfer is in progress.
+        match self.raft.get_read_linearizer(option).await {
+            Ok(_) => {}
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                return Err(ReadError::NotLeader(forward.leader_id));
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                Mark::LeaseTooOld.hit();
+                return Ok(None);
+            }
+            Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
+        }
+        let standing = self.standing().await?;
+        let Some(standing) = standing.filter(|standing| standing.leadership == token) else {
+            return Err(ReadError::NotLeader(self.leadership().leader));
+        };
+        // This is checked after the index was read: what is fresh now was fresh then.
+        let held = self.network.acks.are_fresh(token, &standing.configs, age_max);
+        Ok(held.then_some(standing.index))
+    }
+
+    /// Resolves once entry `index` is applied here.
+    pub async fn applied(&self, index: u64) -> Result<(), ReadError> {
+        let mut progress = self.progress.clone();
+        let reached = progress.wait_for(|progress| progress.index >= index).await;
+        reached.map(drop).map_err(|_| ReadError::Stopped)
+    }
+
+    /// How far this replica has applied its log, and the last commit timestamp it applied.
+    pub fn applied_position(&self) -> (LogPosition, CommitTimestamp) {
+        let Progress { index, term, stamp, .. } = *self.progress.borrow();
+        (LogPosition { term, index }, stamp)
+    }
+
+    /// The range's base as it is now. If a key is named, nothing else may be read from it; a register then mostly costs
+    /// one read of the store and no snapshot.
+    pub fn base(&self, key: Option<&Key>) -> Base<'_> {
+        self.published.base(&*self.network.place.engine, self.range, key)
+    }
+
+    /// The summary of the base, without the batch that is being applied. It is never older than [`Self::origins`].
+    /// `None` while a snapshot is installed.
+    pub fn summary(&self) -> Option<Summary> {
+        self.published.summary()
+    }
+
+    /// The last entry whose effects `view` shows. Other rows read from `view` are from exactly this place in
+    /// the log, while [`Group::applied_position`] may lag behind the rows for a moment.
+    ///
+    /// # Errors
+    /// The store cannot be read, or its row was not written by this version.
+    pub fn applied_in(&self, view: &dyn View) -> io::Result<LogPosition> {
+        let (applied, _) = machine::read_applied(view, self.range)?;
+        Ok(applied.map(LogPosition::of).unwrap_or_default())
+    }
+
+    /// Notes that a read relied on everything up to `time` being applied here. A later entry at or below it
+    /// stops the replica (INV-4).
+    pub fn rely_on_closed(&self, time: Timestamp) {
+        self.closed_used.note(time);
+    }
+
+    /// Watches entries being applied: resolves with each change.
+    pub fn watch_applied(&self) -> impl futures::Stream<Item = u64> + Send + 'static {
+        futures::stream::unfold(self.progress.clone(), |mut progress| async move {
+            progress.changed().await.ok()?;
+            let index = progress.borrow_and_update().index;
+            Some((index, progress))
+        })
+    }
+}
