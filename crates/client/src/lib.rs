@@ -40,6 +40,7 @@ mod ids;
 mod keyspace;
 mod limit;
 mod link;
+mod locate;
 mod operation;
 mod race;
 mod receipt;

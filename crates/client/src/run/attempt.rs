@@ -1,0 +1,185 @@
+//! One attempt: finds the route, builds the command, sends it and reads the reply.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_probe::Mark;
+use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::{Error, KeyspaceId, Level, Outcome, Reason, Result};
+use tokio::time::Instant;
+
+use super::{Place, Run, Served, patience};
+use crate::client::IntoRead;
+use crate::ids::Ticket;
+use crate::link::Reach;
+use crate::lock;
+use crate::receipt::ReceiptDetail;
+use crate::routes::Route;
+use crate::session::Session;
+
+impl Run<'_> {
+    /// One attempt; a failure comes with the place it happened at.
+    pub(super) async fn attempt(&mut self) -> Result<Served, (Error, Place)> {
+        let keyspace = self.call.keyspace.name();
+        let known = lock(&self.client.routes).find(keyspace, &self.call.target);
+        let route = match known {
+            Some(route) => route,
+            None => {
+                self.located += 1;
+                self.client
+                    .locate(keyspace, &self.call.target, self.located - 1, self.deadline)
+                    .await
+                    .map_err(|error| (error.into_read(), Place::Seeds))?
+            }
+        };
+        self.check_keyspace(&route).map_err(|error| (error, Place::Seeds))?;
+        let mut next = self.choose(&route);
+        let mut link = self.client.link_of(next.node).map_err(|error| {
+            // The next answer may say where the node is.
+            lock(&self.client.routes).forget_range(keyspace, &route);
+            (error, Place::Seeds)
+        })?;
+        let mut for_node = Some(next.node);
+        if link.reach(next.node) != Reach::Works
+            && let Some(gateway) = self.client.gateway(&route, self.detours)
+        {
+            self.detours += 1;
+            (link, for_node, next.forward) = (gateway, None, true);
+        }
+        let options = self.call.keyspace.options();
+        // Before the write is named: it is born above all that is said.
+        self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
+        if self.call.write && self.ticket.is_none() {
+            self.ticket = Some(self.name(&link).await?);
+        }
+        let now = Instant::now();
+        let left = self.deadline.saturating_duration_since(now);
+        let patience = patience(&link, self.given_up);
+        let (time, patience) = match self.share(&route, next.node, left) {
+            Some(share) => {
+                let time = share.min(patience);
+                // The answer that it could not in this time is to arrive before the node is given up.
+                (time, time + self.client.distance(next.node).round_trip)
+            }
+            None => (left, patience),
+        };
+        self.shared = time < left;
+        let read = !self.call.write;
+        // A server gives a token to whom it sends a receipt, or who sent one: a session that has none yet
+        // must ask for a receipt to get its first.
+        let asks = (route.range, options.level);
+        self.asks = Some(asks);
+        let token = self.sent.token.clone();
+        let receipt = match options.receipt {
+            ReceiptDetail::None if options.session.is_some() && token.is_empty() => {
+                ReceiptDetail::Short
+            }
+            receipt => receipt,
+        };
+        // A write has given way before it is sent.
+        let accept: &[Level] = if read { &options.accept } else { &[] };
+        // If the leader cannot be had, any node may find that, and serve a level accepted instead.
+        let any_node = read && !accept.is_empty() && self.attempts > 0;
+        // After asking all replicas itself, the client leaves the search to them: they may reach each other.
+        let may_pass_on = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
+        let command = v1::Command {
+            tag: 0,
+            keyspace: keyspace.to_string(),
+            keyspace_id: route.keyspace.0,
+            range_id: route.range.0,
+            range_epoch: route.epoch.0,
+            level: options.level.map_or(v1::Level::Unspecified as i32, |level| level.to_wire()),
+            accept: accept.iter().map(ToWire::to_wire).collect(),
+            id: self.ticket.as_ref().map(Ticket::to_wire),
+            token,
+            timeout_ms: time.as_millis().clamp(1, u128::from(u32::MAX)) as u32,
+            receipt: receipt.to_wire(),
+            max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
+            request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
+            no_forward: !may_pass_on,
+            region: self.client.region.clone(),
+            ack_replicas: if read { 0 } else { options.ack_replicas },
+            operation: Some((self.call.operation)(&route)),
+        };
+        self.attempts += 1;
+        if self.unknown {
+            Mark::RetriedUnknown.hit();
+        }
+        let place = Place::Node { node: next.node, route: Arc::clone(&route) };
+        let mut reply = match link.send(command, for_node, patience, self.deadline).await {
+            Ok(reply) => reply,
+            Err(error) => return Err((error, place)),
+        };
+        let refused = matches!(reply.result, Some(v1::reply::Result::Error(_)));
+        if let Some(session) = &options.session
+            // A refusal may have nothing to add to what the session knows.
+            && !(refused && reply.token.is_empty())
+        {
+            session.meet(&self.sent, &reply.token, (!refused).then_some(asks));
+        }
+        match reply.result {
+            Some(v1::reply::Result::Error(wire)) => {
+                let (Ok(error) | Err(error)) = Error::from_wire(wire);
+                Err((if may_pass_on { error } else { of_this_attempt(error) }, place))
+            }
+            _ => {
+                // Concurrent first requests of a pinned handle may find different keyspaces.
+                let pinned = options.pin.as_ref().map(|pin| *pin.get_or_init(|| route.keyspace));
+                if pinned.is_some_and(|pinned| pinned != route.keyspace) {
+                    self.unknown = self.call.write;
+                    return Err((self.keyspace_changed(), place));
+                }
+                if options.receipt == ReceiptDetail::None {
+                    reply.receipt = None;
+                }
+                Ok(Served { reply, route, attempts: self.attempts })
+            }
+        }
+    }
+
+    /// The keyspace that the operation must stay with, if it may not follow the name.
+    pub(super) fn bound_to(&self) -> Option<KeyspaceId> {
+        let pin = self.call.keyspace.options().pin.as_ref();
+        pin.and_then(|pin| pin.get().copied()).or(self.written_to)
+    }
+
+    /// Refuses a route into another keyspace than the one that the operation is bound to.
+    fn check_keyspace(&self, route: &Route) -> Result<()> {
+        match self.bound_to() {
+            // Ids increase, so this route is from a node that lags.
+            Some(id) if route.keyspace < id => {
+                lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
+                Err(Error::new(
+                    Reason::RangeMoved,
+                    "a node reported the ranges of a dropped keyspace",
+                ))
+            }
+            Some(id) if route.keyspace > id => Err(self.keyspace_changed()),
+            _ => Ok(()),
+        }
+    }
+
+    fn keyspace_changed(&self) -> Error {
+        let name = self.call.keyspace.name();
+        let message = format!(
+            "the keyspace {name:?} was dropped and created again during the operation: start the operation again"
+        );
+        Error::new(Reason::KeyspaceChanged, message)
+    }
+}
+
+/// What a node's refusal says of the attempt that it answers. A node that refuses an id as too old, or as answered
+/// before, cannot know whether an earlier copy of the write took effect. This client knows what became of the earlier
+/// ones; and this one was not passed on, so it had no effect.
+fn of_this_attempt(error: Error) -> Error {
+    match error.reason {
+        Reason::IdExpired | Reason::IdRetired => Error { outcome: Outcome::NotApplied, ..error },
+        _ => error,
+    }
+}
+
+/// In whole milliseconds, rounded down: no staler than asked for.
+fn whole_ms(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,99 @@
+//! Chooses the replica for the next attempt: the leader, or the nearest one that has not been tried.
+
+use std::time::Duration;
+
+use latitude_types::{Level, NodeId};
+
+use super::{Next, Run};
+use crate::client::Inner;
+use crate::lock;
+use crate::routes::Route;
+
+/// What a round trip counts as before it is measured, in the client's region and elsewhere.
+const NEAR: Duration = Duration::from_millis(1);
+const FAR: Duration = Duration::from_millis(100);
+
+/// How far a node is. The nearest is the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Distance {
+    /// Lately silent or unreachable.
+    pub(crate) doubtful: bool,
+    /// In another region than the client.
+    pub(crate) elsewhere: bool,
+    /// Measured or guessed.
+    pub(crate) round_trip: Duration,
+}
+
+impl Run<'_> {
+    /// How much of the time left an attempt at this node may take, if others can serve the same.
+    pub(super) fn share(&self, route: &Route, node: NodeId, left: Duration) -> Option<Duration> {
+        let others = self.unasked(route).filter(|other| *other != node).count() as u32;
+        (others > 0 && !self.wants_leader(route)).then(|| left / (others + 1))
+    }
+
+    /// The replicas not yet asked in this round, each once.
+    pub(super) fn unasked<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = NodeId> + 'a {
+        // A leader outside the known replicas is a newer fact than they are.
+        let leader = route.leader.filter(|leader| !route.replicas.contains(leader));
+        let candidates = leader.into_iter().chain(route.replicas.iter().copied());
+        candidates.filter(|node| !self.asked.contains(node))
+    }
+
+    /// Whether only the leader can serve this.
+    pub(super) fn wants_leader(&self, route: &Route) -> bool {
+        let level = self.call.keyspace.options().level.or(route.default_level);
+        match level {
+            None | Some(Level::Strict) => true,
+            Some(level) => self.call.conditional || self.call.write && level.writes_through_log(),
+        }
+    }
+
+    /// The node to ask next.
+    pub(super) fn choose(&mut self, route: &Route) -> Next {
+        if let Some(next) = self.next.take() {
+            return next;
+        }
+        if self.unasked(route).next().is_none() {
+            self.asked.clear();
+        }
+        // The preferred leader, if no leader is known. An operation that may fall back starts at the nearest replica
+        // instead: there may be no quorum, and the preferred leader may be unreachable.
+        let preferred = route.replicas.first().copied().filter(|_| !self.may_fall_back);
+        let leader = route.leader.or(preferred);
+        let leader = leader.filter(|_| self.wants_leader(route));
+        let leads = |node: NodeId| leader == Some(node);
+        // Nearly always so, and cheaper than comparing distances.
+        if let Some(node) = leader.filter(|node| !self.asked.contains(node))
+            && !self.client.distance(node).doubtful
+        {
+            return Next { node, forward: false };
+        }
+        let nearest = self.unasked(route).min_by_key(|node| {
+            let distance = self.client.distance(*node);
+            (distance.doubtful, !leads(*node), distance)
+        });
+        let node = nearest.expect("a route has replicas");
+        let forward =
+            leader.is_some_and(|leader| leader != node && self.client.is_shadowed(leader));
+        Next { node, forward }
+    }
+}
+
+impl Inner {
+    pub(crate) fn distance(&self, node: NodeId) -> Distance {
+        let routes = lock(&self.routes);
+        let Some(place) = routes.place(node) else {
+            return Distance { doubtful: true, elsewhere: true, round_trip: FAR };
+        };
+        let elsewhere = place.region != self.region;
+        let link = self.link_if_started(&place.address);
+        let measured = link.as_ref().and_then(|link| link.round_trip());
+        Distance {
+            doubtful: link.is_some_and(|link| {
+                link.is_doubtful() || link.node().is_some_and(|found| found != node)
+            }),
+            elsewhere,
+            round_trip: measured.unwrap_or(if elsewhere { FAR } else { NEAR }),
+        }
+    }
+}

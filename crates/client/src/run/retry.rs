@@ -1,0 +1,244 @@
+//! Decides what follows a failed attempt: fail, retry at once, or wait and retry.
+
+use std::sync::Arc;
+
+use latitude_probe::Mark;
+use latitude_types::{Error, Kind, NodeId, Reason};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::{Next, Place, Run, START_PATIENCE, Step};
+use crate::lock;
+use crate::routes::Route;
+
+/// After so many redirections in a row the map is in motion: wait before the next.
+const REDIRECTS_AT_ONCE: u32 = 3;
+
+/// A client's own session begins again at most so often for one operation: commands side by side may bring back what
+/// was refused.
+const SESSIONS_MAX: u32 = 3;
+
+impl Run<'_> {
+    /// Notes a failure and decides what follows.
+    pub(super) fn judge(&mut self, error: Error, place: Place) -> Step {
+        debug!(operation = self.call.name, attempt = self.attempts, %error, at = %place, "attempt failed");
+        if self.call.write
+            && error.may_have_applied()
+            && let Place::Node { route, .. } = &place
+        {
+            self.unknown = true;
+            self.written_to = Some(route.keyspace);
+        }
+        let step = self.decide(&error, &place);
+        let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
+        self.token_taken |= answered && error.reason != Reason::TokenFromFuture;
+        // A node that only ran out of its share of the time adds nothing to an earlier explanation.
+        if answered && (self.told.is_none() || error.kind() != Kind::Deadline) {
+            self.told = Some((error.clone(), place.to_string()));
+        }
+        // An attempt that the deadline cut short must not hide why the previous one could not connect.
+        let is_cut_short = error.reason == Reason::Unreachable && Instant::now() >= self.deadline;
+        let has_cause = |(last, _): &(Error, String)| last.reason == Reason::Unreachable;
+        if !(is_cut_short && self.last.as_ref().is_some_and(has_cause)) {
+            self.last = Some((error, place.to_string()));
+        }
+        step
+    }
+
+    fn decide(&mut self, error: &Error, place: &Place) -> Step {
+        let keyspace = self.call.keyspace.name();
+        match (error.reason, place) {
+            (Reason::TokenFromFuture, Place::Node { node, route }) => {
+                return self.doubted(error, *node, route);
+            }
+            (Reason::TokenFromFuture | Reason::TokenInvalid | Reason::TokenForeign, _)
+                if self.begins_session_anew(error) =>
+            {
+                return Step::AtOnce;
+            }
+            _ => {}
+        }
+        let routes = || lock(&self.client.routes);
+        let kind = match error.kind() {
+            // Its share of the time, not ours.
+            Kind::Deadline if self.shared && matches!(place, Place::Node { .. }) => {
+                Kind::Unavailable
+            }
+            kind => kind,
+        };
+        match kind {
+            Kind::Invalid
+            | Kind::Unimplemented
+            | Kind::Unauthenticated
+            | Kind::Forbidden
+            | Kind::Internal
+            | Kind::Deadline => Step::Fail(error.clone()),
+            Kind::NotFound => {
+                routes().forget_keyspace(keyspace);
+                Step::Fail(error.clone())
+            }
+            Kind::Precondition => {
+                // The caller named the keyspace, the number is ours: with the new number the operation
+                // is the one he asked for. Unless an attempt may have happened in the old one.
+                if error.reason == Reason::KeyspaceChanged {
+                    routes().forget_keyspace(keyspace);
+                    self.keyspace_changes += 1;
+                    if !self.unknown && self.bound_to().is_none() && self.keyspace_changes <= 2 {
+                        return Step::AtOnce;
+                    }
+                }
+                // This process stood still (a machine asleep) and its births are of before that. The
+                // cluster tells its clock again; a write that has certainly not happened may take another
+                // id.
+                if error.reason == Reason::IdExpired && !self.unknown && !self.renamed {
+                    self.renamed = true;
+                    self.ticket = None;
+                    self.client.ids.stood_still();
+                    return Step::AtOnce;
+                }
+                Step::Fail(error.clone())
+            }
+            Kind::Redirect => {
+                if let Place::Node { node, route } = place {
+                    self.redirected(error, *node, route);
+                }
+                self.redirects += 1;
+                if self.redirects <= REDIRECTS_AT_ONCE { Step::AtOnce } else { Step::Wait(None) }
+            }
+            // Longer only for a node that is just starting.
+            Kind::Unavailable
+                if self.started.elapsed() >= START_PATIENCE && self.client.nothing_listens() =>
+            {
+                Step::Fail(error.clone())
+            }
+            Kind::Unavailable => {
+                if let Place::Node { node, route } = place {
+                    self.asked.insert(*node);
+                    let silent = error.reason == Reason::Unreachable && error.may_have_applied();
+                    self.given_up += u32::from(silent);
+                    // That a replica is behind says nothing against the map.
+                    let behind = matches!(
+                        error.reason,
+                        Reason::ReplicaBehind | Reason::StalenessUnproved | Reason::NotFolded
+                    );
+                    if !behind && route.leader == Some(*node) {
+                        routes().set_leader(keyspace, route, None);
+                    }
+                    // `Inner::run` sends the write again at the next level.
+                    let falls_back = self.may_fall_back && self.call.write && !self.unknown;
+                    if falls_back && error.reason == Reason::NoQuorum {
+                        return Step::Fail(error.clone());
+                    }
+                    // Only the leader can fold the missing writes, so the retry goes there again.
+                    if error.reason == Reason::NotFolded && self.wants_leader(route) {
+                        self.asked.remove(node);
+                    }
+                    let any_replica = !self.wants_leader(route)
+                        || self.may_fall_back && error.reason == Reason::Unreachable;
+                    if any_replica && self.unasked(route).next().is_some() {
+                        return Step::AtOnce;
+                    }
+                    if !behind {
+                        self.end_round(route);
+                    }
+                }
+                Step::Wait(error.retry_after)
+            }
+            Kind::Exhausted => {
+                let left = self.deadline.saturating_duration_since(Instant::now());
+                match error.retry_after {
+                    // There will be no other attempt: say now, and in the server's words, why.
+                    Some(wait) if wait >= left => Step::Fail(error.clone()),
+                    wait => Step::Wait(wait),
+                }
+            }
+        }
+    }
+
+    /// Whether the operation may go on in a new session, after its token was refused: in a client's own, unless it is a
+    /// write that may have happened, whose id was born above the old one.
+    fn begins_session_anew(&mut self, error: &Error) -> bool {
+        let session = self.call.keyspace.options().session.as_ref();
+        if self.unknown || self.sessions >= SESSIONS_MAX {
+            return false;
+        }
+        let begins = session.is_some_and(|session| session.refused(&self.sent, error));
+        if begins {
+            self.sessions += 1;
+            self.ticket = None;
+            self.asked.clear();
+        }
+        begins
+    }
+
+    /// The session is ahead of a node's clock: the session is wrong, or that clock. The other replicas know.
+    fn doubted(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) -> Step {
+        self.asked.insert(node);
+        if self.unasked(route).next().is_some() {
+            return Step::AtOnce;
+        }
+        if !self.token_taken {
+            return match self.begins_session_anew(error) {
+                true => Step::AtOnce,
+                false => Step::Fail(error.clone()),
+            };
+        }
+        // Only this node can serve it, as long as it leads: with such a clock that is not long.
+        self.end_round(route);
+        Step::Wait(error.retry_after)
+    }
+
+    fn redirected(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) {
+        let keyspace = self.call.keyspace.name();
+        if error.reason != Reason::NotLeader {
+            // RANGE_MOVED, RANGE_NOT_HERE: the map is wrong.
+            lock(&self.client.routes).forget_range(keyspace, route);
+            self.asked.clear();
+            return;
+        }
+        self.asked.insert(node);
+        let hint = error.leader.as_ref().map(|hint| hint.node).filter(|hint| *hint != node);
+        let known = hint.filter(|hint| lock(&self.client.routes).place(*hint).is_some());
+        match known {
+            Some(leader) if self.client.distance(leader).doubtful => {
+                // The leader does not answer us, but it may answer the node that names it.
+                Mark::HintToDoubtful.hit();
+                if self.client.is_shadowed(leader) {
+                    lock(&self.client.routes).set_leader(keyspace, route, Some(leader));
+                }
+                self.next = Some(Next { node, forward: true });
+            }
+            Some(leader) => {
+                Mark::HintFollowed.hit();
+                let mut routes = lock(&self.client.routes);
+                routes.set_leader(keyspace, route, Some(leader));
+                drop(routes);
+                self.next = Some(Next { node: leader, forward: false });
+            }
+            None => {
+                let mut routes = lock(&self.client.routes);
+                if route.leader == Some(node) {
+                    routes.set_leader(keyspace, route, None);
+                }
+                if hint.is_some() {
+                    // A node we have never heard of: learn where it is.
+                    routes.forget_range(keyspace, route);
+                }
+                drop(routes);
+                // No node knows at the moment; an election takes longer than a question.
+                self.redirects = REDIRECTS_AT_ONCE;
+                self.end_round(route);
+            }
+        }
+    }
+
+    /// When no replica could answer, what is known of the range may be out of date.
+    fn end_round(&mut self, route: &Route) {
+        if self.unasked(route).next().is_none() {
+            Mark::ReplicasAllAsked.hit();
+            self.asked.clear();
+            let keyspace = self.call.keyspace.name();
+            lock(&self.client.routes).forget_range(keyspace, route);
+        }
+    }
+}
