@@ -33,10 +33,10 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::audit::Audits;
-use crate::committer::{Committer, FlushInline};
+use crate::apply::audit::Audits;
+use crate::apply::machine::{Built, StateMachine};
 use crate::log::RangeLog;
-use crate::machine::{Built, StateMachine};
+use crate::log::committer::{Committer, FlushInline};
 use crate::runtime::NodeRuntime;
 use crate::snapshot::install::Place;
 use crate::snapshot::{NoFailpoints, SnapshotData, SnapshotSettings, Snapshots};

@@ -27,60 +27,43 @@
 //!
 //! This crate knows nothing of gRPC, of what operations do, or of clients.
 
-mod acks;
-mod audit;
-mod base;
-mod bases;
-mod campaign;
-mod child;
-mod commit_steps;
-mod committer;
+mod apply;
 #[cfg(test)]
 mod conformance;
-mod creation;
 mod driver;
+mod election;
 #[cfg(test)]
 mod fuzz;
 mod group;
 pub mod inspect;
-mod known_logs;
 mod log;
-mod machine;
 mod members;
-mod naming;
-mod network;
-mod notices;
 mod quiet;
-mod read_index;
 mod registry;
+mod replication;
 mod runtime;
 pub mod settings;
-mod sizes;
 mod snapshot;
-mod spare;
-mod successor;
-mod transfer;
-mod trim;
 mod types;
 mod wire;
 
-pub use audit::AuditOutcome;
-pub use base::{Base, Summary};
-pub use bases::Bases;
-pub use child::CHILD_GENERATION;
-pub use committer::{CommitStats, Committer, Flush, FlushInline};
-pub use creation::Creation;
+pub use apply::audit::AuditOutcome;
+pub use apply::base::{Base, Summary};
+pub use apply::bases::Bases;
+pub use apply::child::CHILD_GENERATION;
+pub use election::transfer::TransferError;
 pub use group::{
     Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,
     ProposeError, ReadError, Role,
 };
+pub use log::committer::{CommitStats, Committer, Flush, FlushInline};
 pub use members::{Configuration, MembersError, Origins};
-pub use naming::Streams;
-pub use network::{Class, Transport, TransportError, carry_time};
 pub use quiet::LiveNodes;
 pub use registry::{DispatchError, Registry};
+pub use replication::naming::Streams;
+pub use replication::network::{Class, Transport, TransportError, carry_time};
 pub use runtime::seed_thread_rng;
 pub use settings::Settings;
+pub use snapshot::creation::Creation;
 pub use snapshot::{Failpoints, NoFailpoints, SnapshotSettings, SnapshotStats, Snapshots, Step};
-pub use transfer::TransferError;
 pub use types::LeaderToken;

@@ -6,6 +6,8 @@
 //!
 //! Writes go to the engine unsynced and are readable at once. They are durable after the [`Committer`]'s next
 //! sync, and only then openraft is told so.
+//!
+//! The submodules hold the group commit, the memory budget of the cache, and log truncation.
 
 mod cache;
 
@@ -25,8 +27,8 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::Notify;
 
 pub(crate) use self::cache::CacheBudget;
-use crate::committer::Committer;
-use crate::sizes::Sizes;
+use crate::log::committer::Committer;
+use crate::log::sizes::Sizes;
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 use crate::wire;
 
@@ -574,5 +576,8 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
     }
 }
 
+pub(crate) mod committer;
+pub(crate) mod sizes;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trim;

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::group::Group;
-use crate::network::Class;
+use crate::replication::network::Class;
 use crate::snapshot::send;
 use crate::types::{LeaderToken, LogId, Membership, StoredMembership, Vote};
 

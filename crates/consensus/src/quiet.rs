@@ -23,7 +23,7 @@ use openraft::{LinearizerOption, RPCTypes};
 use tokio::time::Instant;
 
 use crate::group::Group;
-use crate::network::Class;
+use crate::replication::network::Class;
 use crate::wire::{self, Request, Response};
 
 const NO_PANIC: &str = "nothing panics while it holds this";

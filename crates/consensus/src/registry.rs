@@ -10,10 +10,10 @@ use latitude_types::{Generation, NodeId, RangeId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::child;
-use crate::creation::Creation;
+use crate::apply::child;
 use crate::group::Group;
 use crate::quiet::{LiveNodes, Roster};
+use crate::snapshot::creation::Creation;
 
 /// How long the request for a child's first vote waits for the replica.
 const OPENED_WITHIN: Duration = Duration::from_millis(500);
@@ -188,9 +188,9 @@ mod tests {
     use openraft::raft::AppendEntriesRequest;
 
     use super::*;
-    use crate::committer::{Committer, FlushInline};
     use crate::group::{Birth, GroupContext};
-    use crate::network::{Class, Transport, TransportError};
+    use crate::log::committer::{Committer, FlushInline};
+    use crate::replication::network::{Class, Transport, TransportError};
     use crate::settings::Settings;
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
     use crate::types::{Entry, LeaderId, LogId, Vote};

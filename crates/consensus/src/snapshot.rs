@@ -41,7 +41,7 @@ pub(crate) use header::Header;
 pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
-use crate::bases::Bases;
+use crate::apply::bases::Bases;
 use crate::log::CacheBudget;
 use crate::wire;
 
@@ -280,5 +280,6 @@ pub(crate) async fn ended(call: impl FnOnce(latitude_storage::Done)) -> io::Resu
     }
 }
 
+pub(crate) mod creation;
 #[cfg(test)]
 mod tests;

@@ -38,7 +38,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "p33-early-vote-granted",
-        file: "crates/consensus/src/successor.rs",
+        file: "crates/consensus/src/election/successor.rs",
         right: "if !self.promises_lease()",
         wrong: "if true",
         program: "-p latitude-consensus --test consensus",
@@ -111,7 +111,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m30-overlap-accepted",
-        file: "crates/consensus/src/bases.rs",
+        file: "crates/consensus/src/apply/bases.rs",
         right: "meta.overlaps(keys)",
         wrong: "meta.id == keys.id",
         program: "-p latitude-consensus --test consensus",
@@ -135,7 +135,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m35-child-outside-batch",
-        file: "crates/consensus/src/child.rs",
+        file: "crates/consensus/src/apply/child.rs",
         right: "batch.put(Column::Node,",
         wrong: "Batch::new().put(Column::Node,",
         program: "-p latitude-sim --test sim",

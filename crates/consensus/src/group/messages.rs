@@ -11,8 +11,8 @@ use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
 
 use super::Group;
-use crate::machine::StateMachine;
-use crate::naming;
+use crate::apply::machine::StateMachine;
+use crate::replication::naming;
 use crate::types::TypeConfig;
 use crate::wire::{self, Request, Response};
 

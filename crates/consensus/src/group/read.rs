@@ -10,8 +10,8 @@ use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 
 use super::{Group, LogPosition};
-use crate::base::{Base, Summary};
-use crate::machine::{self, Progress};
+use crate::apply::base::{Base, Summary};
+use crate::apply::machine::{self, Progress};
 
 /// Why there is no read index.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,7 +5,7 @@ use openraft::entry::RaftEntry;
 use openraft::type_config::TypeConfigExt;
 
 use super::*;
-use crate::committer::FlushInline;
+use crate::log::committer::FlushInline;
 use crate::types::LeaderId;
 
 const RANGE: RangeId = RangeId(7);

@@ -34,9 +34,9 @@ use latitude_storage::{Batch, Column, Engine, SetName, View, key};
 use latitude_types::{Generation, RangeId};
 
 use super::{Header, Installing, SnapshotStats, Snapshots, Step, ended};
-use crate::bases::{self, Bases};
-use crate::committer::Committer;
+use crate::apply::bases::{self, Bases};
 use crate::log::RangeLog;
+use crate::log::committer::Committer;
 use crate::wire;
 
 /// Where a snapshot is installed.

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::install::Place;
 use super::{Header, SnapshotData, SnapshotStats, StagedSet, Step, ended};
-use crate::creation::Creation;
-use crate::machine::StateMachine;
+use crate::apply::machine::StateMachine;
+use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, SnapshotAnswer, SnapshotPart};
 

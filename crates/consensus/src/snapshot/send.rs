@@ -16,7 +16,7 @@ use openraft::errors::{RPCError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 
 use super::{Header, SnapshotStats, Step};
-use crate::network::{Class, Peer, unexpected};
+use crate::replication::network::{Class, Peer, unexpected};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, Request, Response, SnapshotAnswer, SnapshotPart};
 

@@ -12,9 +12,9 @@ use latitude_storage::{Batch, Column, Engine, Scan, key};
 use latitude_types::{Generation, Key, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use super::*;
-use crate::committer::{Committer, FlushInline};
 use crate::group::{Birth, Group, GroupContext};
-use crate::network::{Class, Transport, TransportError};
+use crate::log::committer::{Committer, FlushInline};
+use crate::replication::network::{Class, Transport, TransportError};
 use crate::settings::Settings;
 use crate::types::{LeaderId, LogId, Vote};
 use crate::wire::{Part, Request, Response, SnapshotAnswer, SnapshotPart};

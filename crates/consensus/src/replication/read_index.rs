@@ -18,7 +18,7 @@
 //!
 //! openraft has a read index too. It keeps one heartbeat in flight to each follower, so a read waits for the
 //! previous one before its own, which makes two round trips, and a lost one costs a heartbeat interval; and
-//! it counts answers for more than they say (see [`Acks`](crate::acks::Acks)).
+//! it counts answers for more than they say (see [`Acks`](crate::replication::acks::Acks)).
 //!
 //! Source: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.
 
@@ -33,7 +33,7 @@ use openraft::{RPCTypes, ServerState};
 use tokio::time::{Instant, sleep_until};
 
 use crate::group::{Group, Leadership, ReadError};
-use crate::network::Class;
+use crate::replication::network::Class;
 use crate::types::LeaderToken;
 use crate::wire::Request;
 

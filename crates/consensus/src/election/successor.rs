@@ -1,7 +1,7 @@
 //! The election in the place of a lost leader, without a wait for its lease.
 //!
 //! A voter with a shorter log must not campaign. It cannot win, and within a term the vote of the higher node id prevails,
-//! so it can also defeat the voter that could. Under load logs differ: the [spare](crate::spare) follower lacks what the
+//! so it can also defeat the voter that could. Under load logs differ: the [spare](crate::replication::spare) follower lacks what the
 //! leader had gathered for it. So the voters of a written range first compare their logs, by a pre-vote.
 //!
 //! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost leader may
@@ -19,7 +19,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use tokio::time::timeout;
 
 use crate::group::{Group, Leadership};
-use crate::network::Class;
+use crate::replication::network::Class;
 use crate::types::{LeaderToken, LogId, TypeConfig, Vote};
 use crate::wire::{Request, Response};
 

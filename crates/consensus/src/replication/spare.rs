@@ -9,7 +9,7 @@
 //! were committed. If the quorum loses a member, the commit index stands still. Then the gathered entries leave early,
 //! their answer commits them, and the follower is no longer spare. To Raft a gathered append is a delayed message.
 //!
-//! A follower in the quorum gets every entry at once, but its commit index in [steps](crate::commit_steps). Its commit
+//! A follower in the quorum gets every entry at once, but its commit index in [steps](crate::replication::commit_steps). Its commit
 //! notices wait here for the next entry.
 
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::commit_steps::CommitSteps;
 use crate::log::{REQUEST_BYTES_MAX, payload_len};
+use crate::replication::commit_steps::CommitSteps;
 use crate::types::TypeConfig;
 
 type Append = AppendEntriesRequest<TypeConfig>;

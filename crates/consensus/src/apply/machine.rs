@@ -24,14 +24,15 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::watch;
 
-use crate::audit::Audits;
-use crate::base::{Published, Summary};
+use crate::apply::audit::Audits;
+use crate::apply::base::{Published, Summary};
+use crate::apply::{bases, child};
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
 use crate::snapshot::install::{self, Place};
 use crate::types::{LogId, Proposal, StoredMembership, TypeConfig};
-use crate::{bases, child, wire};
+use crate::wire;
 
 /// The largest batch of entries that are applied together, by count and by the bytes they write.
 const BATCH_ENTRIES_MAX: usize = 256;

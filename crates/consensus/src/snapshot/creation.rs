@@ -16,7 +16,7 @@ use latitude_storage::{Batch, Column, key};
 use latitude_types::{Generation, RangeId, ReplicaId};
 use tokio::sync::Mutex;
 
-use crate::bases;
+use crate::apply::bases;
 use crate::group::GroupContext;
 use crate::snapshot::install::{self, Place};
 use crate::snapshot::receive::Receiver;

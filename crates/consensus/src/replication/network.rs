@@ -24,14 +24,14 @@ use openraft::raft::{
 use openraft::{EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, sleep_until};
 
-use crate::acks::Acks;
-use crate::known_logs::KnownLogs;
-use crate::naming::{Naming, Streams};
-use crate::notices::Notices;
+use crate::replication::acks::Acks;
+use crate::replication::known_logs::KnownLogs;
+use crate::replication::naming::{Naming, Streams};
+use crate::replication::notices::Notices;
+use crate::replication::spare::{Spare, Spares};
 use crate::settings::Settings;
 use crate::snapshot::install::Place;
 use crate::snapshot::{SnapshotData, send};
-use crate::spare::{Spare, Spares};
 use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::{self, Request, Response};
 
@@ -470,7 +470,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::committer::{Committer, FlushInline};
+    use crate::log::committer::{Committer, FlushInline};
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
     use crate::types::{Entry, LeaderId};
     use crate::wire::AppendAnswer;

@@ -11,11 +11,11 @@ use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Generation, ReplicaId};
 use openraft::entry::RaftEntry;
 
+use crate::apply::machine::read_applied;
 use crate::group::Group;
 use crate::log::RangeLog;
-use crate::machine::read_applied;
 use crate::members::Configuration;
-use crate::network::Class;
+use crate::replication::network::Class;
 use crate::snapshot::send;
 use crate::types::{Entry, LeaderId, LogId, Membership, StoredMembership, Vote};
 use crate::wire;

@@ -1,0 +1,9 @@
+//! Applies committed entries to the range's base, and gives readers access to the result.
+//!
+//! The state machine writes the rows. Audits and splits start when their entry is applied.
+
+pub(crate) mod audit;
+pub(crate) mod base;
+pub(crate) mod bases;
+pub(crate) mod child;
+pub(crate) mod machine;
