@@ -3,7 +3,7 @@
 //! The state machine writes the rows. Audits and splits start when their entry is applied.
 
 pub(crate) mod audit;
-pub(crate) mod base;
-pub(crate) mod bases;
-pub(crate) mod child;
-pub(crate) mod machine;
+pub(crate) mod point_read;
+pub(crate) mod spans;
+pub(crate) mod split;
+pub(crate) mod state_machine;

@@ -34,7 +34,7 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 
 use crate::apply::audit::Audits;
-use crate::apply::machine::{Built, StateMachine};
+use crate::apply::state_machine::{Built, StateMachine};
 use crate::log::RangeLog;
 use crate::log::committer::{Committer, FlushInline};
 use crate::runtime::NodeRuntime;

@@ -3,5 +3,5 @@
 //! openraft runs the ordinary election after a timeout.
 
 pub(crate) mod campaign;
-pub(crate) mod successor;
+pub(crate) mod failover;
 pub(crate) mod transfer;

@@ -48,9 +48,9 @@ mod types;
 mod wire;
 
 pub use apply::audit::AuditOutcome;
-pub use apply::base::{Base, Summary};
-pub use apply::bases::Bases;
-pub use apply::child::CHILD_GENERATION;
+pub use apply::point_read::{Base, Summary};
+pub use apply::spans::Bases;
+pub use apply::split::CHILD_GENERATION;
 pub use election::transfer::TransferError;
 pub use group::{
     Appended, Birth, Group, GroupContext, GroupStatus, Leadership, LogPosition, OpenError,
@@ -60,8 +60,8 @@ pub use log::committer::{CommitStats, Committer, Flush, FlushInline};
 pub use members::{Configuration, MembersError, Origins};
 pub use quiet::LiveNodes;
 pub use registry::{DispatchError, Registry};
-pub use replication::naming::Streams;
 pub use replication::network::{Class, Transport, TransportError, carry_time};
+pub use replication::thin::Streams;
 pub use runtime::seed_thread_rng;
 pub use settings::Settings;
 pub use snapshot::creation::Creation;

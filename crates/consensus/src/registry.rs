@@ -10,7 +10,7 @@ use latitude_types::{Generation, NodeId, RangeId};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::apply::child;
+use crate::apply::split;
 use crate::group::Group;
 use crate::quiet::{LiveNodes, Roster};
 use crate::snapshot::creation::Creation;
@@ -137,7 +137,7 @@ impl Registry {
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let answer = match group {
             Some(group) => group.handle(sender, body).map_err(failed)?.boxed(),
-            None if child::asks_first_vote(generation, body) => {
+            None if split::asks_first_vote(generation, body) => {
                 let (registry, body) = (self.clone(), body.to_vec());
                 async move {
                     let find = || {

@@ -6,8 +6,8 @@
 pub(crate) mod acks;
 pub(crate) mod commit_steps;
 pub(crate) mod known_logs;
-pub(crate) mod naming;
 pub(crate) mod network;
 pub(crate) mod notices;
 pub(crate) mod read_index;
 pub(crate) mod spare;
+pub(crate) mod thin;

@@ -41,7 +41,7 @@ pub(crate) use header::Header;
 pub(crate) use pace::Pace;
 pub use steps::{Failpoints, NoFailpoints, Step};
 
-use crate::apply::bases::Bases;
+use crate::apply::spans::Bases;
 use crate::log::CacheBudget;
 use crate::wire;
 

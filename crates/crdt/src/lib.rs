@@ -39,7 +39,7 @@ mod gc;
 mod ids;
 mod merge;
 mod op;
-mod room;
+mod size_limit;
 mod value;
 mod value_type;
 
@@ -48,6 +48,6 @@ pub use gc::Horizon;
 pub use ids::{Fate, Ids, Transient};
 pub use merge::{MergeError, Outcome, State, Write};
 pub use op::{Expected, Misfit, Op, Returns, Traits};
-pub use room::CONTENT_LEN_MAX;
+pub use size_limit::CONTENT_LEN_MAX;
 pub use value::{SEEN_KEPT, SEEN_KEPT_OF_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

@@ -22,6 +22,7 @@ mod codec;
 mod delta;
 mod entry;
 mod fold;
+mod fold_cache;
 #[cfg(test)]
 mod fuzz;
 mod id_rows;
@@ -29,35 +30,34 @@ mod ids;
 mod image;
 mod merge;
 mod meta;
-mod named;
 mod overlay;
 mod range;
 mod reader;
-mod recent;
 mod row;
 mod split;
 mod staged;
 mod sweep;
 mod sweep_cursor;
+mod thin;
 
 pub use audit::{AUDIT_FORMAT, Audit, Audited, Auditor, differing};
 pub use codec::{DecodeError, encode_between};
 pub use delta::Delta;
 pub use entry::{Admission, Body, Carried, Entry, EntryKind, Extension, Operation, Segment, Write};
 pub use fold::{FoldCursor, capped, has_folded};
+pub use fold_cache::{Recent, RecentTable};
 pub use ids::{Answer, IdTable, Lookup};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
     Content, Element, Expected, Misfit, Op, Returns, Sibling, Traits, Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
-pub use named::NamedEntry;
 pub use overlay::{Overlay, Shown, Unfolded};
 pub use range::{Applied, ApplyError, Done, Range, Refusal, Reply};
 pub use reader::{Page, Reader, ScanRequest, ScanRow};
-pub use recent::{Recent, RecentTable};
 pub use row::{FOLDED, ValueRow};
 pub use split::Split;
 pub use staged::Staged;
 pub use sweep::{Kept, Looked, Sweep};
 pub use sweep_cursor::{SweepCursor, Sweeping};
+pub use thin::NamedEntry;

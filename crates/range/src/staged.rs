@@ -7,7 +7,7 @@ use bytes::Bytes;
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Result, View};
 
-use crate::recent::Recent;
+use crate::fold_cache::Recent;
 
 /// The base as it will be after the writes collected here. Several entries can be applied on top of each
 /// other and written as one batch.

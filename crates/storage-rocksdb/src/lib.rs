@@ -28,13 +28,13 @@
 
 mod checkpoint;
 mod collector;
+mod completeness;
 mod database;
 mod directory;
 mod engine;
 mod journal;
 mod marker;
 mod options;
-mod parts;
 mod recovery;
 mod staging;
 mod status;

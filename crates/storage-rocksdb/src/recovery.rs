@@ -21,7 +21,7 @@ use crate::journal::{Journal, Place, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::store::Store;
-use crate::{Options, parts};
+use crate::{Options, completeness};
 
 /// The pause between attempts at a stalled write.
 const STALLED_PAUSE: Duration = Duration::from_millis(5);
@@ -35,7 +35,7 @@ pub(crate) struct Opened {
 }
 
 pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
-    let synced = parts::check(&directory, options)?;
+    let synced = completeness::check(&directory, options)?;
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
     // Blocks of files that were compacted away leave the cache, which would else fill up even with little data. The

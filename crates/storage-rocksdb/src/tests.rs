@@ -1,12 +1,12 @@
 //! Tests of the engine as a whole, on real files.
 
 mod collection;
+mod completeness;
 mod crash;
 mod files;
 mod migration;
 mod mirror;
 mod packing;
-mod parts;
 #[cfg(target_os = "linux")]
 mod power;
 mod suite;

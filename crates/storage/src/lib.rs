@@ -30,10 +30,10 @@ mod engine;
 mod error;
 pub mod key;
 pub mod memory;
-mod middle;
+mod midpoint;
 
 pub use batch::{Batch, Write};
 pub use column::Column;
 pub use engine::{Damage, Done, Engine, OnFailure, Rows, Scan, SetName, Staging, Usage, View};
 pub use error::{Error, Kind, Result};
-pub use middle::middle_key;
+pub use midpoint::middle_key;

@@ -1,21 +1,21 @@
 //! Encrypted connections: TLS 1.3 below gRPC, for nodes and clients.
 //!
 //! ```text
-//!   files ─▶ keeper ─▶ configurations of rustls, made again when the files change
+//!   files ─▶ reload ─▶ configurations of rustls, made again when the files change
 //!                           │
 //!   Net::dial ── handshake ─┤             explain: a failed handshake names its cause
-//!   Net::listen ── door ────┘ many handshakes at once ─▶ Connection, with the identity of its opener
+//!   Net::listen ─ acceptor ─┘ many handshakes at once ─▶ Connection, with the identity of its opener
 //! ```
 //!
 //! This crate proves identities. What an identity may do is decided in `latitude-node`.
 
+mod acceptor;
 mod certificate;
 mod configs;
-mod door;
 mod explain;
 mod files;
-mod keeper;
 mod net;
+mod reload;
 mod revocation;
 mod stream;
 mod verifier;

@@ -13,11 +13,11 @@ use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::ParsedCertificate;
 
+use crate::acceptor::Door;
 use crate::certificate::Certificate;
-use crate::door::Door;
 use crate::explain::{explained, is_plaintext, not_for};
 use crate::files::{FileError, Files};
-use crate::keeper::Keeper;
+use crate::reload::Keeper;
 use crate::stream::Stream;
 use crate::warnings;
 

@@ -13,8 +13,8 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 
 use crate::configs::Configs;
 use crate::explain::explained;
-use crate::keeper::LOOK_INTERVAL;
 use crate::net::Inner;
+use crate::reload::LOOK_INTERVAL;
 
 /// Errors are explained here too: with TLS 1.3, a client learns only from its first read that its certificate was
 /// refused.

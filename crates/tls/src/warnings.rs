@@ -9,7 +9,7 @@ use tokio_rustls::rustls::{CertificateError, Error};
 use crate::certificate::Certificate;
 use crate::configs::Configs;
 use crate::explain;
-use crate::keeper::Keeper;
+use crate::reload::Keeper;
 
 const DAY: u64 = 24 * 3600;
 /// Warnings start this long before a certificate expires.

@@ -38,7 +38,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "p33-early-vote-granted",
-        file: "crates/consensus/src/election/successor.rs",
+        file: "crates/consensus/src/election/failover.rs",
         right: "if !self.promises_lease()",
         wrong: "if true",
         program: "-p latitude-consensus --test consensus",
@@ -111,7 +111,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m30-overlap-accepted",
-        file: "crates/consensus/src/apply/bases.rs",
+        file: "crates/consensus/src/apply/spans.rs",
         right: "meta.overlaps(keys)",
         wrong: "meta.id == keys.id",
         program: "-p latitude-consensus --test consensus",
@@ -135,7 +135,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m35-child-outside-batch",
-        file: "crates/consensus/src/apply/child.rs",
+        file: "crates/consensus/src/apply/split.rs",
         right: "batch.put(Column::Node,",
         wrong: "Batch::new().put(Column::Node,",
         program: "-p latitude-sim --test sim",

@@ -11,8 +11,8 @@ use openraft::errors::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
 
 use super::Group;
-use crate::apply::machine::StateMachine;
-use crate::replication::naming;
+use crate::apply::state_machine::StateMachine;
+use crate::replication::thin;
 use crate::types::TypeConfig;
 use crate::wire::{self, Request, Response};
 
@@ -27,7 +27,7 @@ impl Group {
         body: &[u8],
     ) -> Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>, io::Error> {
         let mut request = wire::decode::<Request>(body)?;
-        naming::restore(self.network.transport.streams(), self.range(), &mut request);
+        thin::restore(self.network.transport.streams(), self.range(), &mut request);
         let mut agreed = true;
         match &request {
             Request::Quiet { vote, last_index } => agreed = self.accept_quiet(*vote, *last_index),

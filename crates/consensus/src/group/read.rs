@@ -10,8 +10,8 @@ use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 
 use super::{Group, LogPosition};
-use crate::apply::base::{Base, Summary};
-use crate::apply::machine::{self, Progress};
+use crate::apply::point_read::{Base, Summary};
+use crate::apply::state_machine::{self, Progress};
 
 /// Why there is no read index.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,7 +90,7 @@ impl Group {
     /// # Errors
     /// The store cannot be read, or its row was not written by this version.
     pub fn applied_in(&self, view: &dyn View) -> io::Result<LogPosition> {
-        let (applied, _) = machine::read_applied(view, self.range)?;
+        let (applied, _) = state_machine::read_applied(view, self.range)?;
         Ok(applied.map(LogPosition::of).unwrap_or_default())
     }
 

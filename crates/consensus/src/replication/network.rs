@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
-use crate::replication::naming::{Naming, Streams};
 use crate::replication::notices::Notices;
 use crate::replication::spare::{Spare, Spares};
+use crate::replication::thin::{Naming, Streams};
 use crate::settings::Settings;
 use crate::snapshot::install::Place;
 use crate::snapshot::{SnapshotData, send};

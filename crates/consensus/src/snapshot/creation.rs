@@ -16,7 +16,7 @@ use latitude_storage::{Batch, Column, key};
 use latitude_types::{Generation, RangeId, ReplicaId};
 use tokio::sync::Mutex;
 
-use crate::apply::bases;
+use crate::apply::spans;
 use crate::group::GroupContext;
 use crate::snapshot::install::{self, Place};
 use crate::snapshot::receive::Receiver;
@@ -136,7 +136,7 @@ impl Creation {
 
     /// Refuses a snapshot whose keys another base of the store still has (INV-10). The sender tries again.
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
-        match bases::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
+        match spans::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
             Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
             Some(other) => {
                 Err(io::Error::other(format!("the replica of {other} here still has its keys")))
@@ -166,7 +166,7 @@ impl Creation {
             stage_removal(place, old, &header.meta, &mut batch);
         }
         note(&mut batch);
-        bases::stage_filled(&*place.engine, &header.meta, &mut batch)?;
+        spans::stage_filled(&*place.engine, &header.meta, &mut batch)?;
         // In term 0 a child has had no leader yet.
         if vote.leader_id.term > 0 {
             let vote_key = key::log::vote(place.range, place.generation);
@@ -184,7 +184,7 @@ impl Creation {
 /// range has split off in the meantime become a gap.
 fn stage_removal(place: &Place, old: Generation, new: &RangeMeta, batch: &mut Batch) {
     if let Ok(base) = Reader::new(place.range, &*place.engine) {
-        bases::stage_gaps(base.meta(), &new.span, batch);
+        spans::stage_gaps(base.meta(), &new.span, batch);
     }
     let (own, log) = (key::local::span_of(place.range), key::log::span_of(place.range, old));
     batch.delete_range(Column::Base, own.start, own.end);

@@ -34,7 +34,7 @@ use latitude_storage::{Batch, Column, Engine, SetName, View, key};
 use latitude_types::{Generation, RangeId};
 
 use super::{Header, Installing, SnapshotStats, Snapshots, Step, ended};
-use crate::apply::bases::{self, Bases};
+use crate::apply::spans::{self, Bases};
 use crate::log::RangeLog;
 use crate::log::committer::Committer;
 use crate::wire;
@@ -56,7 +56,7 @@ pub(crate) async fn install(place: &Place, header: &Header, set: SetName) -> io:
     }
     let mut batch = Batch::new();
     let (before, _) = Bases::read(&*place.engine, place.range)?;
-    bases::stage_gaps(&before, &header.meta.span, &mut batch);
+    spans::stage_gaps(&before, &header.meta.span, &mut batch);
     install_with(place, header, set, batch).await?;
     if before.epoch < header.meta.epoch {
         Mark::SplitSkipped.hit();

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::install::Place;
 use super::{Header, SnapshotData, SnapshotStats, StagedSet, Step, ended};
-use crate::apply::machine::StateMachine;
+use crate::apply::state_machine::StateMachine;
 use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, SnapshotAnswer, SnapshotPart};

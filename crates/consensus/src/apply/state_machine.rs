@@ -25,8 +25,8 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::watch;
 
 use crate::apply::audit::Audits;
-use crate::apply::base::{Published, Summary};
-use crate::apply::{bases, child};
+use crate::apply::point_read::{Published, Summary};
+use crate::apply::{spans, split};
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
@@ -263,9 +263,9 @@ impl StateMachine {
         Mark::SplitApplied.hit();
         let parent = Configuration::of(&self.membership);
         match parent.members().contains(&self.replica) {
-            true => child::stage(child, &parent, &*self.engine, batch),
+            true => split::stage(child, &parent, &*self.engine, batch),
             // This replica joins the parent by a later entry.
-            false => bases::stage_gaps(child.meta(), &self.range.meta().span, batch),
+            false => spans::stage_gaps(child.meta(), &self.range.meta().span, batch),
         }
     }
 

@@ -11,7 +11,7 @@ use latitude_storage::{Batch, Column, View, key};
 use latitude_types::{Generation, ReplicaId};
 use openraft::entry::RaftEntry;
 
-use crate::apply::machine::read_applied;
+use crate::apply::state_machine::read_applied;
 use crate::group::Group;
 use crate::log::RangeLog;
 use crate::members::Configuration;

@@ -14,7 +14,7 @@ use latitude_storage::{Batch, Column, Engine, Kind, View, key};
 use latitude_types::{KeySpan, RangeId};
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
-use crate::apply::machine::read_applied;
+use crate::apply::state_machine::read_applied;
 use crate::members::Configuration;
 use crate::snapshot::install;
 
