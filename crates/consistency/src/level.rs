@@ -61,11 +61,6 @@ impl KeyspaceLevels {
     pub fn default_level(self) -> Level {
         self.default
     }
-
-    /// Whether every write goes through the log.
-    pub fn is_log_only(self) -> bool {
-        self.log_only
-    }
 }
 
 /// How `operation` is served when its request asks for `level` (`None`: names no level).

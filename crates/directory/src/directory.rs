@@ -244,11 +244,6 @@ impl Directory {
         self.keyspaces.values().filter(|keyspace| keyspace.state == KeyspaceState::Active)
     }
 
-    /// The keyspace of that name, also one that was dropped.
-    pub fn keyspace_record(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
-        self.keyspaces.get(name)
-    }
-
     /// The usable keyspace of that name; if the asker knows its number, it must be that one.
     ///
     /// # Errors

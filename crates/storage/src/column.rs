@@ -9,9 +9,9 @@ pub enum Column {
     Log,
     /// What the logs decide: values, ids, range metadata. Depends only on the logs.
     Base,
-    /// Deltas that are not in `Base` yet, by key: a local read adds them to the base.
+    /// Empty: overlays are kept in memory. The column is part of the store's format.
     Overlay,
-    /// The same deltas by origin and position, to be sent to other nodes.
+    /// Deltas by origin and position, to be sent to other nodes.
     Stream,
     /// Data of the node, not of a replica: identity, clock bound, list of replicas.
     Node,

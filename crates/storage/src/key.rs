@@ -16,7 +16,7 @@
 //!          keyspace u32, ‹key›, [2], birth u64, client 16 B,          result of a local write, or the
 //!              sequence u64, [1 log | 2 local]                        mark of a spent id
 //!          keyspace u32, ‹key›, [3] [4] [5]                           reserved: version stamp, lock, index
-//! Overlay  keyspace u32, ‹key›, origin u32, position u64              delta
+//! Overlay  no rows
 //! Stream   origin u32, position u64                                   delta
 //! Node     [1]                                                        identity of the node
 //!          [2]                                                        bound of its clock
@@ -50,7 +50,6 @@ mod fuzz;
 pub mod local;
 pub mod log;
 pub mod node;
-pub mod overlay;
 pub mod stream;
 
 use crate::Scan;

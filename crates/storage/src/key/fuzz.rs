@@ -6,7 +6,7 @@ use latitude_types::{
 };
 
 use super::base::{self, Row, RowKind};
-use super::{local, log, node, overlay, stream};
+use super::{local, log, node, stream};
 
 fn seeds() -> Vec<Vec<u8>> {
     let (keyspace, key) = (KeyspaceId::DEFAULT, Key::new(b"a\0b").unwrap());
@@ -16,7 +16,6 @@ fn seeds() -> Vec<Vec<u8>> {
     vec![
         base::value_key(keyspace, &key),
         base::id_key(keyspace, &key, &id),
-        overlay::delta(keyspace, &key, origin, position),
         stream::delta(origin, position),
         log::entry(range, Generation(2), 300),
         local::id_window(range, client),
@@ -34,10 +33,8 @@ fn again(row: &[u8]) -> Vec<Vec<u8>> {
         RowKind::Value => base::value_key(keyspace, &key),
         RowKind::Id(id) => base::id_key(keyspace, &key, &id),
     });
-    let overlay = overlay::decode(row);
     let all = [
         base,
-        overlay.map(|(keyspace, key, node, at)| overlay::delta(keyspace, &key, node, at)),
         stream::decode(row).map(|(node, at)| stream::delta(node, at)),
         log::decode_entry(row).map(|(range, generation, at)| log::entry(range, generation, at)),
         local::decode_id_window(row).map(|(range, client)| local::id_window(range, client)),
