@@ -50,7 +50,7 @@ impl Collector {
 
     /// Runs rounds on a thread.
     pub(crate) fn start(mut self) -> Result<Ticker> {
-        Ticker::start("storage-collect", INTERVAL, Arc::clone(&self.store.status), move |ticks| {
+        Ticker::start("storage-collect", INTERVAL, move |ticks| {
             for () in ticks {
                 // A damaged table would let the journal grow for ever. Other errors pass, or stop the next write.
                 if let Err(error) = self.round()

@@ -23,6 +23,9 @@
 //! each opening compares what was recovered with the marker in `SYNCED`. It is noted with every sync, and made durable
 //! once a second.
 //!
+//! The process must abort on a panic, as `latitude start` does. A panic in the store may leave the journal and RocksDB
+//! inconsistent until the next recovery.
+//!
 //! HAZARD: Damage that begins after the last durable note is not noticed here if the power was lost as well.
 //! What other nodes remember of this one reveals it.
 

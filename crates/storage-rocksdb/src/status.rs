@@ -60,7 +60,7 @@ impl Status {
 /// before an idle time, which no later sync would note.
 pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
     // One more tick at the end.
-    Ticker::start("storage-marker", NOTE_INTERVAL, Arc::clone(&status), move |ticks| {
+    Ticker::start("storage-marker", NOTE_INTERVAL, move |ticks| {
         note_at(ticks.chain([()]), &status, marker)
     })
 }
