@@ -7,13 +7,14 @@ mod read;
 mod status;
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use latitude_storage::Engine;
 use latitude_types::{Epoch, KeySpan, RangeId, ReplicaId};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant as TokioInstant;
 

@@ -14,7 +14,7 @@ mod cache;
 use std::collections::VecDeque;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -23,6 +23,7 @@ use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{CommitTimestamp, Generation, RangeId};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 
 use tokio::sync::Notify;
 
@@ -253,7 +254,7 @@ impl RangeLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.shared.state.lock().expect("nothing panics while it holds the log's state")
+        self.shared.state.lock()
     }
 
     fn read_vote_row(&self) -> io::Result<Option<Bytes>> {

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::Origin;
@@ -19,6 +19,7 @@ use latitude_types::{CommitTimestamp, Epoch, KeySpan, KeyspaceId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::{EntryPayload, Precondition};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -97,7 +98,7 @@ pub(crate) struct Made(Arc<Mutex<BTreeMap<ReplicaId, (u64, Instant)>>>);
 
 impl Made {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u64, Instant)>> {
-        self.0.lock().expect("nothing panics while it holds this")
+        self.0.lock()
     }
 
     /// The last entry that none of them needs. `is_member` tells which have become members.

@@ -14,19 +14,18 @@
 //! replica that wakes *trusts* its leader, as if a heartbeat had just arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{LinearizerOption, RPCTypes};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::group::Group;
 use crate::replication::network::Class;
 use crate::wire::{self, Request, Response};
-
-const NO_PANIC: &str = "nothing panics while it holds this";
 
 /// The other nodes that are live, each with the number of its starts.
 pub type LiveNodes = BTreeMap<NodeId, u32>;
@@ -41,11 +40,11 @@ pub(crate) struct Roster {
 
 impl Roster {
     pub(crate) fn live(&self) -> MutexGuard<'_, LiveNodes> {
-        self.live.lock().expect(NO_PANIC)
+        self.live.lock()
     }
 
     pub(crate) fn awake(&self) -> MutexGuard<'_, BTreeSet<RangeId>> {
-        self.awake.lock().expect(NO_PANIC)
+        self.awake.lock()
     }
 }
 
@@ -87,7 +86,7 @@ impl Activity {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect(NO_PANIC)
+        self.state.lock()
     }
 
     /// Notes that an append was accepted.

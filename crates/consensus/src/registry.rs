@@ -1,12 +1,13 @@
 //! The replicas of a node, and the dispatch of messages to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use latitude_types::{Generation, NodeId, RangeId};
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -43,7 +44,7 @@ impl Registry {
     /// Adds a replica; returns the previous one of its range, if there is one.
     pub fn insert(&self, group: Group) -> Option<Group> {
         group.join(&self.roster);
-        let before = self.write().insert(group.range(), Arc::new(group));
+        let before = self.groups.write().insert(group.range(), Arc::new(group));
         self.inserted.notify_waiters();
         before.map(Arc::unwrap_or_clone)
     }
@@ -62,7 +63,7 @@ impl Registry {
     /// Removes a replica.
     pub fn remove(&self, range: RangeId) -> Option<Group> {
         self.roster.awake().remove(&range);
-        self.write().remove(&range).map(Arc::unwrap_or_clone)
+        self.groups.write().remove(&range).map(Arc::unwrap_or_clone)
     }
 
     /// The node's replica of a range.
@@ -72,12 +73,12 @@ impl Registry {
 
     /// The same, without a clone of each of its parts.
     pub(crate) fn shared(&self, range: RangeId) -> Option<Arc<Group>> {
-        self.read().get(&range).cloned()
+        self.groups.read().get(&range).cloned()
     }
 
     /// Every replica, by range.
     pub fn all(&self) -> Vec<Group> {
-        self.read().values().map(|group| Group::clone(group)).collect()
+        self.groups.read().values().map(|group| Group::clone(group)).collect()
     }
 
     /// The ranges whose replicas are not quiet, in order. One may have been removed.
@@ -87,7 +88,7 @@ impl Registry {
 
     /// The quiet replicas of the wanted ranges.
     pub(crate) fn quiet(&self, is_wanted: impl Fn(RangeId) -> bool) -> Vec<Arc<Group>> {
-        let groups = self.read();
+        let groups = self.groups.read();
         let quiet = groups.iter().filter(|(range, group)| is_wanted(**range) && group.is_quiet());
         quiet.map(|(_, group)| Arc::clone(group)).collect()
     }
@@ -102,21 +103,20 @@ impl Registry {
 
     /// Allows a snapshot to create a replica from now on.
     pub fn expect(&self, creation: Creation) {
-        let mut expected = self.expected.write().expect("nothing panics while it holds this");
+        let mut expected = self.expected.write();
         expected.insert(creation.range(), creation);
     }
 
     /// The replicas that are expected.
     pub fn expected(&self) -> Vec<Creation> {
-        let expected = self.expected.read().expect("nothing panics while it holds this");
+        let expected = self.expected.read();
         expected.values().cloned().collect()
     }
 
     /// Stops expecting a replica of the range. Afterwards it either exists or will not be created.
     pub async fn expect_no_more(&self, range: RangeId) {
         let taken = |expected: &mut BTreeMap<_, Creation>| expected.remove(&range);
-        let creation =
-            taken(&mut self.expected.write().expect("nothing panics while it holds this"));
+        let creation = taken(&mut self.expected.write());
         if let Some(creation) = creation {
             creation.give_up().await;
         }
@@ -153,7 +153,7 @@ impl Registry {
                 .boxed()
             }
             None => {
-                let expected = self.expected.read().expect("nothing panics while it holds this");
+                let expected = self.expected.read();
                 let made =
                     expected.get(&range).filter(|made| made.replica().generation == generation);
                 let made = made.ok_or(DispatchError::NotHere(range, generation))?;
@@ -163,14 +163,6 @@ impl Registry {
         Ok(async move {
             answer.await.map(Bytes::from).map_err(|error| DispatchError::Failed(error.to_string()))
         })
-    }
-
-    fn read(&self) -> std::sync::RwLockReadGuard<'_, BTreeMap<RangeId, Arc<Group>>> {
-        self.groups.read().expect("nothing panics while it holds the registry")
-    }
-
-    fn write(&self) -> std::sync::RwLockWriteGuard<'_, BTreeMap<RangeId, Arc<Group>>> {
-        self.groups.write().expect("nothing panics while it holds the registry")
     }
 }
 

@@ -1,8 +1,8 @@
 //! The engine.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::thread::Builder;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use latitude_storage::{
     Staging, Usage, View,
 };
 use latitude_types::StoreId;
+use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, properties};
 
 use crate::collector::Collector;
@@ -21,7 +22,7 @@ use crate::options::is_transient;
 use crate::staging::StagingArea;
 use crate::store::Store;
 use crate::ticker::Ticker;
-use crate::{Options, database, lock, recovery, status};
+use crate::{Options, database, recovery, status};
 
 /// Runs an operation that may take long.
 pub type Wait = fn(&mut dyn FnMut());
@@ -160,7 +161,7 @@ impl Engine for RocksEngine {
     }
 
     fn sync(&self) -> Result<()> {
-        let trail = lock(&self.trail);
+        let trail = self.trail.lock();
         let sequence = self.store.sync()?;
         self.store.status.synced.fetch_max(sequence, Ordering::Release);
         // If this fails, the marker still has what was durable a second ago.
@@ -277,7 +278,7 @@ mod tests {
             RocksEngine::open_or_create(directory.path(), StoreId([1; 16]), &Options::default())
                 .unwrap()
                 .wait_by(|write| {
-                    let store = STALLED.lock().unwrap().take().expect("one write waits");
+                    let store = STALLED.lock().take().expect("one write waits");
                     set_files_max(&store.db, "36");
                     write();
                 });
@@ -289,9 +290,9 @@ mod tests {
         put("a");
         engine.flush();
         set_files_max(&engine.store.db, "1");
-        *STALLED.lock().unwrap() = Some(Arc::clone(&engine.store));
+        *STALLED.lock() = Some(Arc::clone(&engine.store));
         put("b");
-        assert!(STALLED.lock().unwrap().is_none(), "the write did not wait");
+        assert!(STALLED.lock().is_none(), "the write did not wait");
         assert!(engine.get(Column::Base, b"b").unwrap().is_some());
     }
 

@@ -19,11 +19,12 @@ mod writer;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use latitude_storage::{Batch, Column, Error, Kind, Result, Write};
+use parking_lot::Mutex;
 
 pub(crate) use self::pointer::{Pointer, Stored};
 pub(crate) use self::replay::replay;
@@ -31,7 +32,6 @@ pub(crate) use self::segment::{Segment, Segments};
 use self::window::Window;
 use self::writer::Writer;
 use crate::directory::io_error;
-use crate::lock;
 use crate::options::is_transient;
 use crate::status::Status;
 
@@ -122,7 +122,7 @@ impl Journal {
 
     /// The end of the last committed record.
     pub(crate) fn end(&self) -> Position {
-        lock(&self.tail).end
+        self.tail.lock().end
     }
 
     /// Makes the record of a batch pending. Returns its end, and for each write the pointer that replaces its value.
@@ -138,7 +138,7 @@ impl Journal {
         let sequence = before.sequence + batch.len() as u64;
         let end = Position { place: place.plus(bytes.len() as u64), sequence, chain };
         let record = Record { place, end, bytes };
-        let mut tail = lock(&self.tail);
+        let mut tail = self.tail.lock();
         if pointers.iter().any(Option::is_some) {
             tail.recent_bytes += record.bytes.len();
             tail.recent.push_back(record.clone());
@@ -154,7 +154,7 @@ impl Journal {
         place: Place,
         chain: u64,
     ) -> (Bytes, u64, Vec<Option<Pointer>>) {
-        let (segment, mut window) = (self.segment(place.segment), lock(&self.window));
+        let (segment, mut window) = (self.segment(place.segment), self.window.lock());
         window.continue_at(place);
         let repeats = batch.iter().map(|write| match write {
             Write::Put { column: Column::Log | Column::Base, value, .. } => window.repeats(value),
@@ -183,12 +183,12 @@ impl Journal {
     }
 
     pub(crate) fn has_pending(&self) -> bool {
-        lock(&self.tail).pending.is_some()
+        self.tail.lock().pending.is_some()
     }
 
     /// Commits the record with this end, if it is still pending.
     pub(crate) fn commit(&self, end: Position) {
-        let mut tail = lock(&self.tail);
+        let mut tail = self.tail.lock();
         if let Some(record) = tail.pending.take_if(|record| record.end == end) {
             tail.end = record.end;
             tail.unwritten.push(record);
@@ -197,7 +197,7 @@ impl Journal {
 
     /// Drops the pending record.
     pub(crate) fn abort(&self) {
-        let mut tail = lock(&self.tail);
+        let mut tail = self.tail.lock();
         let Some(record) = tail.pending.take() else { return };
         if tail.recent.pop_back_if(|last| last.place == record.place).is_some() {
             tail.recent_bytes -= record.bytes.len();
@@ -209,9 +209,9 @@ impl Journal {
         if sequence <= self.durable.load(Ordering::Acquire) {
             return Ok(());
         }
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         self.status.check()?;
-        let records = std::mem::take(&mut lock(&self.tail).unwritten);
+        let records = std::mem::take(&mut self.tail.lock().unwritten);
         for records in records.chunk_by(|a, b| a.place.segment == b.place.segment) {
             let segment = self.segment(records[0].place.segment);
             let failed = |e| self.status.fail(io_error(&segment.path, "cannot be written", &e));
@@ -219,7 +219,7 @@ impl Journal {
         }
         let Some(last) = records.last() else { return Ok(()) };
         self.durable.store(last.end.sequence, Ordering::Release);
-        let mut tail = lock(&self.tail);
+        let mut tail = self.tail.lock();
         while tail.recent_bytes > RECENT_BYTES
             && let Some(old) = tail.recent.pop_front_if(|old| old.place <= last.place)
         {
@@ -230,14 +230,14 @@ impl Journal {
 
     /// The segments that rows may point to now.
     pub(crate) fn segments(&self) -> Segments {
-        Arc::clone(&lock(&self.segments))
+        Arc::clone(&self.segments.lock())
     }
 
     /// Takes a view of rows, together with the segments that they point to.
     pub(crate) fn pinned<T>(&self, view: impl Fn() -> T) -> (T, Segments) {
         loop {
             let (segments, view) = (self.segments(), view());
-            if Arc::ptr_eq(&segments, &lock(&self.segments)) {
+            if Arc::ptr_eq(&segments, &self.segments.lock()) {
                 return (view, segments);
             }
         }
@@ -263,7 +263,7 @@ impl Journal {
 
     /// Bytes of a record that rows point to, if it is still in memory.
     fn recent(&self, place: Place, len: u32) -> Option<Bytes> {
-        let tail = lock(&self.tail);
+        let tail = self.tail.lock();
         let record = &tail.recent
             [tail.recent.partition_point(|record| record.place <= place).checked_sub(1)?];
         let start = (place.offset - record.place.offset) as usize;
@@ -272,17 +272,17 @@ impl Journal {
 
     /// Hides a segment from new readers. No row may point to it, even after a crash.
     pub(crate) fn retire(&self, number: u64) -> Option<Arc<Segment>> {
-        Arc::make_mut(&mut lock(&self.segments)).remove(&number)
+        Arc::make_mut(&mut self.segments.lock()).remove(&number)
     }
 
     /// Offers the file of a retired segment for reuse.
     pub(crate) fn reuse(&self, segment: Segment) {
-        lock(&self.writer).spares.push(segment.path);
+        self.writer.lock().spares.push(segment.path);
     }
 
     /// Deletes files that wait for reuse, except `count`.
     pub(crate) fn keep_spares(&self, count: usize) {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock();
         let count = count.min(writer.spares.len());
         let surplus = writer.spares.split_off(count);
         drop(writer);
@@ -291,7 +291,7 @@ impl Journal {
     }
 
     fn segment(&self, number: u64) -> Arc<Segment> {
-        let mut segments = lock(&self.segments);
+        let mut segments = self.segments.lock();
         if !segments.contains_key(&number) {
             Arc::make_mut(&mut segments).insert(number, Arc::new(Segment::new(&self.path, number)));
         }

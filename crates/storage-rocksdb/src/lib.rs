@@ -47,12 +47,5 @@ mod tests;
 mod ticker;
 mod view;
 
-use std::sync::{Mutex, MutexGuard};
-
 pub use engine::{RocksEngine, Wait};
 pub use options::Options;
-
-/// A panic under a lock may leave the journal and RocksDB apart, so no thread may go on after it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no thread has panicked in the store")
-}

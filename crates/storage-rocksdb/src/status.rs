@@ -1,12 +1,12 @@
 //! Whether the store has failed and how far it is synced, and the thread that notes that in the marker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use latitude_storage::{Error, Kind, OnFailure, Result};
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::marker::Marker;
 use crate::ticker::Ticker;
 
@@ -44,13 +44,13 @@ impl Status {
 
     /// See [`Engine::on_failure`](latitude_storage::Engine::on_failure).
     pub(crate) fn on_failure(&self, report: OnFailure) {
-        lock(&self.watchers).push(report);
+        self.watchers.lock().push(report);
         self.report();
     }
 
     fn report(&self) {
         if let Some(first) = self.failure.get() {
-            let watchers = std::mem::take(&mut *lock(&self.watchers));
+            let watchers = std::mem::take(&mut *self.watchers.lock());
             watchers.into_iter().for_each(|report| report(first.clone()));
         }
     }

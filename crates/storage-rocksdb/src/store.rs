@@ -1,18 +1,19 @@
 //! RocksDB and the journal together: both get the same batches in the same order.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_storage::{Batch, Column, Error, Kind, Result};
+use parking_lot::Mutex;
 use rocksdb::{DB, ErrorKind, WriteBatch, WriteOptions};
 
 use crate::database::{self, convert};
 use crate::directory::Directory;
 use crate::journal::{Journal, Pointer, Stored};
 use crate::status::Status;
-use crate::{Wait, checkpoint, lock};
+use crate::{Wait, checkpoint};
 
 /// The pause between attempts at a stalled write doubles from the first to the second.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(128));
@@ -127,7 +128,7 @@ impl Store {
                 Err(error) => Err(self.refused(&error)),
             }
         };
-        let mut stalled = lock(&self.stalled);
+        let mut stalled = self.stalled.lock();
         if *stalled == 0 && attempt()? {
             return Ok(());
         }
@@ -135,7 +136,7 @@ impl Store {
         drop(stalled);
         let mut is_written = Ok(false);
         wait(&mut || {
-            let (_turn, mut pause) = (lock(&self.stalled_turn), PAUSE.0);
+            let (_turn, mut pause) = (self.stalled_turn.lock(), PAUSE.0);
             is_written = attempt();
             while is_written == Ok(false) {
                 std::thread::sleep(pause);
@@ -143,7 +144,7 @@ impl Store {
                 is_written = attempt();
             }
         });
-        *lock(&self.stalled) -= 1;
+        *self.stalled.lock() -= 1;
         is_written.map(drop)
     }
 

@@ -14,13 +14,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_range::{AUDIT_FORMAT, Audit, Audited, Auditor, Reader, image_spans};
 use latitude_storage::{Column, Engine};
 use latitude_types::RangeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::snapshot::Pace;
@@ -112,7 +113,7 @@ impl Audits {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().expect("nothing panics while it holds this")
+        self.0.state.lock()
     }
 }
 

@@ -8,12 +8,13 @@
 //! Between a publication and the next announcement the range's base does not change. So a row that was read in that
 //! time and the published metadata are what a snapshot would have shown.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{ApplyError, RangeMeta, Reader, ValueType};
 use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, View, key};
 use latitude_types::{Key, RangeId, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 
 /// What a replica knows of its base without a read of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,7 +90,7 @@ impl Published {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while it holds this")
+        self.0.lock()
     }
 }
 

@@ -4,11 +4,10 @@
 //! log. It need not have every entry: under load some are always in flight. The range accepts no writes until they
 //! have arrived.
 
-use std::sync::MutexGuard;
-
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::MutexGuard;
 use tokio::time::timeout;
 
 use crate::group::{Group, GroupStatus};
@@ -107,7 +106,7 @@ impl Group {
     }
 
     fn handed_over(&self) -> MutexGuard<'_, Option<(LeaderToken, ReplicaId)>> {
-        self.handed_over.lock().expect("nothing panics while it holds this")
+        self.handed_over.lock()
     }
 }
 

@@ -1,11 +1,11 @@
 //! The leadership and the replication progress of a group, as seen by one replica.
 
 use std::collections::BTreeSet;
-use std::sync::MutexGuard;
 
 use latitude_types::{NodeId, ReplicaId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, ServerState};
+use parking_lot::MutexGuard;
 use tokio::time::Instant as TokioInstant;
 
 use super::{Group, LogPosition, ReadError};
@@ -84,7 +84,7 @@ impl Group {
     }
 
     pub(crate) fn leads_since(&self) -> MutexGuard<'_, Option<(LeaderToken, TokioInstant)>> {
-        self.leads_since.lock().expect("nothing panics while it holds this")
+        self.leads_since.lock()
     }
 
     /// Resolves when the result of [`Group::leadership`] may have changed; `Err` once the group has stopped.

@@ -4,7 +4,9 @@
 //! replicated and applied, and a later read finds them in the store.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use super::{RangeLog, Shared};
 
@@ -39,7 +41,7 @@ impl RangeLog {
     /// Records the size of this log's cache, and evicts the caches of other logs until all fit the budget.
     pub(super) fn charge_cache(&self) {
         let Some(budget) = self.shared.budget.get() else { return };
-        let mut charges = budget.charges.lock().expect("nothing panics while it holds the budget");
+        let mut charges = budget.charges.lock();
         charges.appends += 1;
         let append = charges.appends;
         let (previous, bytes) = {

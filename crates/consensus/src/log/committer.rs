@@ -175,9 +175,9 @@ fn stopped() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use latitude_storage::{Error, Kind};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -219,7 +219,7 @@ mod tests {
             let (committer, order) = (committer.clone(), Arc::clone(&order));
             tokio::spawn(async move {
                 committer.durable().await.expect("the sync succeeds");
-                order.lock().expect("no panic holds it").push(n);
+                order.lock().push(n);
             })
         };
         let first = write(0);
@@ -229,11 +229,7 @@ mod tests {
         disk.finish.send(Ok(())).expect("the gate listens");
         first.await.expect("no panic");
         disk.started.recv().await;
-        assert_eq!(
-            *order.lock().expect("no panic holds it"),
-            [0],
-            "none completes before its sync ends"
-        );
+        assert_eq!(*order.lock(), [0], "none completes before its sync ends");
         disk.finish.send(Ok(())).expect("the gate listens");
         for task in rest {
             task.await.expect("no panic");

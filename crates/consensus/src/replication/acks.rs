@@ -12,12 +12,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use latitude_probe::InjectedBug;
 use latitude_types::ReplicaId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -160,7 +161,7 @@ impl Acks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Latest> {
-        self.latest.lock().expect("nothing panics while it holds this")
+        self.latest.lock()
     }
 }
 

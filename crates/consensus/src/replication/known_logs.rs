@@ -8,10 +8,11 @@
 //! the elected one writes to it. Entries below that point are of earlier terms, and no count of replicas commits those.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use latitude_types::ReplicaId;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::{LeaderId, TypeConfig};
 
@@ -54,7 +55,7 @@ impl KnownLogs {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (LeaderId, u64)>> {
-        self.0.lock().expect("nothing panics while it holds this")
+        self.0.lock()
     }
 }
 

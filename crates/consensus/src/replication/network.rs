@@ -460,13 +460,13 @@ fn completeness(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_types::{Generation, NodeId};
     use openraft::entry::RaftEntry;
+    use parking_lot::Mutex;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -540,7 +540,7 @@ mod tests {
             body: Bytes,
         ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
             if let Ok(Request::Append { leader_commit: Some(commit), .. }) = wire::decode(&body) {
-                self.0.lock().unwrap().push(LogId::from(commit).index);
+                self.0.lock().push(LogId::from(commit).index);
             }
             async { Ok(wire::encode(&Response::Append(AppendAnswer::Success)).into()) }.boxed()
         }
@@ -568,7 +568,7 @@ mod tests {
                     .unwrap();
             }
             while tokio::time::timeout(Duration::from_millis(3), answers.next()).await.is_ok() {}
-            std::mem::take(&mut *commits.0.lock().unwrap())
+            std::mem::take(&mut *commits.0.lock())
         };
         assert_eq!(write(1..=100).await, [1, 2, 3, 4, 5, 6, 7, 8, 100]);
         for first in (101..130).step_by(2) {
@@ -635,7 +635,7 @@ mod tests {
             _: Bytes,
         ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
             let (sender, receiver) = oneshot::channel();
-            self.0.lock().expect("no panic holds it").push(sender);
+            self.0.lock().push(sender);
             async move { receiver.await.map_err(|_| TransportError("dropped".into())) }.boxed()
         }
     }
@@ -653,7 +653,7 @@ mod tests {
             [success.clone(), success],
         ] {
             assert!(futures::poll!(answers.next()).is_pending());
-            let waiting = std::mem::take(&mut *transport.0.lock().unwrap());
+            let waiting = std::mem::take(&mut *transport.0.lock());
             assert_eq!(waiting.len(), 2);
             for (sender, response) in waiting.into_iter().zip(responses) {
                 sender.send(wire::encode(&response).into()).unwrap();
@@ -673,7 +673,7 @@ mod tests {
         let mut answers =
             peer.stream_append(input, option).await.expect("making the stream never fails");
         assert!(futures::poll!(answers.next()).is_pending());
-        let mut waiting = std::mem::take(&mut *transport.0.lock().expect("no panic holds it"));
+        let mut waiting = std::mem::take(&mut *transport.0.lock());
         assert_eq!(waiting.len(), 3, "all three are under way before any is answered");
         let success = || Bytes::from(wire::encode(&Response::Append(AppendAnswer::Success)));
         for sender in waiting.drain(..).rev() {

@@ -4,7 +4,7 @@
 //! that does not fit ends the transfer; its rows are removed, and the sender starts over.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use latitude_range::{ImageChecksum, RangeMeta, image_spans};
 use latitude_storage::{Column, SetName, Staging, key};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, Snapshot};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -300,7 +301,7 @@ impl Receiver {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Incoming>> {
-        self.incoming.lock().expect("nothing panics while it holds this")
+        self.incoming.lock()
     }
 }
 

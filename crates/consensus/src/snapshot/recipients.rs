@@ -4,10 +4,11 @@
 //! at once, and under steady writes for ever (pitfall M20).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_types::{RangeId, ReplicaId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// How long a replica may take to install a snapshot and catch up.
@@ -60,7 +61,7 @@ impl Recipients {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(RangeId, ReplicaId), Sent>> {
-        let mut all = self.0.lock().expect("nothing panics while it holds this");
+        let mut all = self.0.lock();
         all.retain(|_, sent| sent.progressed.elapsed() < KEPT_FOR);
         all
     }

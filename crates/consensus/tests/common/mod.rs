@@ -3,7 +3,7 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use latitude_types::{
     ClientId, CommitTimestamp, Dependencies, Epoch, Generation, Key, KeySpan, KeyspaceId, Level,
     NodeId, OperationId, OperationKind, OriginTimestamps, RangeId, ReplicaId, Timestamp,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -67,7 +68,7 @@ pub(crate) struct Net(Arc<Mutex<NetState>>);
 
 impl Net {
     fn lock(&self) -> MutexGuard<'_, NetState> {
-        self.0.lock().expect("no panic holds it")
+        self.0.lock()
     }
 
     /// Sets the latency of every message, each way.
@@ -212,7 +213,7 @@ struct Crashes {
 
 impl Failpoints for Crashes {
     fn reached(&self, _: RangeId, step: Step) -> std::io::Result<()> {
-        let mut plan = self.plan.lock().expect("no panic holds it");
+        let mut plan = self.plan.lock();
         match &mut plan.crash_at {
             Some((at, times)) if *at == step && *times > 0 => *times -= 1,
             _ => return Ok(()),
@@ -433,7 +434,7 @@ impl Cluster {
 
     /// Restarts a node that lost power while its replica was made. Returns whether the replica exists.
     pub(crate) async fn restart_made(&mut self, replica: ReplicaId) -> bool {
-        self.plan.lock().expect("no panic holds it").crashed.clear();
+        self.plan.lock().crashed.clear();
         let powered = self.power_on(replica.node.0);
         let noted = powered.engine.get(Column::Node, &key::node::replica(RANGE));
         if noted.expect("the store reads").is_none() {
@@ -452,12 +453,12 @@ impl Cluster {
 
     /// From now on nodes that reach this step of a snapshot lose power, this many times.
     pub(crate) fn crash_at(&self, step: Step, times: u32) {
-        self.plan.lock().expect("no panic holds it").crash_at = Some((step, times));
+        self.plan.lock().crash_at = Some((step, times));
     }
 
     /// How many more times a node will crash by [`Cluster::crash_at`].
     pub(crate) fn crashes_left(&self) -> u32 {
-        let plan = self.plan.lock().expect("no panic holds it");
+        let plan = self.plan.lock();
         plan.crash_at.map_or(0, |(_, times)| times)
     }
 
@@ -465,7 +466,7 @@ impl Cluster {
     pub(crate) async fn restart_crashed(&mut self) -> usize {
         let mut count = 0;
         loop {
-            let Some(node) = self.plan.lock().expect("no panic holds it").crashed.pop() else {
+            let Some(node) = self.plan.lock().crashed.pop() else {
                 return count;
             };
             count += 1;
@@ -474,7 +475,7 @@ impl Cluster {
             }
             // It may crash again while it starts: then it is in the plan again.
             let started = self.start(node).await;
-            let again = self.plan.lock().expect("no panic holds it").crashed.contains(&node);
+            let again = self.plan.lock().crashed.contains(&node);
             assert!(again || started.is_ok(), "{:?}", started.err());
         }
     }
@@ -535,7 +536,7 @@ impl Cluster {
 
     /// An entry that puts a value, with the next commit timestamp.
     pub(crate) fn entry(&self, key: &str, value: &str) -> (CommitTimestamp, Bytes) {
-        let mut clock = self.clock.lock().expect("no panic holds it");
+        let mut clock = self.clock.lock();
         *clock += 1;
         let stamp = CommitTimestamp { time: Timestamp::from_ms(*clock), node: NodeId(1) };
         let operation = Operation {

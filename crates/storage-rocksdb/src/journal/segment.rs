@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use latitude_storage::{Column, Error, Kind, Result, Scan};
+use parking_lot::Mutex;
 
 use crate::directory::io_error;
-use crate::lock;
 
 const EXTENSION: &str = "seg";
 /// The keys of one log or stream differ in so many bytes at their end: an index or a timestamp.
@@ -55,7 +55,7 @@ impl Segment {
     /// Notes that the row of `key` points into this segment.
     pub(crate) fn note(&self, column: Column, key: &[u8]) {
         let prefix = &key[..key.len().saturating_sub(COUNTER_LEN)];
-        let mut keys = lock(&self.keys);
+        let mut keys = self.keys.lock();
         let bounds = keys.entry(column).or_default();
         match bounds.get_mut(prefix) {
             Some((_, last)) if key > &last[..] => key.clone_into(last),
@@ -70,7 +70,7 @@ impl Segment {
         &self,
         mut is_clear: impl FnMut(Column, Scan) -> Result<bool>,
     ) -> Result<bool> {
-        for (column, bounds) in lock(&self.keys).iter_mut() {
+        for (column, bounds) in self.keys.lock().iter_mut() {
             while let Some(span) = bounds.first_entry() {
                 let (first, last) = span.get();
                 if !is_clear(*column, Scan::between(&first[..], [&last[..], &[0]].concat()))? {

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::ffi::{c_int, c_long};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use latitude_storage::Engine;
+use parking_lot::Mutex;
 
 use super::files::{keys, killed, open, put, segments, try_open};
 
@@ -53,7 +53,7 @@ fn sync(call: c_long, file: c_int) -> c_int {
 }
 
 fn record(path: &Path) {
-    for (journal, disk) in DISKS.lock().unwrap().iter_mut() {
+    for (journal, disk) in DISKS.lock().iter_mut() {
         if path == journal && disk.bug != Some(Bug::NoDirectorySync) {
             disk.files = segments(journal.parent().unwrap());
         }
@@ -69,12 +69,12 @@ fn first_loss(bug: Option<Bug>) -> Option<String> {
     let journal = directory.path().canonicalize().unwrap().join("journal");
     let engine = open(directory.path());
     let files = segments(journal.parent().unwrap());
-    DISKS.lock().unwrap().insert(journal.clone(), Disk { bug, files, ..Disk::default() });
+    DISKS.lock().insert(journal.clone(), Disk { bug, files, ..Disk::default() });
     for written in 1..=10 {
         put(&engine, &written.to_string());
         engine.sync().unwrap();
 
-        let (left, disk) = (killed(&engine), DISKS.lock().unwrap()[&journal].clone());
+        let (left, disk) = (killed(&engine), DISKS.lock()[&journal].clone());
         segments(left.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
         for file in &disk.files {
             let content = disk.contents.get(file).cloned().unwrap_or_default();
