@@ -109,8 +109,8 @@ impl OwnCluster {
     /// Fails if the client has a cluster, and the node at `address` belongs to another one.
     pub(crate) fn check(&self, address: &str, id: &[u8]) -> Result<()> {
         let Some(own) = self.0.get().filter(|own| own[..] != *id) else { return Ok(()) };
-        let hex = |id: &[u8]| id.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-        let (found, own): (String, String) = (hex(id), hex(own));
+        let hex = |id: &[u8]| hex::encode(&id[..id.len().min(16)]);
+        let (found, own) = (hex(id), hex(own));
         let message = format!(
             "the node at {address} belongs to another cluster ({found}) than this client ({own}): check the address, \
              or start a new client if the cluster was replaced"

@@ -38,8 +38,7 @@ fn entries() -> Vec<Entry> {
 
 /// Bytes as the tests of our encodings have them.
 fn bytes(hex: &str) -> Vec<u8> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-    hex.as_bytes().chunks(2).map(byte).collect()
+    hex::decode(hex).unwrap()
 }
 
 #[test]

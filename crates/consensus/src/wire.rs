@@ -525,8 +525,6 @@ mod tests {
         let vote = Vote { term: 3, replica: replica(2), committed: true };
         let part = |part| Request::Snapshot(SnapshotPart { vote, transfer: 9, part });
         let rows = Bytes::from_static(b"rows");
-        let hex =
-            |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let append = Request::Append { vote, prev: None, entries: vec![], leader_commit: None };
         let body = VoteBody { vote, last: None, leadership_transfer: false };
         let transfer = Request::TransferLeader { from: vote, to: replica(1), last: None };
@@ -543,7 +541,7 @@ mod tests {
             (part(Part::Piece { seq: 1, crc: 2, bytes: rows }), "0104030201010903010204726f7773"),
             (part(Part::End { rows: 1, checksum: 2 }), "01040302010109020102"),
         ] {
-            assert_eq!(hex(encode(&request)), expected, "{request:?}");
+            assert_eq!(hex::encode(encode(&request)), expected, "{request:?}");
         }
         for (answer, expected) in [
             (SnapshotAnswer::Taken, "010300"),
@@ -551,7 +549,11 @@ mod tests {
             (SnapshotAnswer::HigherVote(vote), "01030203020101"),
             (SnapshotAnswer::Refused("no".into()), "010303026e6f"),
         ] {
-            assert_eq!(hex(encode(&Response::Snapshot(answer.clone()))), expected, "{answer:?}");
+            assert_eq!(
+                hex::encode(encode(&Response::Snapshot(answer.clone()))),
+                expected,
+                "{answer:?}"
+            );
         }
     }
 

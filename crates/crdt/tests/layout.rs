@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 fn hex<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T) -> String {
     let bytes = postcard::to_stdvec(value).expect("it serializes");
     assert_eq!(postcard::from_bytes(&bytes).as_ref(), Ok(value));
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 fn element(kind: OperationKind, logged: Option<LogPlace>) -> Element {

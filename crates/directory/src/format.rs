@@ -187,19 +187,15 @@ pub(crate) mod tests {
         }
     }
 
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
     /// These bytes are in the clusters of released versions: they must stay readable, and the same.
     #[test]
     fn a_range_at_rest_and_a_node_that_takes_part_are_written_as_version_3() {
         let range = range();
-        assert_eq!(hex(&range.encode()), "03070210016101016d030101020103010104020080804000");
+        assert_eq!(hex::encode(range.encode()), "03070210016101016d030101020103010104020080804000");
         assert_eq!(RangeRecord::decode(&range.encode()), Ok(range));
         let node = node();
         assert_eq!(
-            hex(&node.encode()),
+            hex::encode(node.encode()),
             "030307070707070707070707070707070707026575016103683a310102757303673a32"
         );
         assert_eq!(NodeRecord::decode(&node.encode()), Ok(node));
@@ -266,13 +262,13 @@ pub(crate) mod tests {
         };
         let range = range().begin(next, &nodes(&[1, 2, 3, 4, 5]), CHANGES_LEVEL).unwrap();
         assert_eq!(
-            hex(&range.encode()),
+            hex::encode(range.encode()),
             "04070210016101016d03010102010301010402008080400001030101020105030104020000"
         );
         assert_eq!(RangeRecord::decode(&range.encode()), Ok(range));
         let node = node().leave(CHANGES_LEVEL).unwrap();
         assert_eq!(
-            hex(&node.encode()),
+            hex::encode(node.encode()),
             "040307070707070707070707070707070707026575016103683a310102757303673a3201"
         );
         assert_eq!(NodeRecord::decode(&node.encode()), Ok(node));

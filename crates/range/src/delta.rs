@@ -169,7 +169,7 @@ mod tests {
     /// The bytes on disk, on the wire and in the log. If they change, [`VERSION`] must change.
     #[test]
     fn the_layout_of_version_1_never_changes() {
-        let hex: String = delta().encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(delta().encode());
         assert_eq!(hex, include_str!("delta_v1.hex").trim());
         assert_eq!(Delta::decode(&delta().encode()), Ok(delta()));
         assert_eq!(

@@ -379,7 +379,7 @@ mod tests {
     /// The bytes on disk and on the wire. If they change, [`VERSION`] must change.
     #[test]
     fn the_layout_of_version_1_never_changes() {
-        let hex: String = entry().encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(entry().encode());
         assert_eq!(hex, include_str!("entry_v1.hex").trim());
     }
 
@@ -396,7 +396,7 @@ mod tests {
             (Body::Sealed(of, Timestamp::from_ms(8)), "04", "038080800e0280808010"),
         ] {
             let entry = Entry { body, ..entry() };
-            let hex: String = entry.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = hex::encode(entry.encode());
             assert_eq!(hex, format!("01{kind}{header}{rest}"));
             assert_eq!(Entry::decode(&entry.encode()), Ok(entry.clone()));
             assert_eq!(Entry::stamp_of(&entry.encode()), Some(entry.stamp));
@@ -416,7 +416,7 @@ mod tests {
             stable,
         };
         let sweep = Entry { body: Body::Sweep(sweep), ..entry() };
-        let hex: String = sweep.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(sweep.encode());
         assert_eq!(hex, "010d8080801201040110016101016d0180808002801001028080800600");
         assert_eq!(Entry::decode(&sweep.encode()), Ok(sweep.clone()));
         assert_eq!(Entry::stamp_of(&sweep.encode()), Some(sweep.stamp));
@@ -426,7 +426,7 @@ mod tests {
     fn an_audit_is_told_from_other_entries_and_keeps_its_layout() {
         let audit = Entry { body: Body::Audit(Audit { format: 1 }), ..entry() };
         let bytes = audit.encode();
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         assert_eq!(hex, "010e808080120104011001");
         assert_eq!(Entry::decode(&bytes), Ok(audit.clone()));
         assert_eq!(Entry::stamp_of(&bytes), Some(audit.stamp));

@@ -245,7 +245,7 @@ mod tests {
         ids.record(&id(1, 3, 5), 2, answer(9));
         ids.record(&id(1, 4, 6), 2, Answer { done: Done::Mismatch { found: None } });
         let (_, row) = ids.take_dirty(Timestamp::from_ms(9)).next().unwrap();
-        let hex: String = row.unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(row.unwrap());
         assert_eq!(hex, "01028080800c02038080800a0080808012010100048080800c0100");
     }
 

@@ -150,7 +150,7 @@ mod tests {
         let span = KeySpan::new(b"a", Some(b"m")).unwrap();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
         meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
-        let hex: String = meta.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(meta.encode());
         assert_eq!(hex, "01040110016101016d008008008080801201000000000000000000000001");
     }
 }

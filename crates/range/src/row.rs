@@ -94,7 +94,7 @@ mod tests {
             extensions: vec![],
             past: Dependencies::default(),
         };
-        let hex: String = row.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(row.encode());
         assert_eq!(hex, "0180808012010280808012010102010176000000000000");
     }
 }

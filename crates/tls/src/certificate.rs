@@ -73,7 +73,7 @@ impl Certificate {
 
     /// Its serial number in hexadecimal, as `openssl x509 -serial` prints it.
     pub fn serial_text(&self) -> String {
-        self.serial.iter().map(|byte| format!("{byte:02X}")).collect()
+        hex::encode_upper(&self.serial)
     }
 
     /// Its public key, without the algorithm.

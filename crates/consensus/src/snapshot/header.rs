@@ -148,7 +148,7 @@ mod tests {
     /// It is on disks during an installation, and sent between versions. If it changes, so must its version.
     #[test]
     fn the_layout_of_version_1_never_changes() {
-        let hex: String = header().encode().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(header().encode());
         let expected = "011e01040110016101016d008008008080801201000000000000000000000001\
                         01030201080103020107010201010201020101020101030880808014";
         assert_eq!(hex, expected);
