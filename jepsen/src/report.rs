@@ -21,13 +21,14 @@ mod terminal;
 mod text;
 
 use latitude_checker::history::Event;
+use maud::{DOCTYPE, PreEscaped, html};
 
 pub use effect::{Effect, Outage};
 pub use faults::{Fault, Note};
 pub use figures::{Count, FaultFigures, Figures, LevelFigures, NodeGap, Recovery, figures};
 pub use series::Rate;
 
-use text::{escape, seconds, thousands};
+use text::{seconds, thousands};
 
 /// What a report says of a run beside its events.
 #[derive(Clone, Copy, Debug)]
@@ -60,53 +61,39 @@ pub fn render(run: &Run<'_>, events: &[Event]) -> String {
         Verdict::Unknown => ("unknown", "?", "Unknown"),
     };
     let (first, rest) = run.reason.split_once('\n').unwrap_or((run.reason, ""));
-    let rest = match rest.trim_end() {
-        "" => String::new(),
-        rest => format!("<pre>{}</pre>", escape(rest)),
+    let rest = rest.trim_end();
+    let operations = thousands(figures.counts.iter().map(Count::total).sum());
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (word) ": " (run.command) }
+                style { (PreEscaped(include_str!("report/style.css"))) }
+            }
+            body {
+                header {
+                    h1 { "Latitude under faults" }
+                    p { code { (run.command) } }
+                    p.note {
+                        (seconds(figures.length)) ", " (operations) " operations, "
+                        (figures.faults.len()) " faults"
+                    }
+                }
+                section.verdict.(class) {
+                    p.word { span aria-hidden="true" { (mark) } " " (word) }
+                    div { p { (first) } @if !rest.is_empty() { pre { (rest) } } }
+                }
+                (tables::effects(&figures))
+                section { h2 { "Timeline" } div.wide { (chart::draw(&figures, events)) } }
+                @if !figures.faults.is_empty() { (tables::faults(&figures)) }
+                (tables::counts(&figures))
+            }
+        }
     };
-    let operations = figures.counts.iter().map(Count::total).sum();
-    format!(
-        r#"<!DOCTYPE html>
-<html lang="en">
-<head>
-<meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<title>{word}: {command}</title>
-<style>
-{style}</style>
-</head>
-<body>
-<header>
-<h1>Latitude under faults</h1>
-<p><code>{command}</code></p>
-<p class="note">{length}, {operations} operations, {faults} faults</p>
-</header>
-<section class="verdict {class}">
-<p class="word"><span aria-hidden="true">{mark}</span> {word}</p>
-<div><p>{first}</p>{rest}</div>
-</section>
-{effects}
-<section>
-<h2>Timeline</h2>
-<div class="wide">
-{chart}</div>
-</section>
-{fault_table}
-{counts}
-</body>
-</html>
-"#,
-        style = include_str!("report/style.css"),
-        command = escape(run.command),
-        length = seconds(figures.length),
-        operations = thousands(operations),
-        faults = figures.faults.len(),
-        first = escape(first),
-        effects = tables::effects(&figures),
-        chart = chart::draw(&figures, events),
-        fault_table = tables::faults(&figures),
-        counts = tables::counts(&figures),
-    )
+    // HTML forbids control characters, and maud does not escape them.
+    page.into_string().replace(|c: char| c.is_control() && c != '\n' && c != '\t', "\u{fffd}")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Line charts as SVG, for a page that needs no script.
 
-use std::fmt::Write;
+use maud::{Markup, html};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 240.0;
@@ -108,46 +108,37 @@ pub(crate) fn draw(
     lines: &[Line],
     (x, y): (Scale, Scale),
     describe: impl Fn(f64, f64) -> String,
-) -> String {
-    let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
+) -> Markup {
+    let across = |value| format!("{:.1}", LEFT + x.place(value) * (WIDTH - LEFT - RIGHT));
     let down = |value| TOP + (1.0 - y.place(value)) * (HEIGHT - TOP - BOTTOM);
-    let mut svg =
-        format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{label}\">");
-    let mut add = |part: std::fmt::Arguments<'_>| {
-        svg.write_fmt(part).expect("a text takes all that is written to it");
-    };
-    for (at, text) in y.ticks() {
-        let (right, at) = (WIDTH - RIGHT, down(at));
-        add(format_args!("<path class=\"grid\" d=\"M{LEFT} {at:.1}H{right}\"/>"));
-        add(format_args!(
-            "<text x=\"{}\" y=\"{:.1}\" class=\"end\">{text}</text>",
-            LEFT - 8.0,
-            at + 4.0
-        ));
-    }
-    for (at, text) in x.ticks() {
-        add(format_args!("<text x=\"{:.1}\" y=\"{}\">{text}</text>", across(at), HEIGHT - 6.0));
-    }
-    for (number, line) in lines.iter().enumerate() {
+    let path = |line: &Line| {
         let (mut path, mut drawn) = (String::new(), false);
         for (at, value) in &line.points {
             if let Some(value) = value {
                 let verb = if drawn { 'L' } else { 'M' };
-                path += &format!("{verb}{:.1} {:.1}", across(*at), down(*value));
+                path += &format!("{verb}{} {:.1}", across(*at), down(*value));
             }
             drawn = value.is_some();
         }
-        add(format_args!("<path class=\"line s{number}\" d=\"{path}\"/>"));
-        let points = line.points.iter().filter_map(|(at, value)| Some((*at, (*value)?)));
-        for (at, value) in points {
-            let (cx, cy, text) = (across(at), down(value), describe(at, value));
-            add(format_args!(
-                "<circle class=\"s{number}\" cx=\"{cx:.1}\" cy=\"{cy:.1}\" r=\"5\"><title>{}: {text}</title></circle>",
-                line.name
-            ));
+        path
+    };
+    html! {
+        svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } role="img" aria-label=(label) {
+            @for (at, text) in y.ticks() {
+                path.grid d=(format!("M{LEFT} {:.1}H{}", down(at), WIDTH - RIGHT)) {}
+                text.end x=(LEFT - 8.0) y=(format!("{:.1}", down(at) + 4.0)) { (text) }
+            }
+            @for (at, text) in x.ticks() { text x=(across(at)) y=(HEIGHT - 6.0) { (text) } }
+            @for (number, line) in lines.iter().enumerate() {
+                path class={ "line s" (number) } d=(path(line)) {}
+                @for (at, value) in line.points.iter().filter_map(|(at, value)| Some((*at, (*value)?))) {
+                    circle class={ "s" (number) } cx=(across(at)) cy=(format!("{:.1}", down(value))) r="5" {
+                        title { (line.name) ": " (describe(at, value)) }
+                    }
+                }
+            }
         }
     }
-    svg + "</svg>"
 }
 
 #[cfg(test)]
@@ -183,7 +174,7 @@ mod tests {
         let points = vec![(0.0, Some(1.0)), (1.0, None), (2.0, Some(1.0)), (3.0, Some(1.0))];
         let line = Line { name: "p50".to_string(), points };
         let scales = (Scale::Linear(3.0), Scale::Linear(1.0));
-        let svg = draw("latency", &[line], scales, |_, _| String::new());
+        let svg = draw("latency", &[line], scales, |_, _| String::new()).into_string();
         let path = svg.split("class=\"line s0\" d=\"").nth(1).unwrap().split('"').next().unwrap();
         assert_eq!((path.matches('M').count(), path.matches('L').count()), (2, 1));
     }

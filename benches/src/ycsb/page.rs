@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::about::About;
 use super::chart::{Line, Scale, draw};
@@ -31,24 +32,33 @@ impl Page {
     }
 
     pub(crate) fn write(mut self, about: &About, outcomes: &[Outcome]) -> Result<()> {
-        let written = self.file.write_all(html(about, outcomes).as_bytes());
+        let written = self.file.write_all(render(about, outcomes).as_bytes());
         written.with_context(|| format!("--report: cannot write {}", self.path.display()))
     }
 }
 
-fn html(about: &About, outcomes: &[Outcome]) -> String {
-    let about =
-        about.fields().map(|(name, value)| format!("<p>{name}: {}</p>", escaped(&value))).concat();
-    let summary = if outcomes.len() > 1 { summary(outcomes) } else { String::new() };
-    let sections: String = outcomes.iter().map(section).collect();
-    format!(
-        "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
-         <meta name=\"viewport\" content=\"width=device-width\"><title>Latitude under YCSB</title>\
-         <style>{STYLE}</style></head>\n<body><h1>Latitude under YCSB</h1>{about}{summary}{sections}</body></html>\n"
-    )
+fn render(about: &About, outcomes: &[Outcome]) -> String {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width";
+                title { "Latitude under YCSB" }
+                style { (PreEscaped(STYLE)) }
+            }
+            body {
+                h1 { "Latitude under YCSB" }
+                @for (name, value) in about.fields() { p { (name) ": " (value) } }
+                @if outcomes.len() > 1 { (summary(outcomes)) }
+                @for outcome in outcomes { (section(outcome)) }
+            }
+        }
+    };
+    page.into_string()
 }
 
-fn summary(outcomes: &[Outcome]) -> String {
+fn summary(outcomes: &[Outcome]) -> Markup {
     let header = ["LOAD", "OPS/S", "P50", "P99 ms", "SERVER us/op"];
     let rows = outcomes.iter().map(|outcome| {
         let [p50, _, p99, ..] = outcome.all.latency_ms;
@@ -64,21 +74,21 @@ fn summary(outcomes: &[Outcome]) -> String {
     table(&header, rows)
 }
 
-fn section(outcome: &Outcome) -> String {
+fn section(outcome: &Outcome) -> Markup {
     let (header, rows) = cells(outcome);
-    let remarks = remarks(outcome).into_iter().map(|remark| format!("<p>{}</p>", escaped(&remark)));
-    format!(
-        "\n<section><h2>{}</h2>{}{}{}{}{}</section>",
-        escaped(&outcome.title()),
-        table(&header, rows.into_iter()),
-        remarks.collect::<String>(),
-        throughput(&outcome.moments),
-        latencies(&outcome.moments),
-        percentiles(outcome),
-    )
+    html! {
+        section {
+            h2 { (outcome.title()) }
+            (table(&header, rows.into_iter()))
+            @for remark in remarks(outcome) { p { (remark) } }
+            (throughput(&outcome.moments))
+            (latencies(&outcome.moments))
+            (percentiles(outcome))
+        }
+    }
 }
 
-fn throughput(moments: &[Moment]) -> String {
+fn throughput(moments: &[Moment]) -> Markup {
     let line = |name: &str, figure: &dyn Fn(&Moment) -> f64| Line {
         name: name.to_string(),
         points: moments.iter().map(|moment| (moment.at, Some(figure(moment)))).collect(),
@@ -92,7 +102,7 @@ fn throughput(moments: &[Moment]) -> String {
     figure("Operations a second, over time in seconds", &lines, (time(moments), most), describe)
 }
 
-fn latencies(moments: &[Moment]) -> String {
+fn latencies(moments: &[Moment]) -> Markup {
     let line = |(at, name): (usize, &str)| Line {
         name: name.to_string(),
         points: moments
@@ -106,7 +116,7 @@ fn latencies(moments: &[Moment]) -> String {
     figure("Latency in milliseconds, over time in seconds", &lines, scales, describe)
 }
 
-fn percentiles(outcome: &Outcome) -> String {
+fn percentiles(outcome: &Outcome) -> Markup {
     let [by_level, by_region] = outcome.varied();
     let lines = outcome.rows.iter().filter_map(|row| {
         let (kind, level, region) = row.class.as_ref()?;
@@ -115,7 +125,7 @@ fn percentiles(outcome: &Outcome) -> String {
             name = format!("{name}, {level}");
         }
         if by_region {
-            name = format!("{name}, {}", escaped(region));
+            name = format!("{name}, {region}");
         }
         let points = row.curve.iter().map(|(share, ms)| (*share, Some(*ms))).collect();
         Some(Line { name, points })
@@ -144,30 +154,27 @@ fn figure(
     lines: &[Line],
     scales: (Scale, Scale),
     describe: impl Fn(f64, f64) -> String,
-) -> String {
-    let names = lines.iter().enumerate();
-    let legend: String = match lines {
-        [] | [_] => String::new(),
-        _ => {
-            names.map(|(at, line)| format!("<span class=\"s{at}\">{}</span>", line.name)).collect()
+) -> Markup {
+    html! {
+        figure {
+            figcaption {
+                (caption)
+                @if lines.len() > 1 {
+                    @for (at, line) in lines.iter().enumerate() { span class={ "s" (at) } { (line.name) } }
+                }
+            }
+            (draw(caption, lines, scales, describe))
         }
-    };
-    let drawn = draw(caption, lines, scales, describe);
-    format!("<figure><figcaption>{caption}{legend}</figcaption>{drawn}</figure>")
+    }
 }
 
-fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let row = |tag: &str, cells: &[String]| {
-        let cells = cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escaped(cell)));
-        format!("<tr>{}</tr>", cells.collect::<String>())
-    };
-    let header: Vec<String> = header.iter().map(ToString::to_string).collect();
-    let rows: String = rows.map(|cells| row("td", &cells)).collect();
-    format!("<table><thead>{}</thead><tbody>{rows}</tbody></table>", row("th", &header))
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+fn table(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Markup {
+    html! {
+        table {
+            thead { tr { @for name in header { th { (name) } } } }
+            tbody { @for row in rows { tr { @for cell in row { td { (cell) } } } } }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -202,11 +209,12 @@ mod tests {
         if let Some((.., region)) = &mut strange.rows[0].class {
             *region = "</svg>".to_string();
         }
-        let html = html(&about(), &[outcome(), strange]);
+        let html = render(&about(), &[outcome(), strange]);
         for fact in ["2024-02-29", "Latitude 1.2.3", "bench ycsb", "records: 500", "all 10 fields"]
         {
             assert!(html.contains(fact), "{fact} is not in the page");
         }
+        assert!(html.contains("<title>read, &lt;/svg&gt;: "), "a tooltip has the region as text");
         check(&html);
         for stray in ["http", "src=", "@import", "url(", "<script", "<b>", "NaN", "inf"] {
             assert!(!html.contains(stray), "{stray} is in the page");

@@ -12,10 +12,11 @@
 
 use latitude_checker::Level;
 use latitude_checker::history::Event;
+use maud::{Markup, html};
 
 use super::buckets::{Bucket, Buckets};
 use super::figures::Figures;
-use super::plot::{LEFT, Logarithm, RIGHT, Time, WIDTH, hint, round_up, text, tick};
+use super::plot::{LEFT, Logarithm, RIGHT, Time, WIDTH, hint, path, px, round_up, text, tick};
 use super::samples::Samples;
 use super::text::{level, rate};
 
@@ -29,46 +30,41 @@ const SPACE: f64 = 16.0;
 const HEADING: f64 = 44.0;
 
 /// Returns an SVG element.
-pub(super) fn draw(figures: &Figures, events: &[Event]) -> String {
+pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
     let samples = Samples::new(events);
     let buckets = Buckets::new(&samples);
     let time = Time { length: samples.length };
     let (lanes, top) = lanes(figures, time);
-    let mut chart = Chart { svg: String::new(), y: top, time, buckets };
+    let mut chart = Chart { svg: Vec::new(), y: top, time, buckets };
     chart.throughput();
     chart.latency();
     chart.failures();
     let Chart { svg, y: bottom, .. } = chart;
-
-    let mut back = String::new();
-    for faulty in &figures.faults {
-        let fault = &faulty.fault;
-        let (from, to) = (time.x_of(fault.start), fault.end.map_or(RIGHT, |end| time.x_of(end)));
-        let (width, height) = ((to - from).max(1.5), bottom - top);
-        back += &format!(
-            "<rect class=\"band\" x=\"{from:.1}\" y=\"{top}\" width=\"{width:.1}\" height=\"{height:.1}\"/>\n"
-        );
-    }
     let (ticks, unit) = time.ticks();
-    for (x, label) in ticks {
-        back += &format!("<path class=\"grid\" d=\"M{x:.1} {top}V{bottom:.1}\"/>\n");
-        back += &text("tick middle", x, bottom + 16.0, &label);
+    let label = "Faults, throughput, latency and failures over time";
+    html! {
+        svg viewBox=(format!("0 0 {WIDTH} {:.0}", bottom + 38.0)) role="img" aria-label=(label) {
+            @for (from, to) in figures.faults.iter().map(|faulty| time.span(&faulty.fault)) {
+                rect.band x=(px(from)) y=(top) width=(px((to - from).max(1.5))) height=(px(bottom - top)) {}
+            }
+            @for (x, label) in ticks {
+                (path("grid", &format!("M{x:.1} {top}V{bottom:.1}")))
+                (text("tick middle", x, bottom + 16.0, &label))
+            }
+            (text("tick end", RIGHT, bottom + 33.0, &format!("{unit} since the start")))
+            @for element in lanes.iter().chain(&svg) { (element) }
+        }
     }
-    back += &text("tick end", RIGHT, bottom + 33.0, &format!("{unit} since the start"));
-    format!(
-        "<svg viewBox=\"0 0 {WIDTH} {:.0}\" role=\"img\" aria-label=\"Faults, throughput, latency and failures over time\">\n{back}{lanes}{svg}</svg>\n",
-        bottom + 38.0
-    )
 }
 
 /// Labels of faults above each other where they would overlap. Returns the lower end too.
-fn lanes(figures: &Figures, time: Time) -> (String, f64) {
-    let mut svg = String::new();
+fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
+    let mut svg = Vec::new();
     let mut taken: Vec<f64> = Vec::new();
     for faulty in &figures.faults {
         let fault = &faulty.fault;
         let label = fault.label();
-        let (from, to) = (time.x_of(fault.start), fault.end.map_or(RIGHT, |end| time.x_of(end)));
+        let (from, to) = time.span(fault);
         let needed = LETTER * label.chars().count() as f64 + 8.0;
         // A label stands in its fault, or else after it, or else before it.
         let (left, right, x, style) = if needed <= to - from {
@@ -87,24 +83,21 @@ fn lanes(figures: &Figures, time: Time) -> (String, f64) {
             taken[lane] = taken[lane].max(right);
         }
         let y = lane as f64 * LANE;
-        let width = (to - from).max(3.0);
-        svg += &format!(
-            "<g><rect class=\"fault\" x=\"{from:.1}\" y=\"{y}\" width=\"{width:.1}\" height=\"{}\" rx=\"2\"/>{}",
-            LANE - 4.0,
-            hint(&label, fault.start, fault.end)
-        );
-        if is_readable {
-            svg += &text(&format!("label {style}"), x, y + 13.0, &label);
-        }
-        svg += "</g>\n";
+        svg.push(html! {
+            g {
+                rect.fault x=(px(from)) y=(y) width=(px((to - from).max(3.0))) height=(LANE - 4.0) rx="2" {}
+                (hint(&label, fault.start, fault.end))
+                @if is_readable { (text(&format!("label {style}"), x, y + 13.0, &label)) }
+            }
+        });
     }
     let mut bottom = taken.len() as f64 * LANE;
     if !figures.notes.is_empty() {
-        svg += &text("tick end", LEFT - 7.0, bottom + 11.0, "notes");
+        svg.push(text("tick end", LEFT - 7.0, bottom + 11.0, "notes"));
         for note in &figures.notes {
             let (x, y) = (time.x_of(note.at), bottom + 2.0);
             let hint = hint(&note.text, note.at, None);
-            svg += &format!("<path class=\"note\" d=\"M{x:.1} {y}l4 5-4 5-4-5z\">{hint}</path>\n");
+            svg.push(html! { path.note d=(format!("M{x:.1} {y}l4 5-4 5-4-5z")) { (hint) } });
         }
         bottom += LANE - 6.0;
     }
@@ -112,7 +105,7 @@ fn lanes(figures: &Figures, time: Time) -> (String, f64) {
 }
 
 struct Chart {
-    svg: String,
+    svg: Vec<Markup>,
     /// The lower end of what is drawn.
     y: f64,
     time: Time,
@@ -120,12 +113,10 @@ struct Chart {
 }
 
 impl Chart {
-    fn heading(&mut self, title: &str, legend: &str) {
+    fn heading(&mut self, title: &str, legend: Markup) {
         self.y += HEADING;
-        self.svg += &format!(
-            "<text class=\"heading\" x=\"0\" y=\"{:.1}\">{title} <tspan class=\"legend\">{legend}</tspan></text>\n",
-            self.y - 13.0
-        );
+        let y = px(self.y - 13.0);
+        self.svg.push(html! { text.heading x="0" y=(y) { (title) " " tspan.legend { (legend) } } });
     }
 
     /// The left and the right end of a bucket.
@@ -139,18 +130,16 @@ impl Chart {
     }
 
     fn throughput(&mut self) {
-        self.heading(
-            "Successful operations per second",
-            "<tspan class=\"failed\">■</tspan> none at all",
-        );
+        let legend = html! { tspan.failed { "■" } " none at all" };
+        self.heading("Successful operations per second", legend);
         let levels = self.levels();
         let most = levels.iter().flat_map(|(_, buckets)| buckets).map(|bucket| bucket.ok).max();
         let most = round_up(self.buckets.per_second(most.unwrap_or(0)));
         for (of, buckets) in levels {
             let (name, base) = (level(of), self.y + THROUGHPUT);
-            self.svg += &tick(self.y, &rate(Some(most)));
-            self.svg += &tick(base, "0");
-            self.svg += &text("name", 0.0, self.y + THROUGHPUT / 2.0 + 4.0, &name);
+            self.svg.push(tick(self.y, &rate(Some(most))));
+            self.svg.push(tick(base, "0"));
+            self.svg.push(text("name", 0.0, self.y + THROUGHPUT / 2.0 + 4.0, &name));
             let mut area = format!("M{LEFT} {base:.1}");
             let mut none = String::new();
             let (first, last) = self.buckets.load.get(&of).copied().unwrap_or_default();
@@ -164,15 +153,15 @@ impl Chart {
                 }
             }
             area += &format!("V{base:.1}");
-            self.svg += &format!("<path class=\"area {}\" d=\"{area}\"/>\n", style(of));
-            self.svg += &format!("<path class=\"none\" d=\"{none}\"/>\n");
+            self.svg.push(path(&format!("area {}", style(of)), &area));
+            self.svg.push(path("none", &none));
             self.y = base + SPACE;
         }
         self.y -= SPACE;
     }
 
     fn latency(&mut self) {
-        let legend = "line: median (p50); area: up to p99; dots: slowest";
+        let legend = html! { "line: median (p50); area: up to p99; dots: slowest" };
         self.heading("Latency of successful operations", legend);
         let levels = self.levels();
         let measured = || levels.iter().flat_map(|(_, buckets)| buckets).filter(|of| of.ok > 0);
@@ -182,9 +171,9 @@ impl Chart {
         for (of, buckets) in &levels {
             let base = self.y + LATENCY;
             for (share, label) in scale.ticks() {
-                self.svg += &tick(base - LATENCY * share, &label);
+                self.svg.push(tick(base - LATENCY * share, &label));
             }
-            self.svg += &text("name", 0.0, self.y + LATENCY / 2.0 + 4.0, &level(*of));
+            self.svg.push(text("name", 0.0, self.y + LATENCY / 2.0 + 4.0, &level(*of)));
             let (mut area, mut line, mut dots) = (String::new(), String::new(), String::new());
             let mut follows = false;
             for (at, bucket) in buckets.iter().enumerate() {
@@ -200,22 +189,25 @@ impl Chart {
                 follows = bucket.ok > 0;
             }
             let style = style(*of);
-            self.svg += &format!("<path class=\"spread {style}\" d=\"{area}\"/>\n");
-            self.svg += &format!("<path class=\"median {style}\" d=\"{line}\"/>\n");
-            self.svg += &format!("<path class=\"slowest {style}\" d=\"{dots}\"/>\n");
+            self.svg.push(path(&format!("spread {style}"), &area));
+            self.svg.push(path(&format!("median {style}"), &line));
+            self.svg.push(path(&format!("slowest {style}"), &dots));
             self.y = base + SPACE;
         }
         self.y -= SPACE;
     }
 
     fn failures(&mut self) {
-        let legend = "<tspan class=\"failed\">■</tspan> failed, without effect  <tspan class=\"doubt\">■</tspan> unknown whether they took effect";
+        let legend = html! {
+            tspan.failed { "■" } " failed, without effect  "
+            tspan.doubt { "■" } " unknown whether they took effect"
+        };
         self.heading("Failed and unknown operations per second, all levels", legend);
         let totals = self.buckets.failures.iter().map(|[failed, unknown]| failed + unknown);
         let most = round_up(self.buckets.per_second(totals.max().unwrap_or(0)));
         let base = self.y + THROUGHPUT;
-        self.svg += &tick(self.y, &rate(Some(most)));
-        self.svg += &tick(base, "0");
+        self.svg.push(tick(self.y, &rate(Some(most))));
+        self.svg.push(tick(base, "0"));
         let (mut failed, mut unknown) = (String::new(), String::new());
         for (at, counts) in self.buckets.failures.iter().enumerate() {
             let (from, to) = self.ends(at);
@@ -229,8 +221,8 @@ impl Chart {
             bar(&mut failed, base, low);
             bar(&mut unknown, base - low, high);
         }
-        self.svg += &format!("<path class=\"failed\" d=\"{failed}\"/>\n");
-        self.svg += &format!("<path class=\"doubt\" d=\"{unknown}\"/>\n");
+        self.svg.push(path("failed", &failed));
+        self.svg.push(path("doubt", &unknown));
         self.y = base;
     }
 }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::text::{escape, seconds};
+use maud::{Markup, html};
+
+use super::faults::Fault;
+use super::text::seconds;
 
 /// The chart in units of its own; the page scales it.
 pub(super) const WIDTH: f64 = 1120.0;
@@ -25,6 +28,11 @@ impl Time {
 
     pub(super) fn x_of(self, time: Duration) -> f64 {
         self.x(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX))
+    }
+
+    /// The left and right edge of a fault.
+    pub(super) fn span(self, fault: &Fault) -> (f64, f64) {
+        (self.x_of(fault.start), fault.end.map_or(RIGHT, |end| self.x_of(end)))
     }
 
     /// The marks of the axis, and its unit.
@@ -90,19 +98,29 @@ pub(super) fn round_up(number: f64) -> f64 {
     round.unwrap_or(number)
 }
 
+/// Formats a coordinate with one decimal.
+pub(super) fn px(coordinate: f64) -> String {
+    format!("{coordinate:.1}")
+}
+
 /// `style`: classes of the style sheet.
-pub(super) fn text(style: &str, x: f64, y: f64, text: &str) -> String {
-    format!("<text class=\"{style}\" x=\"{x:.1}\" y=\"{y:.1}\">{}</text>\n", escape(text))
+pub(super) fn text(style: &str, x: f64, y: f64, text: &str) -> Markup {
+    html! { text class=(style) x=(px(x)) y=(px(y)) { (text) } }
+}
+
+pub(super) fn path(style: &str, commands: &str) -> Markup {
+    html! { path class=(style) d=(commands) {} }
 }
 
 /// A horizontal line over the whole time, with its label before it.
-pub(super) fn tick(y: f64, label: &str) -> String {
-    format!("<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>\n")
-        + &text("tick end", LEFT - 7.0, y + 3.5, label)
+pub(super) fn tick(y: f64, label: &str) -> Markup {
+    html! {
+        (path("grid", &format!("M{LEFT} {y:.1}H{RIGHT}")))
+        (text("tick end", LEFT - 7.0, y + 3.5, label))
+    }
 }
 
 /// What a reader sees who points at a shape.
-pub(super) fn hint(label: &str, from: Duration, to: Option<Duration>) -> String {
-    let to = to.map_or_else(String::new, |to| format!(" to {}", seconds(to)));
-    format!("<title>{}: {}{to}</title>", escape(label), seconds(from))
+pub(super) fn hint(label: &str, from: Duration, to: Option<Duration>) -> Markup {
+    html! { title { (label) ": " (seconds(from)) @if let Some(to) = to { " to " (seconds(to)) } } }
 }

@@ -1,18 +1,18 @@
 //! The tables of the page.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
+
+use maud::{Markup, html};
 
 use super::effect::Effect;
 use super::figures::{Count, FaultFigures, Figures, LevelFigures};
-use super::series::Rate;
-use super::text::{escape, level, rate, seconds, thousands};
+use super::text::{level, rate, seconds, thousands};
 
 /// More faults or notes are counted, not listed.
 const LISTED_MAX: usize = 200;
 
 /// What each kind of fault did to each level, at a glance.
-pub(super) fn effects(figures: &Figures) -> String {
+pub(super) fn effects(figures: &Figures) -> Markup {
     let mut kinds: Vec<(&str, Vec<&FaultFigures>)> = Vec::new();
     for faulty in &figures.faults {
         match kinds.iter_mut().find(|(name, _)| *name == faulty.fault.name) {
@@ -21,35 +21,44 @@ pub(super) fn effects(figures: &Figures) -> String {
         }
     }
     if kinds.is_empty() {
-        return "<section>\n<h2>Faults</h2>\n<p>None were made in this run.</p>\n</section>"
-            .to_owned();
+        return html! { section { h2 { "Faults" } p { "None were made in this run." } } };
     }
-    let head = figures.levels().into_iter().map(|of| format!("<th>{}</th>", level(of)));
-    let rows = kinds.iter().map(|(name, same)| {
-        let times = if same.len() > 1 { format!(" × {}", same.len()) } else { String::new() };
-        let others: BTreeSet<_> = same.iter().flat_map(|faulty| &faulty.together_with).collect();
-        let others: Vec<_> = others.into_iter().map(String::as_str).collect();
-        let others = if others.is_empty() {
-            String::new()
-        } else {
-            format!(" <small>with {}</small>", escape(&others.join(", ")))
-        };
-        let cells = (0..figures.levels().len()).map(|at| {
-            let effects = same.iter().filter_map(|faulty| faulty.levels.get(at));
-            effects.map(|of| &of.effect).max().map_or_else(String::new, effect)
-        });
-        format!("<tr><th>{}{times}{others}</th>{}</tr>\n", escape(name), cells.collect::<String>())
-    });
-    format!(
-        "<section>\n<h2>What the faults did to each level</h2>\n<div class=\"wide\"><table class=\"effects\">\n\
-         <tr><th>fault</th>{}</tr>\n{}</table></div>\n\
-         <p class=\"note\">Stopped: no operation succeeded. Of several faults of a kind, the worst effect is shown. “with”: other faults at the same time.</p>\n</section>",
-        head.collect::<String>(),
-        rows.collect::<String>(),
-    )
+    let levels = figures.levels();
+    html! {
+        section {
+            h2 { "What the faults did to each level" }
+            div.wide { table.effects {
+                tr { th { "fault" } @for of in &levels { th { (level(*of)) } } }
+                @for (name, same) in &kinds { (kind(name, same, levels.len())) }
+            } }
+            p.note {
+                "Stopped: no operation succeeded. Of several faults of a kind, the worst effect is shown. "
+                "“with”: other faults at the same time."
+            }
+        }
+    }
 }
 
-fn effect(effect: &Effect) -> String {
+/// The row for one kind of fault: its worst effect on each level.
+fn kind(name: &str, same: &[&FaultFigures], levels: usize) -> Markup {
+    let others: BTreeSet<_> = same.iter().flat_map(|faulty| &faulty.together_with).collect();
+    let others: Vec<_> = others.into_iter().map(String::as_str).collect();
+    let worst = (0..levels).filter_map(|at| {
+        same.iter().filter_map(|faulty| faulty.levels.get(at)).map(|of| &of.effect).max()
+    });
+    html! {
+        tr {
+            th {
+                (name)
+                @if same.len() > 1 { " × " (same.len()) }
+                @if !others.is_empty() { " " small { "with " (others.join(", ")) } }
+            }
+            @for worst in worst { (effect(worst)) }
+        }
+    }
+}
+
+fn effect(effect: &Effect) -> Markup {
     let (class, mark) = match effect {
         Effect::None => ("fine", "✓"),
         Effect::Slower { .. } => ("partly", "▾"),
@@ -58,96 +67,92 @@ fn effect(effect: &Effect) -> String {
     };
     // A number stays beside its unit.
     let words = effect.to_string().replace(" s", "\u{a0}s");
-    format!(
-        "<td class=\"{class}\"><span aria-hidden=\"true\">{mark}</span> {}</td>",
-        escape(&words)
-    )
+    html! { td class=(class) { span aria-hidden="true" { (mark) } " " (words) } }
 }
 
 /// The figures of each fault.
-pub(super) fn faults(figures: &Figures) -> String {
-    if figures.faults.is_empty() {
-        return String::new();
+pub(super) fn faults(figures: &Figures) -> Markup {
+    html! {
+        section {
+            h2 { "Each fault in numbers" }
+            div.wide { table.numbers {
+                thead {
+                    tr {
+                        th rowspan="2" { "level" }
+                        th colspan="3" { "successful operations per second (and in all)" }
+                        th colspan="2" { "longest time without a success" }
+                    }
+                    (header(&["before", "during", "after", "anywhere", "at the worst node"]))
+                }
+                @for faulty in figures.faults.iter().take(LISTED_MAX) {
+                    @let fault = &faulty.fault;
+                    @let end = fault.end.map_or_else(|| "the end of the run".to_owned(), seconds);
+                    tbody {
+                        tr.group { th colspan="6" {
+                            (fault.label()) " "
+                            span { "from " (seconds(fault.start)) " to " (end) (faulty.company()) "; " (faulty.recovery) }
+                        } }
+                        @for of in &faulty.levels { (row(of)) }
+                    }
+                }
+            } }
+            (more(figures.faults.len()))
+            p.note { "Before and after: the nearest times without any fault." }
+        }
     }
-    let bodies = figures.faults.iter().take(LISTED_MAX).map(|faulty| {
-        let fault = &faulty.fault;
-        let end = fault.end.map_or_else(|| "the end of the run".to_owned(), seconds);
-        let rows = faulty.levels.iter().map(row);
-        format!(
-            "<tbody>\n<tr class=\"group\"><th colspan=\"6\">{} <span>from {} to {end}{}; {}</span></th></tr>\n{}</tbody>\n",
-            escape(&fault.label()),
-            seconds(fault.start),
-            escape(&faulty.company()),
-            escape(&faulty.recovery.to_string()),
-            rows.collect::<String>()
-        )
-    });
-    format!(
-        "<section>\n<h2>Each fault in numbers</h2>\n<div class=\"wide\"><table class=\"numbers\">\n<thead>\n\
-         <tr><th rowspan=\"2\">level</th><th colspan=\"3\">successful operations per second (and in all)</th>\
-         <th colspan=\"2\">longest time without a success</th></tr>\n\
-         <tr><th>before</th><th>during</th><th>after</th><th>anywhere</th><th>at the worst node</th></tr>\n</thead>\n\
-         {}</table></div>\n{}\
-         <p class=\"note\">Before and after: the nearest times without any fault.</p>\n</section>",
-        bodies.collect::<String>(),
-        more(figures.faults.len()),
-    )
 }
 
-fn row(of: &LevelFigures) -> String {
-    let successes = |of: Rate| match of.per_second() {
-        None => "<td>–</td>".to_owned(),
-        known => format!("<td>{} <small>({})</small></td>", rate(known), thousands(of.ok)),
-    };
-    let worst = of.nodes.first().map_or_else(String::new, |worst| {
-        format!("{} <small>{}</small>", seconds(worst.gap), escape(&worst.node))
-    });
-    format!(
-        "<tr><th>{}</th>{}{}{}<td>{}</td><td>{worst}</td></tr>\n",
-        level(of.level),
-        successes(of.before),
-        successes(of.during),
-        successes(of.after),
-        seconds(of.gap),
-    )
+fn row(of: &LevelFigures) -> Markup {
+    html! {
+        tr {
+            th { (level(of.level)) }
+            @for period in [of.before, of.during, of.after] {
+                td {
+                    (rate(period.per_second()))
+                    @if period.per_second().is_some() { " " small { "(" (thousands(period.ok)) ")" } }
+                }
+            }
+            td { (seconds(of.gap)) }
+            td { @if let Some(worst) = of.nodes.first() { (seconds(worst.gap)) " " small { (worst.node) } } }
+        }
+    }
 }
 
 /// The collapsed end of the page: counts, and what the nemesis noted.
-pub(super) fn counts(figures: &Figures) -> String {
-    let row = |name: &dyn Display, node: &dyn Display, of: [u64; 4]| {
-        let cells = of.map(|number| format!("<td>{}</td>", thousands(number)));
-        format!("<tr><th>{name}</th><th>{node}</th>{}</tr>\n", cells.concat())
+pub(super) fn counts(figures: &Figures) -> Markup {
+    let row = |name: &str, node: &str, numbers: [u64; 4]| {
+        html! { tr { th { (name) } th { (node) } @for number in numbers { td { (thousands(number)) } } } }
     };
     let numbers = |of: &Count| [of.ok, of.mismatch, of.failed, of.unknown];
-    let rows = figures.counts.iter().map(|of| {
-        let node = if of.node.is_empty() { "not known" } else { &of.node };
-        row(&level(of.level), &escape(node), numbers(of))
-    });
-    let total = figures.counts.iter().map(numbers).fold([0; 4], |sum, of| {
-        let [a, b, c, d] = sum;
-        [a + of[0], b + of[1], c + of[2], d + of[3]]
-    });
-    let notes = figures.notes.iter().take(LISTED_MAX).map(|note| {
-        format!("<li>{}: <code>{}</code></li>\n", seconds(note.at), escape(&note.text))
-    });
-    let notes: String = notes.collect();
-    let notes = if notes.is_empty() {
-        notes
-    } else {
-        format!("<h3>Notes of the nemesis</h3>\n<ul>\n{notes}</ul>\n{}", more(figures.notes.len()))
-    };
-    format!(
-        "<details>\n<summary>Operations by level, node and outcome</summary>\n<div class=\"wide\"><table class=\"numbers counts\">\n\
-         <tr><th>level</th><th>node</th><th>ok</th><th>found another value</th><th>failed</th><th>unknown</th></tr>\n\
-         {}{}</table></div>\n{notes}</details>",
-        rows.collect::<String>(),
-        row(&"all", &"", total),
-    )
+    let total = std::array::from_fn(|at| figures.counts.iter().map(|of| numbers(of)[at]).sum());
+    html! {
+        details {
+            summary { "Operations by level, node and outcome" }
+            div.wide { table.numbers.counts {
+                (header(&["level", "node", "ok", "found another value", "failed", "unknown"]))
+                @for of in &figures.counts {
+                    (row(&level(of.level), if of.node.is_empty() { "not known" } else { &of.node }, numbers(of)))
+                }
+                (row("all", "", total))
+            } }
+            @if !figures.notes.is_empty() {
+                h3 { "Notes of the nemesis" }
+                ul {
+                    @for note in figures.notes.iter().take(LISTED_MAX) {
+                        li { (seconds(note.at)) ": " code { (note.text) } }
+                    }
+                }
+                (more(figures.notes.len()))
+            }
+        }
+    }
 }
 
-fn more(listed: usize) -> String {
-    match listed.saturating_sub(LISTED_MAX) {
-        0 => String::new(),
-        more => format!("<p>{} more are not listed.</p>\n", thousands(more as u64)),
-    }
+fn header(names: &[&str]) -> Markup {
+    html! { tr { @for name in names { th { (name) } } } }
+}
+
+fn more(listed: usize) -> Markup {
+    let more = listed.saturating_sub(LISTED_MAX) as u64;
+    html! { @if more > 0 { p { (thousands(more)) " more are not listed." } } }
 }

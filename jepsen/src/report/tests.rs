@@ -161,7 +161,7 @@ fn foreign_text_is_no_markup() {
     }
     let reason = format!("{evil}\n{evil}");
     let page = render(&Run { command: evil, verdict: Verdict::Invalid, reason: &reason }, &events);
-    assert!(page.contains("&lt;script&gt;alert(&#39;1&#39;)&lt;/script&gt;&quot; onload=&quot;x"));
+    assert!(page.contains("&lt;script&gt;alert('1')&lt;/script&gt;&quot; onload=&quot;x"));
     for forbidden in ["<script", "\" onload", "\u{0}", "http"] {
         assert!(!page.contains(forbidden), "{forbidden}");
     }

@@ -1,35 +1,8 @@
 //! Numbers and foreign text as people and HTML read them.
 
-use std::fmt;
 use std::time::Duration;
 
 use latitude_checker::Level;
-
-/// Text that cannot be markup, in an element or in a quoted attribute.
-pub(super) fn escape(text: &str) -> Escaped<'_> {
-    Escaped(text)
-}
-
-pub(super) struct Escaped<'a>(&'a str);
-
-impl fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for c in self.0.chars() {
-            match c {
-                '&' => f.write_str("&amp;")?,
-                '<' => f.write_str("&lt;")?,
-                '>' => f.write_str("&gt;")?,
-                '"' => f.write_str("&quot;")?,
-                '\'' => f.write_str("&#39;")?,
-                '\n' | '\t' => write!(f, "{c}")?,
-                // HTML forbids them.
-                c if c.is_control() => write!(f, "{}", char::REPLACEMENT_CHARACTER)?,
-                c => write!(f, "{c}")?,
-            }
-        }
-        Ok(())
-    }
-}
 
 /// `0.4 s`, `12 s`, and `34 ms` below a tenth of a second.
 pub(super) fn seconds(time: Duration) -> String {
