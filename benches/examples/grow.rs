@@ -1,10 +1,11 @@
-//! What clients notice while a cluster of three nodes grows to six.
+//! Measures client latency while a cluster grows from three nodes to six.
 //!
 //! ```text
 //!   peak of a closed loop ─▶ 40 % of it, open loop: ── quiet ──│── three nodes join, replicas move ──│── quiet ──
 //! ```
 //!
-//! In an open loop requests leave on time, however slow the answers are, and latencies count from then. Run it with
+//! The open loop sends each request on schedule, however slow the replies are, and measures latency from the
+//! scheduled time. Run it with
 //! `cargo run --release -p latitude-bench --example grow -- target/release/latitude`.
 
 #![expect(clippy::print_stdout, reason = "it prints a report")]
@@ -24,23 +25,23 @@ const RANGES: u32 = 12;
 const CLIENTS: u64 = 64;
 const KEYS: u64 = 10_000;
 const VALUE: [u8; 1000] = [7; 1000];
-/// Of the peak, in percent.
+/// The open loop's rate, in percent of the peak.
 const LOAD: u64 = 40;
 const PEAK_FOR: Duration = Duration::from_secs(8);
 const QUIET: Duration = Duration::from_secs(15);
-/// For so long no replica has moved: then all have moved.
+/// Rebalancing counts as finished when no replica has moved for this long.
 const AT_REST: Duration = Duration::from_secs(25);
 
-/// A request: the second in which it was due, and its latency, unless it failed.
+/// The second in which a request was due, and its latency (`None` if it failed).
 type Sent = (u64, Option<Duration>);
 
 fn key(number: u64) -> String {
-    // Spread over the ranges, which are cut evenly over letters and digits.
+    // Spread the keys over the ranges, which divide letters and digits evenly.
     let first = char::from(b'a' + (number % 26) as u8);
     format!("{first}{:06}", number * 7_919 % KEYS)
 }
 
-/// The rate of closed loops of clients.
+/// Measures the peak throughput with closed-loop clients, in puts per second.
 async fn peak(keyspace: &Keyspace) -> Result<u64> {
     let done = Arc::new(AtomicU64::new(0));
     let until = Instant::now() + PEAK_FOR;
@@ -62,7 +63,7 @@ async fn peak(keyspace: &Keyspace) -> Result<u64> {
     Ok(done.load(Ordering::Relaxed) / PEAK_FOR.as_secs())
 }
 
-/// Sends requests at a rate until the task is dropped.
+/// Sends `rate` requests per second until the task is dropped.
 async fn send(keyspace: Keyspace, rate: u64, began: Instant, sent: Arc<Mutex<Vec<Sent>>>) {
     for number in 0.. {
         let due = began + Duration::from_micros(number * 1_000_000 / rate);
@@ -75,12 +76,13 @@ async fn send(keyspace: Keyspace, rate: u64, began: Instant, sent: Arc<Mutex<Vec
                 keyspace.get(key(number)).await.map(drop)
             };
             let latency = answer.is_ok().then(|| due.elapsed());
-            sent.lock().expect("nothing panics").push(((due - began).as_secs(), latency));
+            sent.lock().expect("the lock is not poisoned").push(((due - began).as_secs(), latency));
         });
     }
 }
 
-/// The 99th percentile, and the worst second's part of the requests that were answered within a second.
+/// Returns the p99 latency, the lowest goodput of any second, and the number of failures. Goodput is the
+/// fraction of requests that succeeded within one second.
 fn judge(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, usize) {
     let within: Vec<_> = sent.iter().filter(|(at, _)| seconds.contains(at)).collect();
     let mut latencies: Vec<_> = within.iter().filter_map(|(_, latency)| *latency).collect();
@@ -97,7 +99,7 @@ fn judge(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, usize)
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let latitude = std::env::args().nth(1).context("name the program `latitude`")?;
+    let latitude = std::env::args().nth(1).context("pass the path of the `latitude` binary as the first argument")?;
     let dir = tempfile::tempdir()?;
     let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
     let mut cluster = builder.nodes_in(&["eu"; 3]).start().await?;
@@ -110,7 +112,7 @@ async fn main() -> Result<()> {
     let peak = peak(&keyspace).await?;
     let rate = peak * LOAD / 100;
     println!(
-        "peak {peak} strict puts a second; open loop: {rate} requests a second, half of them gets"
+        "peak {peak} strict puts/s; open loop: {rate} requests/s, half of them gets"
     );
 
     let sent = Arc::new(Mutex::new(Vec::new()));
@@ -132,7 +134,7 @@ async fn main() -> Result<()> {
     let rested = (moving - began).as_secs();
     sending.abort();
     sleep(Duration::from_secs(2)).await;
-    let sent = std::mem::take(&mut *sent.lock().expect("nothing panics"));
+    let sent = std::mem::take(&mut *sent.lock().expect("the lock is not poisoned"));
     let nodes = client.admin().nodes().await?;
     let replicas: Vec<_> = nodes.iter().map(|node| node.replicas).collect();
     println!(

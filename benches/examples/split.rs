@@ -1,4 +1,4 @@
-//! How long a split delays writes, on three nodes over loopback.
+//! Measures how long a split delays writes, on three nodes over loopback.
 //!
 //! One client for each level writes the last key in a closed loop, so every split moves that key to a new range. The
 //! pause of a split is the longest write during it. A round without a split shows the machine's noise. Run
@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep};
 
 const SPLITS: usize = 100;
 const LEVELS: [Level; 2] = [Level::Strict, Level::Causal];
-/// How long the writes go on after a split, while clients learn the new route.
+/// How long writes continue after a split, while clients learn the new route.
 const AFTER: Duration = Duration::from_millis(100);
 
-/// The longest write of each level while `work` runs.
+/// Returns the slowest write at each level while `work` runs.
 async fn longest_writes(
     client: &Client,
     work: impl Future<Output = Result<()>>,
@@ -47,7 +47,7 @@ async fn longest_writes(
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let latitude = std::env::args().nth(1).context("name the program `latitude`")?;
+    let latitude = std::env::args().nth(1).context("pass the path of the `latitude` binary as the first argument")?;
     let dir = tempfile::tempdir()?;
     let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
     let cluster = builder.nodes_in(&["eu"; 3]).start().await?;

@@ -13,7 +13,7 @@ use crate::process::Usage;
 
 /// A cluster under measurement.
 pub(crate) struct Subject {
-    /// Its name among the clusters of one run; empty if there is only one.
+    /// Distinguishes the clusters of one run; empty if there is only one.
     pub(crate) label: String,
     /// The addresses of its nodes; empty for a peer.
     pub(crate) addresses: Vec<String>,
@@ -38,17 +38,17 @@ enum Nodes {
 /// How the nodes of a new cluster are connected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wiring {
-    /// Directly.
+    /// Directly, without TLS.
     Direct,
-    /// Directly, with TLS between all nodes and clients.
+    /// Directly, with TLS for both nodes and clients.
     Encrypted,
     /// Through links without latency, which count bytes.
     Counted,
-    /// Through links with the latencies between continents.
+    /// Through links with intercontinental latencies.
     Published,
 }
 
-/// A new directory for stores, removed when it is dropped.
+/// Creates a directory for the stores, which is removed on drop.
 fn new_dir(parent: Option<&PathBuf>) -> Result<TempDir> {
     let mut temp = tempfile::Builder::new();
     temp.prefix("latitude-bench-");
@@ -56,11 +56,11 @@ fn new_dir(parent: Option<&PathBuf>) -> Result<TempDir> {
         Some(parent) => temp.tempdir_in(parent),
         None => temp.tempdir(),
     };
-    temp.context("cannot make a directory for the nodes' stores")
+    temp.context("cannot create a directory for the nodes' stores")
 }
 
 impl Subject {
-    /// A cluster that is already running.
+    /// Wraps a cluster that is already running.
     pub(crate) fn running(addresses: &[String], client: &Builder) -> Self {
         Self {
             label: String::new(),
@@ -71,7 +71,7 @@ impl Subject {
         }
     }
 
-    /// The settings of a client that the cluster accepts.
+    /// Returns client settings that the cluster accepts.
     pub(crate) fn client(&self) -> Builder {
         self.client.clone()
     }
@@ -90,15 +90,15 @@ impl Subject {
     ) -> Result<Self> {
         if let Some(peer) = Peer::of(binary) {
             bail!(
-                "{} gets only the puts and gets of `latitude bench`, not this measurement",
+                "{} does not support this measurement, only the put and get workloads of `latitude bench`",
                 peer.name()
             );
         }
-        ensure!(!binary.is_dir(), "{} is a directory: name the program", binary.display());
+        ensure!(!binary.is_dir(), "{} is a directory: pass the path of a binary", binary.display());
         let temp = new_dir(dir)?;
         let regions: Vec<&str> = [EU, US, AP].into_iter().cycle().take(nodes).collect();
         let builder = ClusterBuilder::new(binary, temp.path()).nodes_in(&regions);
-        // A run measures the number of ranges that it names.
+        // Keep the number of ranges at the configured value during the run.
         let builder = builder.flags(["--auto-split", "false"]);
         let mut client = Client::builder();
         let builder = match wiring {
@@ -136,7 +136,7 @@ impl Subject {
         Ok(Self { label, addresses, regions, own: Some(own), client: Client::builder() })
     }
 
-    /// Its processes, if it is a cluster of Latitude that we started.
+    /// Returns the cluster, if it is a Latitude cluster that this process started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         match &self.own.as_ref()?.nodes {
             Nodes::Latitude(cluster) => Some(cluster),
@@ -144,7 +144,7 @@ impl Subject {
         }
     }
 
-    /// Lets instrumented nodes exit by themselves: one that is killed writes no profile.
+    /// Shuts instrumented nodes down gracefully, because a killed node writes no profile.
     ///
     /// # Errors
     /// If a node does not exit.
@@ -180,7 +180,7 @@ impl Subject {
         self.regions.iter().map(|other| trips.between(region, other)).max().unwrap_or_default()
     }
 
-    /// The process of each node; `None` for a cluster that we did not start.
+    /// Returns the process id of each node; `None` for a cluster that was already running.
     ///
     /// # Errors
     /// If a node has exited.
@@ -193,13 +193,13 @@ impl Subject {
         for node in cluster.nodes() {
             let pid = node.pid().await;
             pids.push(
-                pid.with_context(|| format!("{} has ended:\n{}", node.name(), node.log_tail(20)))?,
+                pid.with_context(|| format!("{} has exited:\n{}", node.name(), node.log_tail(20)))?,
             );
         }
         Ok(Some(pids))
     }
 
-    /// The resources that each node's process has used; `None` for a cluster that we did not start.
+    /// Returns the resource usage of each node; `None` for a cluster that was already running.
     ///
     /// # Errors
     /// If a node has exited.
@@ -215,7 +215,8 @@ impl Subject {
         let sent = |index: usize| {
             let region = cluster.node(index).region();
             let targets = 0..cluster.nodes().len();
-            // On connections opened by its region: forth. On connections opened by other regions: back.
+            // The node sends `forth` on connections that its region opened, and `back` on connections that
+            // other regions opened.
             let opened = targets.filter_map(|target| wan.link(region, target));
             let forth = opened.map(|link| link.counts().forth.taken);
             let elsewhere = wan.regions().into_iter().filter(|viewer| *viewer != region);

@@ -1,4 +1,4 @@
-//! The cost of a node with many idle ranges.
+//! Measures the resource usage of nodes with many idle ranges.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
 use crate::run::{Idle, Own, Say};
 
-/// More ranges are spread over several keyspaces, so that a busy machine creates each in time.
+/// Larger counts are spread over several keyspaces, so that creating one does not time out on a busy machine.
 const KEYSPACE_RANGES_MAX: u32 = 250;
 /// Creating hundreds of ranges takes a while.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long leaders must not change before the measurement ...
+/// The measurement starts when no leader has changed for this long.
 const QUIET: Duration = Duration::from_secs(10);
-/// ... and the time limit for that.
+/// The timeout for leaders to become stable.
 const QUIET_WITHIN: Duration = Duration::from_secs(300);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Starts a cluster with `ranges` additional ranges and measures it at rest.
+/// Starts a cluster with `ranges` additional ranges and measures it without load.
 pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -> Result<IdleRow> {
-    let binary = own.binaries.first().context("no program is named")?;
+    let binary = own.binaries.first().context("no binary was given")?;
     let dir = own.dir.as_ref();
     let subject = Subject::start(binary, String::new(), dir, own.nodes, Wiring::Counted).await?;
     let client = Client::builder().seeds(&subject.addresses).timeout(CREATE_TIMEOUT).build();
@@ -34,11 +34,11 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
         let request = CreateKeyspaceRequest { name, ranges, ..Default::default() };
         client.admin().create_keyspace(request).await.map_err(|error| anyhow!("{error}"))?;
     }
-    say(&format!("{ranges} ranges: waiting until their leaders stay"));
+    say(&format!("{ranges} ranges: waiting for stable leaders"));
     let led = await_quiet(&client).await?;
-    say(&format!("{ranges} ranges: measuring {} s", idle.window.as_secs()));
+    say(&format!("{ranges} ranges: measuring for {} s", idle.window.as_secs()));
 
-    let read = || async { subject.usages().await?.context("the cluster is our own") };
+    let read = || async { subject.usages().await?.context("cannot read the resource usage of an external cluster") };
     let (before, sent_before) = (read().await?, subject.bytes_sent().unwrap_or_default());
     let started = Instant::now();
     sleep(idle.window).await;
@@ -62,8 +62,9 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
     })
 }
 
-/// Kills the last node, and returns the time until the first one knows another leader of each range. `None` unless
-/// there are three nodes and each leads a range: with more nodes the first does not hold every range.
+/// Kills the last node, and returns the time until the first node reports a live leader for every range.
+/// Returns `None` unless there are exactly three nodes and each leads a range: with more nodes, the first
+/// does not hold every range.
 async fn kill_one(subject: &Subject) -> Result<Option<Duration>> {
     let Some([first, _, last]) = subject.cluster().map(Cluster::nodes) else { return Ok(None) };
     let client =
@@ -86,12 +87,12 @@ async fn kill_one(subject: &Subject) -> Result<Option<Duration>> {
         }
         ensure!(
             killed.elapsed() < QUIET_WITHIN,
-            "ranges have no leader {QUIET_WITHIN:?} after a kill"
+            "some ranges still have no leader {QUIET_WITHIN:?} after a node was killed"
         );
     }
 }
 
-/// Waits until every range has had the same leader for a while. Returns the number of ranges.
+/// Waits until every range has had the same leader for [`QUIET`]. Returns the number of ranges.
 pub(crate) async fn await_quiet(client: &Client) -> Result<usize> {
     let deadline = Instant::now() + QUIET_WITHIN;
     let mut seen: Vec<(u64, u32, u64)> = Vec::new();
@@ -108,7 +109,7 @@ pub(crate) async fn await_quiet(client: &Client) -> Result<usize> {
         let unled = seen.iter().filter(|(_, leader, _)| *leader == 0).count();
         ensure!(
             Instant::now() < deadline,
-            "leaders have not settled within {QUIET_WITHIN:?}; {unled} ranges have none"
+            "leaders did not become stable within {QUIET_WITHIN:?}; {unled} ranges have no leader"
         );
         sleep(LOOK_EVERY).await;
     }

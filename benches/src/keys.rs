@@ -12,17 +12,17 @@ const SYMBOLS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmno
 /// The distribution of requests over keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Distribution {
-    /// All keys equally often.
+    /// Every key is equally likely.
     Uniform,
     /// The k-th most popular key with a frequency proportional to k^-0.99. Popular keys are spread over all keys.
     Zipfian,
 }
 
 impl Distribution {
-    /// All of them.
+    /// All distributions.
     pub const ALL: [Self; 2] = [Self::Uniform, Self::Zipfian];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Uniform => "uniform",
@@ -31,12 +31,13 @@ impl Distribution {
     }
 }
 
-/// The keys of a run: 16 letters and digits each, spread evenly over all such keys, and so over ranges of equal size.
+/// The keys of a run, 16 letters and digits each. They are spread evenly over the key space, so ranges of
+/// equal width get equal shares.
 #[derive(Debug)]
 pub(crate) struct Keys(Vec<[u8; KEY_LEN]>);
 
 impl Keys {
-    /// The same count gives the same keys, so that a second run finds what the first one wrote.
+    /// The same count gives the same keys, so that a second run can read the data of the first.
     pub(crate) fn new(count: u64) -> Self {
         Self((0..count).map(key).collect())
     }
@@ -93,12 +94,12 @@ impl Chooser {
     pub(crate) fn next(&self, rng: &mut SmallRng) -> u64 {
         match *self {
             Self::Uniform { count } => rng.random_range(0..count),
-            // Spreads the most popular keys, which must not be neighbours.
+            // Hash the rank, so that the most popular keys are not neighbours.
             Self::Zipfian { count, .. } => mix(self.rank(rng)) % count,
         }
     }
 
-    /// The rank of a key; 0 is the most popular.
+    /// Draws the rank of a key; 0 is the most popular.
     fn rank(&self, rng: &mut SmallRng) -> u64 {
         match *self {
             Self::Uniform { count } => rng.random_range(0..count),
@@ -163,7 +164,7 @@ mod tests {
             counts[chooser.rank(&mut rng) as usize] += 1;
         }
         let zeta: f64 = (1..=COUNT).map(|rank| (rank as f64).powf(-0.99)).sum();
-        // The first two ranks are exact. The others are an approximation that is best in the sum.
+        // The first two ranks are exact. The others are approximate, so compare only their sum.
         for rank in [0, 1] {
             let expected = (rank as f64 + 1.0).powf(-0.99) / zeta;
             let got = counts[rank] as f64 / DRAWS as f64;

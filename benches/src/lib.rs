@@ -1,4 +1,4 @@
-//! The load generator: loops of clients, and the resources that the nodes use.
+//! The load generator: runs clients against a cluster and measures the nodes' resource usage.
 //!
 //! ```text
 //!   workload (each client's next operation) ─▶ load (clients in closed loops) ─▶ service ─▶ latitude-client ─▶ nodes
@@ -10,12 +10,12 @@
 //! workloads and numbers of clients, so that a slow minute of the machine affects all of them. The report
 //! shows the median of the rounds.
 //!
-//! The loop is closed: a client sends its next request when it has the answer. So latencies under overload
-//! are those of the queue that the clients themselves create, and nothing corrects for that (*coordinated
-//! omission*). On a shared machine the CPU time per operation is the more stable figure.
+//! The loop is closed: a client sends its next request when it receives the reply. Under overload, latencies
+//! therefore reflect only the queue that the clients create, and are not corrected for *coordinated
+//! omission*. On a shared machine, CPU time per operation is the more stable figure.
 //!
-//! A cluster of etcd or a Redis can get the same load, in rounds that alternate with Latitude's (`peer`). `ycsb` has the
-//! workloads A to F as published, and open loops.
+//! `peer` puts the same load on etcd or Redis, in rounds that alternate with Latitude's. `ycsb` has the
+//! published workloads A to F, and open loops.
 //!
 //! The workloads follow Cooper, Silberstein, Tam, Ramakrishnan, Sears: *Benchmarking Cloud Serving Systems
 //! with YCSB* (SoCC 2010). This crate reads clocks and files, and spawns processes.

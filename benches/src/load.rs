@@ -1,4 +1,4 @@
-//! Closed loops: clients that send a request, wait for the answer, and send the next one.
+//! Closed-loop clients: each sends a request, waits for the reply, and sends the next one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,18 +18,19 @@ use crate::manner::Manner;
 use crate::service::Service;
 use crate::workload::{Step, Workload};
 
-/// Latencies are measured in microseconds, up to this limit (ten minutes), with three digits.
+/// Latencies are recorded in microseconds, up to this limit (ten minutes), with three significant digits.
 const LATENCY_MAX_US: u64 = 600_000_000;
 const DIGITS: u8 = 3;
 /// A client's pause after an error, so that it does not spin if requests fail at once.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The number of clients that write the keys before the measurement.
 const PRELOADERS: u64 = 64;
-/// How they write.
+/// The request options for those writes.
 const LOADING: Manner =
     Manner { level: Level::Strict, in_session: false, receipt: ReceiptDetail::Short };
 
-/// Values to write: new random bytes each time. They do not compress, and the journal finds no part of one in another.
+/// Generates new random bytes for each write, so that values neither compress nor share bytes that the
+/// journal could deduplicate.
 #[derive(Debug)]
 pub(crate) struct Values {
     size: usize,
@@ -54,7 +55,7 @@ pub(crate) struct Common {
     pub(crate) values: Values,
 }
 
-/// The operations that began in a window, however late they ended.
+/// Counts the operations that started within the measurement window, however late they ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     /// Latencies of successful operations, in microseconds.
@@ -63,7 +64,7 @@ pub(crate) struct Tally {
     pub(crate) writes: u64,
     /// The latencies of the reads among them.
     pub(crate) reads: Histogram<u64>,
-    /// The number of reads with a receipt, and of those the number served by a follower.
+    /// The number of reads with a receipt, and how many of them a follower served.
     pub(crate) receipted: u64,
     pub(crate) by_followers: u64,
     /// Operations that failed, by reason.
@@ -73,7 +74,7 @@ pub(crate) struct Tally {
 impl Tally {
     fn new() -> Self {
         let latencies = Histogram::new_with_bounds(1, LATENCY_MAX_US, DIGITS)
-            .expect("the bounds are in order and the digits few");
+            .expect("the bounds and the precision are valid");
         let reads = latencies.clone();
         Self { latencies, writes: 0, reads, receipted: 0, by_followers: 0, errors: BTreeMap::new() }
     }
@@ -83,8 +84,8 @@ impl Tally {
     }
 
     fn merge(&mut self, other: &Self) {
-        self.latencies.add(&other.latencies).expect("all have the same bounds");
-        self.reads.add(&other.reads).expect("all have the same bounds");
+        self.latencies.add(&other.latencies).expect("all histograms have the same bounds");
+        self.reads.add(&other.reads).expect("all histograms have the same bounds");
         self.writes += other.writes;
         self.receipted += other.receipted;
         self.by_followers += other.by_followers;
@@ -99,8 +100,8 @@ impl Tally {
 pub(crate) struct Running(JoinSet<Tally>);
 
 impl Running {
-    /// Starts `clients` clients, which use `services` in turn. Counts all operations that begin between
-    /// `begin` and `end`, even if they end later: an operation that hangs must be visible.
+    /// Starts `clients` clients, assigned to `services` round-robin. Counts every operation that starts
+    /// between `begin` and `end`, even if it ends later, so that a hanging operation shows in the results.
     pub(crate) fn start(
         common: &Arc<Common>,
         services: &[Service],
@@ -188,7 +189,7 @@ pub(crate) async fn preload(common: &Arc<Common>, services: &[Service], seed: u6
                 let put = || service.take(Step::Put, common.keys.get(index), value.clone());
                 while let Err(refusal) = put().await {
                     if attempt == ATTEMPTS {
-                        bail!("the keys cannot be written: {refusal}");
+                        bail!("cannot preload the keys: {refusal}");
                     }
                     attempt += 1;
                     sleep(PAUSE_AFTER_ERROR).await;

@@ -10,7 +10,7 @@ use crate::process::from_ticks;
 /// The CPU time of all cores since the machine started, without idle time and I/O wait.
 pub(crate) fn busy() -> Result<Duration> {
     let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
-    Ok(from_ticks(busy_ticks(&stat).context("/proc/stat is unreadable")?))
+    Ok(from_ticks(busy_ticks(&stat).context("cannot parse /proc/stat")?))
 }
 
 /// The sum of user, nice, system, irq, softirq and steal in the first line. Idle and iowait are the fourth

@@ -1,28 +1,28 @@
-//! The options of the operations.
+//! The options that clients send with each request.
 
 use std::fmt;
 
 use latitude_client::{Keyspace, Level, ReceiptDetail, Session};
 
-/// The options of the operations.
+/// The consistency level, session use and receipt detail of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Manner {
-    /// The level.
+    /// The consistency level.
     pub level: Level,
     /// Whether all operations of a client share a session. Otherwise each has its own.
     pub in_session: bool,
-    /// The detail of receipts. Without receipts the serving node is not known.
+    /// The level of detail of receipts. Without receipts, the serving node is unknown.
     pub receipt: ReceiptDetail,
 }
 
 impl Manner {
-    /// A new client with these options.
+    /// Creates a client with these options.
     pub(crate) fn client(self, keyspace: &Keyspace) -> Keyspace {
         let keyspace = keyspace.clone().with_level(self.level).with_receipt(self.receipt);
         if self.in_session { keyspace.with_session(Session::new()) } else { keyspace }
     }
 
-    /// The detail of receipts, as users write it.
+    /// The receipt detail as spelled on the command line.
     pub(crate) fn receipt_name(self) -> &'static str {
         match self.receipt {
             ReceiptDetail::None => "none",
@@ -32,7 +32,7 @@ impl Manner {
     }
 }
 
-/// For people: `sequential in sessions`. Receipts are mentioned only if they are not the default.
+/// Formats as `sequential in sessions`. The receipt detail appears only if it is not the default.
 impl fmt::Display for Manner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.level)?;

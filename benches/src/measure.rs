@@ -1,4 +1,4 @@
-//! Measures one round: the operations of a window, and the resources that they took.
+//! Measures one round: the operations in a time window, and the resources that they used.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,8 @@ impl Reading {
     async fn take(subject: &Subject) -> Result<Self> {
         let (at, own, machine) = (Instant::now(), Usage::own()?, machine::busy()?);
         let nodes = subject.usages().await?;
-        // Read these last: an overloaded node answers slowly, and its resource usage is read without it.
+        // Scrape the metrics last: an overloaded node replies slowly, which must not delay the readings
+        // above.
         let mut counts = Vec::new();
         for address in &subject.addresses {
             counts.extend(Counts::of(address).await?);
@@ -37,7 +38,7 @@ impl Reading {
     }
 }
 
-/// Runs a round. Its number is not set.
+/// Runs a round. The caller sets its number.
 pub(crate) async fn measure(
     side: &Side,
     common: &Arc<Common>,
@@ -60,12 +61,12 @@ pub(crate) async fn measure(
     sleep_until(begin).await;
     let before = Reading::take(&side.subject).await?;
     sleep_until(end).await;
-    // Read before the clients have ended, so that operations that hang do not delay the reading.
+    // Read before waiting for the clients, so that hanging operations do not delay the reading.
     let after = Reading::take(&side.subject).await?;
     let tally = running.end().await;
 
     let seconds = load.window.as_secs_f64();
-    // The readings are not exactly at the window's ends, so their rates are scaled to it.
+    // The readings are not taken exactly at the window's bounds, so scale them to its length.
     let scale = seconds / (after.at - before.at).as_secs_f64().max(f64::EPSILON);
     let operations = tally.operations() as f64;
     let per_operation =

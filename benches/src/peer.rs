@@ -1,10 +1,10 @@
-//! Other databases that get the same load, so that two figures of one run can be compared.
+//! Runs other databases under the same load, so that one run gives comparable figures.
 //!
 //! ```text
 //!   program ─▶ Peer ── start ─▶ Running (its processes) ── connect ─▶ a client of its own protocol
 //! ```
 //!
-//! Each write is on disk when it is answered, as with Latitude. All other settings are those of the program.
+//! Like Latitude, each peer syncs a write to disk before it replies. All other settings keep their defaults.
 
 mod etcd;
 mod redis;
@@ -21,18 +21,18 @@ use tokio::time::{Instant, sleep};
 pub(crate) use etcd::Etcd;
 pub(crate) use redis::Redis;
 
-/// How long a peer may take until it serves.
+/// The timeout for a peer to start serving.
 const START_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The bytes at the end of a log that an error shows.
+/// How many bytes from the end of a log an error includes.
 const LOG_BYTES: usize = 2_000;
 
 /// A database to compare with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Peer {
-    /// A cluster of etcd, which writes through a log as Latitude does at level strict.
+    /// An etcd cluster, which writes through a Raft log as Latitude does at level strict.
     Etcd,
-    /// A single Redis, which reads from the memory of one process.
+    /// A single Redis server, which serves reads from the memory of one process.
     Redis,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum PeerClient {
 }
 
 impl Peer {
-    /// The peer that this program is, by its name; `None` if it is none.
+    /// Recognizes a peer by the file name of its binary.
     pub(crate) fn of(program: &Path) -> Option<Self> {
         match program.file_name()?.to_str()? {
             "etcd" => Some(Self::Etcd),
@@ -61,10 +61,10 @@ impl Peer {
         }
     }
 
-    /// Starts it on this machine, with its data and logs in `dir`, and waits until it serves.
+    /// Starts the peer on this machine, with its data and logs in `dir`, and waits until it serves requests.
     ///
     /// # Errors
-    /// If it does not start. The error has the end of a log.
+    /// If it does not start. The error includes the end of a log.
     pub(crate) async fn start(self, program: &Path, dir: &Path, nodes: usize) -> Result<Running> {
         let (commands, addresses) = match self {
             Self::Etcd => etcd::commands(program, dir, nodes)?,
@@ -96,7 +96,7 @@ impl Peer {
 pub(crate) struct Running {
     peer: Peer,
     processes: Vec<Process>,
-    /// Of the node that clients ask: the leader, if there are several.
+    /// The address for clients: the leader's, if there are several nodes.
     address: String,
 }
 
@@ -105,7 +105,7 @@ impl Running {
         self.processes.iter().map(Process::pid).collect()
     }
 
-    /// A connection, which clients of etcd share.
+    /// Opens a connection. Several etcd clients can share one.
     pub(crate) fn connect(&self) -> Result<PeerClient> {
         Ok(match self.peer {
             Peer::Etcd => PeerClient::Etcd(Etcd::connect(&self.address)?),
@@ -113,7 +113,7 @@ impl Running {
         })
     }
 
-    /// Fails if a process has ended, or if it is `late`.
+    /// Fails if a process has exited, or if `late` is set because the start timed out.
     fn check(&mut self, late: bool) -> Result<()> {
         let name = self.peer.name();
         for process in &mut self.processes {
@@ -122,9 +122,9 @@ impl Running {
                 let log = fs::read(process.log()).unwrap_or_default();
                 let end = String::from_utf8_lossy(&log[log.len().saturating_sub(LOG_BYTES)..]);
                 match ended {
-                    Some(status) => bail!("{name} has ended ({status}). Its log ends:\n{end}"),
+                    Some(status) => bail!("{name} exited ({status}). End of its log:\n{end}"),
                     None => {
-                        bail!("{name} does not serve within {START_WITHIN:?}. A log ends:\n{end}")
+                        bail!("{name} did not start within {START_WITHIN:?}. End of a log:\n{end}")
                     }
                 }
             }
@@ -133,21 +133,21 @@ impl Running {
     }
 }
 
-/// Free ports of the loopback interface. Another process could take one before the peer does; then the peer ends and
-/// says so.
+/// Finds free loopback ports. If another process binds one before the peer does, the peer exits and logs the
+/// reason.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port is free");
-    // All are held until the last one is found, so that they differ.
+    // Keep every listener open until the last is bound, so that the ports differ.
     let held = (0..count).map(bind).collect::<Result<Vec<_>>>()?;
     held.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
 
-/// A command with its arguments, and the addresses at which its node will serve.
+/// The command line of each node, and the address at which it will serve.
 type Commands = (Vec<Binary>, Vec<String>);
 
 fn data(dir: &Path, node: usize) -> Result<PathBuf> {
     let data = dir.join(format!("{node}"));
-    fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
+    fs::create_dir(&data).with_context(|| format!("cannot create {}", data.display()))?;
     Ok(data)
 }
 

@@ -25,8 +25,8 @@ impl Usage {
             fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
         };
         let (stat, status) = (read("stat")?, read("status")?);
-        let ticks = cpu_ticks(&stat).with_context(|| format!("/proc/{pid}/stat is unreadable"))?;
-        let resident = resident(&status).with_context(|| format!("process {pid} has ended"))?;
+        let ticks = cpu_ticks(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
+        let resident = resident(&status).with_context(|| format!("process {pid} has exited"))?;
         Ok(Self { cpu: from_ticks(ticks), resident })
     }
 

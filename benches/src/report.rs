@@ -1,4 +1,4 @@
-//! The results, for people and for tools.
+//! Renders the results as tables or as JSON lines.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -71,21 +71,21 @@ pub(crate) struct Round {
     pub(crate) server_us: Option<f64>,
     /// CPU time of this process per operation.
     pub(crate) client_us: Option<f64>,
-    /// For each node; empty if nothing was written.
+    /// One figure per node; empty if nothing was written.
     pub(crate) syncs_per_1000_writes: Vec<f64>,
     pub(crate) operations_per_entry: Option<f64>,
     /// The number of cores used by other processes.
     pub(crate) other_cores: Option<f64>,
-    /// By reason. For a median, the sum.
+    /// Failures by reason. For a median, the sum over its rounds.
     pub(crate) errors: BTreeMap<&'static str, u64>,
 }
 
-/// A cluster at rest. The figures are for each node.
+/// The results for an idle cluster. Each list has one figure per node.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct IdleRow {
     /// The number of ranges created for the measurement.
     pub(crate) ranges: u32,
-    /// The number of all ranges in the cluster.
+    /// The total number of ranges in the cluster.
     pub(crate) ranges_led: usize,
     pub(crate) seconds: f64,
     /// In percent of one core.
@@ -93,7 +93,7 @@ pub(crate) struct IdleRow {
     pub(crate) resident: Vec<u64>,
     /// Bytes sent to other nodes.
     pub(crate) sent_per_second: Vec<f64>,
-    /// From the kill of a node until every range had a leader again.
+    /// The time from killing a node until every range had a leader again.
     pub(crate) led_again: Option<Duration>,
 }
 
@@ -178,7 +178,8 @@ impl Report {
         })
     }
 
-    /// A table with a row for each case of which `figures` has some. `None` if there is no such case.
+    /// Builds a table with a row for each case for which `figures` returns cells. `None` if there is no such
+    /// case.
     fn table_of_cases(
         &self,
         header: &[&str],
@@ -216,11 +217,11 @@ impl Report {
         }
         let header = [
             "IDLE RANGES",
-            "IN ALL",
+            "TOTAL",
             "CPU % OF A CORE",
             "RSS MiB",
             "SENT KiB/s",
-            "LED AFTER A KILL s",
+            "FAILOVER s",
         ];
         let rows = self.idle.iter().map(|row| {
             let resident: Vec<f64> =
@@ -242,7 +243,7 @@ impl Report {
 impl Round {
     /// The median of each figure. There must be at least one round.
     fn median(rounds: &[&Self]) -> Self {
-        let first = rounds.first().expect("a case comes from a round");
+        let first = rounds.first().expect("a case has at least one round");
         let of = |figure: &dyn Fn(&Self) -> f64| {
             median(rounds.iter().map(|round| figure(round)).collect()).unwrap_or_default()
         };

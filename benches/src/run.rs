@@ -1,4 +1,4 @@
-//! A run: the measurements and their order.
+//! Runs the requested measurements in order.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::service::Service;
 use crate::wide_area::{self, WideArea};
 use crate::workload::Workload;
 
-/// A client's timeout: longer than any answer takes under the load of a run.
+/// The request timeout: longer than any request takes under benchmark load.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Receives progress messages.
@@ -33,7 +33,7 @@ pub struct Options {
     pub target: Target,
     /// The measurement under load.
     pub load: Option<Load>,
-    /// The measurement at rest.
+    /// The measurement of idle nodes.
     pub idle: Option<Idle>,
     /// The measurement over a wide area.
     pub wide_area: Option<WideArea>,
@@ -42,8 +42,8 @@ pub struct Options {
 /// The cluster to measure.
 #[derive(Clone, Debug)]
 pub enum Target {
-    /// A running cluster with these addresses (`host:port`), and how its clients prove who they are. The resources of its
-    /// processes are not measured.
+    /// A running cluster: its addresses (`host:port`), and a client builder with the credentials. The
+    /// resource usage of its processes is not measured.
     Running(Vec<String>, Builder),
     /// Clusters that are started for the run and removed after it.
     Own(Own),
@@ -52,29 +52,29 @@ pub enum Target {
 /// The clusters to start for a run.
 #[derive(Clone, Debug)]
 pub struct Own {
-    /// The programs: one cluster each. Their rounds alternate. A program named `etcd` or `redis-server` is a peer, which
-    /// gets the same load.
+    /// The binaries to compare. Each gets one cluster, and their rounds alternate. A binary named `etcd` or
+    /// `redis-server` is a peer, which gets the same load.
     pub binaries: Vec<PathBuf>,
     /// The parent directory of the stores; the system's temporary directory if `None`.
     pub dir: Option<PathBuf>,
     /// The number of nodes.
     pub nodes: usize,
-    /// Whether each program of Latitude gets a second cluster under load, which speaks TLS.
+    /// Whether to also measure each Latitude binary under load on a second cluster, with TLS.
     pub with_tls: bool,
 }
 
-/// A closed loop of clients.
+/// The options of the closed-loop measurement.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// The workloads, one after another.
+    /// The workloads to measure.
     pub workloads: Vec<Workload>,
-    /// The numbers of clients, one after another.
+    /// The client counts to measure.
     pub clients: Vec<u32>,
     /// The number of connections that the clients share; not more than clients.
     pub connections: u32,
-    /// The measured time of a round.
+    /// The length of a round's measurement window.
     pub window: Duration,
-    /// The time before the measurement in each round.
+    /// The warm-up time before each window.
     pub warm_up: Duration,
     /// The number of repetitions.
     pub rounds: u32,
@@ -82,31 +82,31 @@ pub struct Load {
     pub value_size: usize,
     /// The number of keys.
     pub keys: u64,
-    /// The distribution of keys; `None` for that of the workload.
+    /// The key distribution; `None` uses the workload's default.
     pub distribution: Option<Distribution>,
     /// The keyspace; created if it does not exist.
     pub keyspace: String,
     /// The number of its ranges, if it is created.
     pub ranges: u32,
-    /// The options of the operations, one set after another.
+    /// The sets of request options to measure.
     pub manners: Vec<Manner>,
     /// The seed for the choice of keys.
     pub seed: u64,
 }
 
-/// Nodes at rest.
+/// The options of the idle measurement.
 #[derive(Clone, Debug)]
 pub struct Idle {
-    /// The numbers of additional ranges, one after another, each in a new cluster.
+    /// The counts of additional ranges to measure, each in a new cluster.
     pub ranges: Vec<u32>,
-    /// The measured time.
+    /// The length of the measurement window.
     pub window: Duration,
 }
 
 /// Runs the measurements. `say` receives progress messages.
 ///
 /// # Errors
-/// If a cluster does not start or answer. Operations that fail under load are counted and are not errors here.
+/// If a cluster does not start or reply. Operations that fail under load are only counted.
 pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report> {
     let mut report = Report::default();
     if let Some(load) = &options.load {
@@ -114,7 +114,7 @@ pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report>
     }
     if let Some(idle) = &options.idle {
         let Target::Own(own) = &options.target else {
-            bail!("idle ranges are measured on a cluster of this command's own: name no nodes");
+            bail!("--idle-ranges needs a temporary cluster: remove --to");
         };
         for ranges in &idle.ranges {
             report.idle.push(Box::pin(idle::measure(own, idle, *ranges, say)).await?);
@@ -122,7 +122,7 @@ pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report>
     }
     if let Some(wide) = &options.wide_area {
         let Target::Own(own) = &options.target else {
-            bail!("distances are those of a cluster of this command's own: name no nodes");
+            bail!("--wide-area needs a temporary cluster: remove --to");
         };
         report.wide_area = Box::pin(wide_area::measure(own, wide, 0, say)).await?;
     }
@@ -136,15 +136,15 @@ pub(crate) struct Side {
 }
 
 async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Round>> {
-    ensure!(load.keys > 0, "there must be a key to ask for");
-    ensure!(load.connections > 0, "clients need a connection");
+    ensure!(load.keys > 0, "--keys must be at least 1");
+    ensure!(load.connections > 0, "--connections must be at least 1");
     let subjects = match target {
         Target::Running(addresses, client) => vec![Subject::running(addresses, client)],
         Target::Own(own) => start_all(own, say).await?,
     };
     let peer = subjects.iter().find(|subject| subject.peer().is_some());
     if let (Some(peer), true) = (peer, load.workloads.contains(&Workload::Mixed)) {
-        bail!("--workload mixed is not for {}: take put, get, a or b", peer.label);
+        bail!("{} does not support --workload mixed: use put, get, a or b", peer.label);
     }
 
     let common =
@@ -161,7 +161,7 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
         for workload in &load.workloads {
             let distribution = load.distribution.unwrap_or_else(|| workload.distribution());
             let chooser = Chooser::new(distribution, load.keys);
-            // Cases to be compared run right after each other, because the machine's load changes.
+            // Run the cases to be compared back to back, because the machine's load changes over time.
             for clients in &load.clients {
                 for (manner, side) in load
                     .manners
@@ -212,10 +212,10 @@ async fn start_all(own: &Own, say: Say<'_>) -> Result<Vec<Subject>> {
     Ok(subjects)
 }
 
-/// Connects to a cluster, and creates its keyspace if necessary. Connections to a cluster that we started use
-/// its regions in turn, like the nodes.
+/// Connects to a cluster, and creates the keyspace if necessary. For a cluster that this process started,
+/// connections are assigned to regions round-robin, like the nodes.
 async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
-    let most = load.clients.iter().copied().max().context("no count of clients is named")?;
+    let most = load.clients.iter().copied().max().context("--clients needs at least one count")?;
     let connections = load.connections.min(most.max(1)) as usize;
     if let Some(peer) = subject.peer() {
         let connection = |_| Ok(Service::Peer(peer.connect()?, load.manners[0]));
@@ -236,10 +236,10 @@ async fn connect(subject: &Subject, load: &Load) -> Result<Vec<Service>> {
     let first = client();
     match first.admin().create_keyspace(request).await {
         Ok(_) => {}
-        // A user that may not make keyspaces can use one that exists.
+        // A user without permission to create keyspaces can still use an existing one.
         Err(error) if matches!(error.reason, Reason::KeyspaceExists | Reason::PermissionDenied) => {
         }
-        Err(error) => return Err(anyhow!("the keyspace cannot be made: {error}")),
+        Err(error) => return Err(anyhow!("cannot create the keyspace: {error}")),
     }
     let clients = std::iter::once(first).chain(std::iter::repeat_with(client));
     Ok(clients

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// What a node with certificates answers to plain HTTP.
+/// Part of the response that a node with TLS gives to plain HTTP.
 const SPEAKS_TLS: &str = "This node speaks TLS";
 
 /// A node's counters since it started.
@@ -26,25 +26,25 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// Reads the counters of the node at `address` (`host:port`); `None` if it speaks TLS.
+    /// Reads the counters of the node at `address` (`host:port`); `None` if it requires TLS.
     ///
     /// # Errors
-    /// If the answer is not that of a node.
+    /// If the request fails, or the response lacks Latitude's metrics.
     pub(crate) async fn of(address: &str) -> Result<Option<Self>> {
         timeout(PATIENCE, ask(address))
             .await
-            .map_err(|_| anyhow!("no answer in time"))
+            .map_err(|_| anyhow!("the request timed out"))
             .and_then(|answer| answer)
             .and_then(|answer| match answer.contains(SPEAKS_TLS) {
                 true => Ok(None),
                 false => {
-                    parse(&answer).map(Some).context("it counts other things than a node does")
+                    parse(&answer).map(Some).context("the response lacks Latitude's metrics")
                 }
             })
             .with_context(|| format!("http://{address}/metrics"))
     }
 
-    /// The difference to `before`.
+    /// Returns the increase since `before`.
     pub(crate) fn since(self, before: Self) -> Self {
         Self {
             syncs: self.syncs - before.syncs,
@@ -56,7 +56,7 @@ impl Counts {
     }
 }
 
-/// One request needs no library: with HTTP/1.0 the body ends when the connection closes.
+/// Fetches `/metrics`. This needs no HTTP library: with HTTP/1.0 the body ends when the connection closes.
 async fn ask(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -66,7 +66,7 @@ async fn ask(address: &str) -> Result<String> {
     let status = answer.lines().next().unwrap_or_default();
     ensure!(
         status.split(' ').nth(1) == Some("200") || answer.contains(SPEAKS_TLS),
-        "it answers {status:?}"
+        "unexpected HTTP status {status:?}"
     );
     Ok(answer)
 }
@@ -100,7 +100,7 @@ impl Buckets {
         Self(text.lines().filter_map(bucket).collect())
     }
 
-    /// The difference to `before`.
+    /// Returns the increase since `before`.
     pub(crate) fn since(&self, before: &Self) -> Self {
         let earlier = |at: usize| before.0.get(at).map_or(0, |(_, count)| *count);
         let now = self.0.iter().enumerate();
@@ -120,16 +120,16 @@ impl Buckets {
     }
 }
 
-/// How long the local writes accepted by the node at `address` took to get into the log, in seconds.
+/// Reads the histogram of the time, in seconds, that the node's local writes took to reach the log.
 ///
 /// # Errors
-/// If the answer is not that of a node.
+/// If the request fails, or the response lacks this metric.
 pub(crate) async fn folded(address: &str) -> Result<Buckets> {
-    let answer = timeout(PATIENCE, ask(address)).await.map_err(|_| anyhow!("no answer in time"));
+    let answer = timeout(PATIENCE, ask(address)).await.map_err(|_| anyhow!("the request timed out"));
     let answer = answer.and_then(|answer| answer);
     let answer = answer.with_context(|| format!("http://{address}/metrics"))?;
     let buckets = Buckets::parse(&answer, "latitude_local_write_folded_seconds");
-    ensure!(!buckets.0.is_empty(), "the node at {address} does not count what is folded");
+    ensure!(!buckets.0.is_empty(), "the node at {address} does not report the fold delay metric");
     Ok(buckets)
 }
 

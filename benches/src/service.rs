@@ -1,4 +1,4 @@
-//! What clients ask: Latitude, or a peer that gets the same load.
+//! Sends operations to Latitude, or to a peer that gets the same load.
 
 use std::{fmt, io};
 
@@ -50,7 +50,8 @@ pub(crate) enum Service {
 }
 
 impl Service {
-    /// A new client on this connection, whose operations have these options. Peers know only whether a read is strict.
+    /// Creates a client on this connection with the given options. For peers, the only option that matters is
+    /// whether reads are strict.
     pub(crate) fn client(&self, manner: Manner) -> Self {
         match self {
             Self::Latitude(keyspace) => Self::Latitude(manner.client(keyspace)),
@@ -112,13 +113,13 @@ async fn ask_peer(
         (PeerClient::Etcd(etcd), Step::Put) => return Ok(etcd.put(key, value).await?),
         (PeerClient::Redis(redis), Step::Put) => return Ok(redis.put(key, &value).await?),
         (_, Step::Delete | Step::CompareAndSet) => {
-            let message = "peers get only puts and gets".to_string();
+            let message = "peers support only puts and gets".to_string();
             return Err(Refusal { reason: "NOT_ASKED", message });
         }
     };
     if !found {
-        // All keys have been written, and a read that finds nothing costs less.
-        let message = "a key that was written is not there".to_string();
+        // Every key was preloaded. A miss costs less than a hit, and would distort the results.
+        let message = "a preloaded key is missing".to_string();
         return Err(Refusal { reason: "KEY_MISSING", message });
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The latency of local writes and reads with distant regions, compared with the same nodes side by side.
+//! Compares the latency of local writes and reads between distant regions with that of nodes side by side.
 //!
 //! ```text
 //!   three nodes, links without delay ─▶ local put and get, in each region ───┐
@@ -35,9 +35,9 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of keys per client.
 const KEYS: u32 = 500;
-/// Writes per second in each region during the measurement of folding ...
+/// Writes per second in each region while the fold delay is measured.
 const FOLDS_PER_SECOND: u32 = 50;
-/// ... and its duration.
+/// How long the fold delay is measured.
 const FOLDS_FOR: Duration = Duration::from_secs(20);
 /// The number of strict reads, each right after a causal write of its session.
 const STRICT_READS: usize = 60;
@@ -58,16 +58,17 @@ pub struct WideArea {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct WideAreaRow {
     pub(crate) region: String,
-    /// By operation: p50 and p99 in milliseconds side by side, and far apart.
+    /// For each operation: its name, p50 and p99 side by side, and p50 and p99 far apart, in milliseconds.
     pub(crate) near: Vec<(String, [f64; 2], [f64; 2])>,
-    /// The time from a write's position until its origin has applied the fold: p50 and p99 in milliseconds,
-    /// upper bounds of their buckets.
+    /// The time from a write's origin timestamp until its origin has applied the fold: p50 and p99 in
+    /// milliseconds, rounded up to bucket bounds.
     pub(crate) folded: [f64; 2],
     /// The longest round trip to another region, in milliseconds.
     pub(crate) round_trip: f64,
     /// p50 of a strict get in a session without writes, and right after the session's own causal put.
     pub(crate) strict: [f64; 2],
-    /// Lengths in base64 of the tokens of sessions at all four levels: median and largest.
+    /// The median and maximum length of the tokens of sessions that use all four levels, in base64
+    /// characters.
     pub(crate) token: [u64; 2],
 }
 
@@ -78,10 +79,10 @@ pub(crate) async fn measure(
     seed: u64,
     say: Say<'_>,
 ) -> Result<Vec<WideAreaRow>> {
-    let binary = own.binaries.first().context("no program is named")?;
+    let binary = own.binaries.first().context("no binary was given")?;
     let start = |wiring| Subject::start(binary, String::new(), own.dir.as_ref(), 3, wiring);
     let together = start(Wiring::Counted).await?;
-    say("side by side: waiting until leaders stay");
+    say("side by side: waiting for stable leaders");
     let clients = prepare(&together).await?;
     let mut side_by_side = Vec::new();
     for client in &clients {
@@ -91,7 +92,7 @@ pub(crate) async fn measure(
     drop((clients, together));
 
     let apart = start(Wiring::Published).await?;
-    say("far apart: waiting until leaders stay");
+    say("far apart: waiting for stable leaders");
     let clients = prepare(&apart).await?;
     let mut rows = Vec::new();
     for (client, side_by_side) in clients.iter().zip(side_by_side) {
@@ -107,12 +108,12 @@ pub(crate) async fn measure(
             token: [0; 2],
         });
     }
-    say("far apart: watching how soon writes are folded");
+    say("far apart: measuring the fold delay");
     for (row, folded) in rows.iter_mut().zip(folded(&clients).await?) {
         row.folded = folded;
     }
     for (row, client) in rows.iter_mut().zip(&clients) {
-        say(&format!("far apart: sessions of {}", client.region));
+        say(&format!("far apart: sessions in {}", client.region));
         row.strict = strict(client).await?;
     }
     say("far apart: tokens");
@@ -129,7 +130,7 @@ pub(crate) async fn measure(
 /// A client in a region.
 struct Near {
     region: String,
-    /// The node there, for its metrics.
+    /// The address of the region's node, for scraping metrics.
     node: String,
     keyspace: Keyspace,
     keys: Arc<Keys>,
@@ -159,7 +160,7 @@ async fn prepare(subject: &Subject) -> Result<Vec<Near>> {
     });
     let clients: Vec<_> = clients.collect();
     for client in &clients {
-        // Opens connections, learns routes and creates origins.
+        // Warm up: open connections, learn routes and create origins.
         for index in 0..KEYS {
             client
                 .keyspace
@@ -192,7 +193,7 @@ async fn near(client: &Near, wide: &WideArea, seed: u64) -> Result<Vec<(String, 
             took.saturating_record(asked.elapsed().as_micros() as u64);
             let by = by.map_err(|error| anyhow!("{name}: {error}"))?;
             let by = by.map(|receipt| receipt.region).unwrap_or_default();
-            ensure!(by == client.region, "a {name} of {} was served in {by:?}", client.region);
+            ensure!(by == client.region, "a {name} from {} was served in {by:?}", client.region);
         }
         rows.push((name.to_string(), [ms(&took, 0.5), ms(&took, 0.99)]));
     }
@@ -219,14 +220,14 @@ async fn folded(clients: &[Near]) -> Result<Vec<[f64; 2]>> {
         Ok::<_, anyhow::Error>(u64::from(count))
     });
     let written = futures::future::try_join_all(writers).await?;
-    // Wait until the last ones are folded too.
+    // Wait until the last writes are folded too.
     sleep(Duration::from_secs(3)).await;
     let after = counted().await?;
     let rows = before.iter().zip(after).zip(written).map(|((before, after), written)| {
         let folded = after.since(before);
         ensure!(
             folded.count() >= written,
-            "of {written} writes {} were folded within 3 s",
+            "only {} of {written} writes were folded within 3 s",
             folded.count()
         );
         Ok([folded.quantile(0.5) * 1e3, folded.quantile(0.99) * 1e3])
@@ -259,8 +260,8 @@ async fn strict(client: &Near) -> Result<[f64; 2]> {
     Ok([ms(&alone, 0.5), ms(&after, 0.5)])
 }
 
-/// Sessions that read and write at all levels, with a third of the operations at another region's node.
-/// Returns the lengths of their tokens.
+/// Runs sessions that read and write at all levels, and send a third of their operations to a random region.
+/// Returns the median and maximum token length.
 async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut lengths = BTreeMap::<u64, u64>::new();
@@ -277,7 +278,7 @@ async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
                 false => keyspace.get(key).await.map(drop),
             };
             done.map_err(|error| anyhow!("{level}: {error}"))?;
-            let token = session.token().context("a session that has done something has a token")?;
+            let token = session.token().context("the session has no token after an operation")?;
             *lengths.entry(token.len() as u64).or_default() += 1;
             sleep(THINKS).await;
         }
@@ -294,7 +295,7 @@ async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
 
 fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 600_000_000, 3)
-        .expect("the bounds are in order and the digits few")
+        .expect("the bounds and the precision are valid")
 }
 
 fn ms(took: &Histogram<u64>, quantile: f64) -> f64 {

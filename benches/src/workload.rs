@@ -34,7 +34,7 @@ impl Workload {
     /// All workloads.
     pub const ALL: [Self; 5] = [Self::Put, Self::Get, Self::A, Self::B, Self::Mixed];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -53,7 +53,7 @@ impl Workload {
         }
     }
 
-    /// The next operation.
+    /// Draws the next operation.
     pub(crate) fn step(self, rng: &mut SmallRng) -> Step {
         let percent: u32 = rng.random_range(0..100);
         let bounds: &[(u32, Step)] = match self {

@@ -19,71 +19,72 @@ Examples:
 
 Exit status: 0 if every check holds, 1 if one is broken, 2 if one could not be decided.";
 
-/// Runs clients against a cluster of real processes, injects faults, and checks every answer.
+/// Runs clients against a cluster of real processes, injects faults, and checks every reply.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "latitude-jepsen", max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// What the clients do; several at the same time, each on a keyspace of its own
+    /// Workloads to run concurrently, each in its own keyspace
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "mixed")]
     pub workload: Vec<Workload>,
-    /// The faults, made in turn in random order; `all` for every one that this machine allows, `none` for none
+    /// Faults to inject, one at a time in random order; `all` selects every fault that this machine supports,
+    /// `none` disables faults
     #[arg(long, value_name = "FAULT", value_delimiter = ',', default_value = "kill,partition", conflicts_with_all = ["to", "judge"])]
     pub nemesis: Vec<Nemesis>,
-    /// How long the load lasts, in seconds
+    /// Duration of the load, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     pub time: Duration,
-    /// How long each fault lasts, in seconds
+    /// Duration of each fault, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "8", value_parser = seconds)]
     pub fault_time: Duration,
-    /// The time without a fault before, between and after faults, in seconds
+    /// Fault-free time before, between and after faults, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "8", value_parser = seconds)]
     pub quiet_time: Duration,
-    /// The number of nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u8).range(1..=30))]
     pub nodes: u8,
-    /// The number of regions that the nodes are spread over
+    /// Number of regions to spread the nodes over
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
     pub regions: u8,
-    /// The most operations per second of each workload
+    /// Maximum operations per second for each workload
     #[arg(long, value_name = "N", default_value = "300", value_parser = clap::value_parser!(u32).range(1..))]
     pub rate: u32,
-    /// The number of clients of each workload [default: depends on the workload]
+    /// Number of clients for each workload [default: depends on the workload]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub clients: Option<u16>,
-    /// The time between two operations of each client that watches one level at one node, in seconds. These come on
-    /// top of --rate
+    /// Interval between the operations of each watcher, in seconds. A watcher is a client that uses one level
+    /// at one node. Watchers do not count towards --rate
     #[arg(long, value_name = "SECONDS", default_value = "0.1", value_parser = seconds)]
     pub watch_every: Duration,
-    /// Split a range so often, during the faults too, in seconds [default: never]
+    /// Split a range at this interval, in seconds, even during faults [default: never]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub split_every: Option<Duration>,
-    /// Decides the order of the faults, and what they affect [default: random]
+    /// Random seed for the order and the targets of the faults [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Draw the workloads, the faults and the number of nodes from the seed
+    /// Choose the workloads, the faults and the number of nodes at random, from the seed
     #[arg(long, conflicts_with_all = ["workload", "nemesis", "nodes", "to", "judge"])]
     pub draw: bool,
-    /// After a fault, every level must be served at every node within this time, in seconds. The default is 5 s
-    /// and the longest election timeout of nodes with default settings
+    /// Time after a fault within which every node must serve every level, in seconds. The default is 5 s plus
+    /// the longest default election timeout
     #[arg(long, value_name = "SECONDS", default_value = "9.2", value_parser = seconds)]
     pub served_within: Duration,
 
-    /// The program `latitude` [default: the one beside this program]
+    /// The `latitude` binary to test [default: the one next to this program]
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub latitude: Option<PathBuf>,
-    /// The program of an older release, with which all nodes begin; the fault `upgrade` replaces it
+    /// Start all nodes with this binary of an older release; the `upgrade` fault replaces it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub old: Option<PathBuf>,
-    /// Another flag for `latitude start`; may be repeated
+    /// Extra flag for `latitude start`; may be repeated
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true, help_heading = "Cluster")]
     pub start_flag: Vec<String>,
-    /// Inject a bug that the checks must find: for 3 seconds before each fault `power`, syncs do nothing
+    /// Inject a bug that the checks must find: skip all syncs for 3 seconds before each `power` fault
     #[arg(long, conflicts_with_all = ["to", "judge"], help_heading = "Cluster")]
     pub skip_syncs: bool,
     /// Keep all nodes on loopback, even as root
     #[arg(long, help_heading = "Cluster")]
     pub loopback: bool,
-    /// Use a running cluster instead, and make no faults
+    /// Use the running cluster at these addresses, and inject no faults
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help_heading = "Cluster")]
     pub to: Vec<String>,
     /// Check a recorded history of the workload instead of running anything
@@ -104,9 +105,9 @@ pub(crate) struct Args {
     pub report: Option<PathBuf>,
 }
 
-/// The number of workloads in a drawn run.
+/// The number of workloads that `--draw` chooses.
 const DRAWN_WORKLOADS: usize = 2;
-/// The number of faults in a drawn run.
+/// The number of faults that `--draw` chooses.
 const DRAWN_FAULTS: usize = 5;
 
 /// A choice of faults.
@@ -142,7 +143,8 @@ impl ValueEnum for Nemesis {
 }
 
 impl Args {
-    /// The seed, drawn if none is given, and with `--draw` what it decides.
+    /// Picks a random seed if none is given. With `--draw`, also derives the workloads, faults and node count
+    /// from it.
     pub(crate) fn settled(mut self) -> Self {
         let seed = *self
             .seed
@@ -158,7 +160,7 @@ impl Args {
         self
     }
 
-    /// The faults that are asked for, each once.
+    /// Returns the selected faults, without duplicates.
     pub(crate) fn faults(&self) -> Vec<Fault> {
         let is_asked = |fault: &Fault| {
             self.nemesis.contains(&Nemesis::All) || self.nemesis.contains(&Nemesis::One(*fault))

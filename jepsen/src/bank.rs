@@ -1,4 +1,4 @@
-//! The accounts of a bank as one number, because a compare and set changes one key.
+//! Packs all accounts of a bank into one number, because a compare-and-set changes only one key.
 //!
 //! ```text
 //!   4711 20 70 09      a serial number that makes the value unique, then three balances of two digits
@@ -6,19 +6,19 @@
 
 use rand::{Rng, RngExt};
 
-/// The money in a bank.
+/// The total balance of a bank.
 pub(crate) const TOTAL: i64 = 99;
-/// The place value of each account.
+/// The decimal place value of each account.
 const ACCOUNTS: [i64; 3] = [1, 100, 10_000];
 /// The place value of the serial number.
 const SERIAL: i64 = 1_000_000;
 
-/// A bank with all money in one account.
+/// Returns a bank with all money in one account.
 pub(crate) fn open(serial: i64) -> i64 {
     serial * SERIAL + TOTAL
 }
 
-/// The bank after a transfer that overdraws no account.
+/// Returns the bank after a random transfer that overdraws no account.
 pub(crate) fn transfer(bank: i64, serial: i64, random: &mut impl Rng) -> i64 {
     let at = random.random_range(0..ACCOUNTS.len());
     let (from, to) = (ACCOUNTS[at], ACCOUNTS[(at + 1) % ACCOUNTS.len()]);

@@ -1,4 +1,4 @@
-//! The cluster of a run, and the ways to damage it that depend on the machine.
+//! The cluster under test. The available network faults depend on the machine:
 //!
 //! ```text
 //!   as root    each node on a host of its own: any two nodes can be separated, packets are dropped
@@ -20,15 +20,15 @@ use crate::target::Target;
 /// The regions, in the order in which nodes are assigned to them.
 pub const REGIONS: [&str; 3] = [EU, US, AP];
 
-/// The size of a store's disk, if it has one of its own.
+/// The size of a store's dedicated disk.
 const DISK_MEGABYTES: u64 = 4_096;
 
-/// The cluster that is asked for.
+/// The configuration of the cluster to start.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// The program `latitude`.
+    /// The `latitude` binary under test.
     pub binary: PathBuf,
-    /// An older release of it, with which all nodes begin.
+    /// The binary of an older release, with which all nodes start.
     pub old: Option<PathBuf>,
     /// The directory of stores and logs.
     pub dir: PathBuf,
@@ -38,13 +38,13 @@ pub struct Shape {
     pub regions: usize,
     /// Hosts for the nodes. `None`: all are on loopback.
     pub hosts: Option<Hosts>,
-    /// Whether each store gets a disk of its own.
+    /// Whether each store gets a dedicated disk.
     pub has_disks: bool,
     /// The library that makes syncs fail and clocks drift.
     pub preload: Option<PathBuf>,
-    /// A bug that the checks must find: before the power of all nodes ends, their syncs do nothing.
+    /// Injects a bug that the checks must find: all nodes skip their syncs shortly before a power failure.
     pub skips_syncs: bool,
-    /// More flags for each node.
+    /// Extra flags for each node.
     pub flags: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ pub struct Bed {
     pub(crate) can_lose: bool,
 }
 
-/// An upgrade that is still to be made. Nodes are started by a link to their program.
+/// A pending upgrade. Nodes start through a symbolic link to their binary.
 struct Upgrade {
     link: PathBuf,
     to: PathBuf,
@@ -120,15 +120,15 @@ impl Bed {
         })
     }
 
-    /// Whether the nodes have an older release than the one under test.
+    /// Whether the nodes still run the older release.
     pub fn is_old(&self) -> bool {
         self.upgrade.is_some()
     }
 
-    /// Has every node start with the release under test from now on.
+    /// Makes every later node start use the release under test.
     ///
     /// # Errors
-    /// If the program is gone.
+    /// If the binary does not exist.
     pub fn upgrade(&mut self) -> Result<()> {
         if let Some(Upgrade { link, to }) = self.upgrade.take() {
             fs::remove_file(&link)?;
@@ -149,7 +149,7 @@ impl Bed {
     pub fn panics(&self) -> Result<Vec<String>> {
         let mut panics = Vec::new();
         for node in self.cluster.nodes() {
-            let log = fs::read(node.log()).context("a node has no log")?;
+            let log = fs::read(node.log()).context("cannot read the log of a node")?;
             let log = String::from_utf8_lossy(&log);
             let lines = log.lines().filter(|line| line.contains("panicked at"));
             panics.extend(lines.map(|line| format!("{}: {line}", node.name())));
@@ -157,12 +157,12 @@ impl Bed {
         Ok(panics)
     }
 
-    /// Says which node does not run, with the end of its log. `None`: all run.
+    /// Returns the name and log tail of a node that has exited; `None` if all nodes are running.
     pub async fn stopped(&self) -> Option<String> {
         for node in self.cluster.nodes() {
             if node.pid().await.is_none() {
                 return Some(format!(
-                    "{} has stopped by itself:\n{}",
+                    "{} exited unexpectedly:\n{}",
                     node.name(),
                     node.log_tail(20)
                 ));
@@ -171,7 +171,7 @@ impl Bed {
         None
     }
 
-    /// The parts that the network can separate: nodes on hosts of their own, else the regions.
+    /// Returns the units that a partition can separate: nodes if each has its own host, otherwise regions.
     pub fn parts(&self) -> Vec<String> {
         match self.cluster.hosts() {
             Some(_) => self.cluster.nodes().iter().map(|node| node.name().to_owned()).collect(),
@@ -199,7 +199,7 @@ impl Bed {
         Ok(())
     }
 
-    /// Ends all cuts.
+    /// Heals all partitions.
     ///
     /// # Errors
     /// If a command fails.

@@ -1,21 +1,23 @@
-//! A history as EDN, one map a line, for the checkers of others.
+//! Exports a history as EDN, one map per line, for Jepsen's checkers Elle and Knossos.
 //!
 //! ```text
 //!   History ─┬─▶ write      {:type :ok, :f :txn, :value [[:r "k7" 5]]}   Elle: the whole store
 //!            └─▶ write_key  {:type :ok, :f :read, :value 5}              Knossos: one register
 //! ```
 //!
-//! Both tools test for strict consistency. [`strict()`] takes from a history of several levels what must pass.
+//! Both tools test for strict consistency. [`strict()`] extracts the part of a mixed-level history that must
+//! pass.
 //!
-//! Elle's `rw-register` knows only `:r` and `:w`, and that a key begins as `nil`:
-//! - A conditional write that took effect is a read and a write.
-//! - An answer does not say which delete it shows. So a key that was ever deleted has neither deletes nor reads
-//!   of `nil` here; its values are still checked.
+//! Elle's `rw-register` supports only `:r` and `:w`, and assumes that a key starts as `nil`:
+//! - A conditional write that took effect becomes a read and a write.
+//! - A read of `nil` does not identify the delete that it observed. For a key that was ever deleted, the
+//!   export therefore omits deletes and reads of `nil`. Its other values are still checked.
 //!
-//! Lists are for its `list-append`. It has no checker for the other types, which are here as they were recorded.
+//! Lists are exported for Elle's `list-append`. Elle has no checker for the other types, so they are exported
+//! as recorded.
 //!
-//! Knossos' `cas-register` takes a read of `nil` for a read whose answer is unknown. So a read that found
-//! nothing is written as `:cas [nil nil]`, which succeeds only there.
+//! Knossos' `cas-register` treats a read of `nil` as a read with an unknown result. A read that found nothing
+//! is therefore written as `:cas [nil nil]`, which succeeds only on an empty register.
 
 mod strict;
 
@@ -28,7 +30,7 @@ use serde_json::Value as Json;
 
 pub use strict::strict;
 
-/// Writes the whole history, as Elle reads it. Nemesis events are included.
+/// Writes the whole history in Elle's format, including nemesis events.
 pub fn write(history: &History, mut output: impl Write) -> io::Result<()> {
     let deleted: BTreeSet<String> = steps(history)
         .filter(|op| matches!(op, MicroOp::Delete { .. }))
@@ -58,11 +60,11 @@ pub fn write(history: &History, mut output: impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the operations on one register, as Knossos reads them. Reads without an answer are left out: they say
-/// nothing, and slow the search down.
+/// Writes the operations on one register in Knossos' format. Reads without a result are omitted: they add no
+/// constraint and slow down the search.
 ///
 /// # Errors
-/// If the key is no register, or was used together with others.
+/// If the key is not a register, or appears in an operation with several steps.
 pub fn write_key(history: &History, key: &str, mut output: impl Write) -> io::Result<()> {
     for (event, answer) in with_answers(history, |op| op.key() == key) {
         let Body::Client { process, phase, micro_ops, .. } = &event.body else { continue };
@@ -102,8 +104,8 @@ fn steps(history: &History) -> impl Iterator<Item = &MicroOp> {
     })
 }
 
-/// Each event, and the steps of its operation with what its reads found, if it took effect. Answers are kept in
-/// memory only for operations with a `relevant` step.
+/// Pairs each event with the completed steps of its operation, including read results, if the operation took
+/// effect. To save memory, invocations are paired only if they have a `relevant` step.
 fn with_answers(
     history: &History,
     relevant: impl Fn(&MicroOp) -> bool,
@@ -126,7 +128,8 @@ fn with_answers(
     })
 }
 
-/// Adds what Elle must know of one step. `found`: the step with what its read saw, if it took effect.
+/// Appends the Elle micro-operations for one step. `found` is the step with its read result, if it took
+/// effect.
 fn transaction(
     step: &MicroOp,
     found: &MicroOp,
@@ -176,7 +179,7 @@ fn nemesis(output: &mut impl Write, event: &Event) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a map without its end, so that the caller can add to it.
+/// Writes a map without the closing brace, so that the caller can add entries.
 fn line(
     output: &mut impl Write,
     event: &Event,
@@ -220,7 +223,7 @@ fn number(number: Option<i64>) -> String {
     number.map_or_else(|| "nil".to_owned(), |number| number.to_string())
 }
 
-/// A keyword, if the text can be one.
+/// Formats the text as a keyword if possible, otherwise as a string.
 fn name(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     if text.starts_with(|c: char| c.is_ascii_alphabetic()) && text.chars().all(is_plain) {
@@ -245,7 +248,7 @@ fn string(text: &str) -> String {
 }
 
 fn no_register(key: &str, step: &MicroOp) -> io::Error {
-    let message = format!("key {key}: `{step}` is no operation of a register alone");
+    let message = format!("key {key}: `{step}` is not a single-register operation");
     io::Error::new(io::ErrorKind::InvalidInput, message)
 }
 

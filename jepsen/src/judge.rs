@@ -5,18 +5,18 @@
 //! - All operations are sequentially consistent: there is one order over all keys that respects every
 //!   session. The versions determine it.
 //!
-//! A delete with unknown outcome has no version that identifies it. If such deletes make the second check
-//! undecidable, it leaves out their keys.
+//! A delete with an unknown outcome has no version that identifies it. If such deletes make the second check
+//! undecidable, the check skips their keys.
 //!
 //! For all four levels on the same registers:
 //! - The history is causally convergent, and sessions keep their guarantees.
 //! - Strict operations are linearizable. A local write takes effect at any time between its request and the
-//!   first strict answer that shows it. (To check that strict and sequential answers are in one order, one
-//!   must know where each local write entered the log. The simulation knows that, and checks it.)
-//! - In the end all replicas are equal, and every acknowledged write is there or was replaced.
+//!   first strict reply that observes it. (Checking that strict and sequential replies share one order
+//!   requires the log position of each local write. The simulation has those positions, and does that check.)
+//! - In the end all replicas are equal, and every acknowledged write is present or was overwritten.
 //!
-//! In counters every acknowledged add is counted exactly once. In sets no element is lost, comes back, or
-//! appears without an add; fields of maps, flags and siblings are checked as elements too. All replicas are equal.
+//! Counters count every acknowledged add exactly once. In sets, no element is lost, reappears, or appears
+//! without an add; map fields, flags and siblings are checked as elements too. All replicas are equal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -32,16 +32,16 @@ use latitude_client::Level;
 use crate::bank;
 use crate::load::Workload;
 
-/// The level of an operation that names none.
+/// The level assumed for an operation that records none.
 const UNNAMED: latitude_checker::Level = latitude_checker::Level::Strict;
 
-/// The minimum number of local writes that strict and sequential answers must show.
+/// The minimum number of local writes that strict and sequential replies must observe.
 const SHOWN_MIN: usize = 100;
 
 /// One check of a history.
 #[derive(Clone, Debug)]
 pub struct Check {
-    /// What is checked, in one or two words.
+    /// The checked property, in one or two words.
     pub name: &'static str,
     /// The result.
     pub finding: Finding,
@@ -50,11 +50,11 @@ pub struct Check {
 /// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// No answer contradicts it.
+    /// The history satisfies the property.
     Holds,
-    /// These answers contradict it.
+    /// The history violates the property, as described.
     Broken(String),
-    /// The history does not decide it.
+    /// The checker could not decide, for this reason.
     Unknown(String),
 }
 
@@ -78,7 +78,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The worst finding of some checks: a contradiction outweighs a doubt.
+/// Returns the worst finding: `Broken` outranks `Unknown`, which outranks `Holds`.
 pub fn worst<'a>(checks: impl IntoIterator<Item = &'a Check>) -> &'a Finding {
     let rank = |finding: &Finding| match finding {
         Finding::Holds => 0,
@@ -113,7 +113,7 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
     checks
 }
 
-/// Checks that every read of a bank finds all its money.
+/// Checks that the balances in every read of a bank add up to the total.
 fn total(operations: &[Operation]) -> Check {
     let wrong = operations.iter().find_map(|operation| {
         let MicroOp::Read { key, value: Value::Integer(value) } = &operation.micro_ops[0] else {
@@ -144,7 +144,7 @@ fn of_the_log(operations: Vec<Operation>) -> Vec<Check> {
     vec![linearizable(&strict), Check { name: "sequential", finding }]
 }
 
-/// Replaces a list by its last element. No two states of a list end with the same one.
+/// Replaces a list by its last element, which uniquely identifies the state of the list.
 fn as_register(mut operation: Operation) -> Operation {
     for micro_op in &mut operation.micro_ops {
         match micro_op {
@@ -176,7 +176,7 @@ fn linearizable(strict: &[Operation]) -> Check {
     Check { name: "linearizable", finding }
 }
 
-/// Checks operations of local levels on registers, with those of the log on the same keys if there are any.
+/// Checks local-level operations on registers, together with any log operations on the same keys.
 fn of_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
     let report = causal::check_operations(operations, causal::Budget::default());
     let is_ok = report.verdict == causal::Verdict::Causal;
@@ -192,7 +192,7 @@ fn of_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
         let mut strict = linearizable(&mixed::strict(operations, &shown));
         if shown.len() < SHOWN_MIN && strict.finding == Finding::Holds {
             let why = format!(
-                "too few operations: strict answers showed {} local writes, and it takes {SHOWN_MIN}. Run longer",
+                "too few operations: strict replies observed {} local writes, but the check needs {SHOWN_MIN}. Run longer",
                 shown.len()
             );
             strict.finding = Finding::Unknown(why);
@@ -214,9 +214,9 @@ fn is_sequential_read(operation: &Operation) -> bool {
     reads && operation.extras.level.as_deref() == Some(Level::Sequential.name())
 }
 
-/// Checks whether all operations fit into one order.
+/// Checks whether all operations fit into one total order.
 fn in_one_order(mut operations: Vec<Operation>) -> Result<Report> {
-    // Do not search if the versions cannot decide: with so many operations a search would not finish.
+    // Do not search if the versions cannot decide: with this many operations a search would not finish.
     let budget = Budget { configurations: 1 };
     let report = sequential::check_operations(&operations, budget);
     let undecided = sequential::Verdict::Unknown(sequential::Doubt::OutOfBudget);
@@ -232,7 +232,7 @@ fn in_one_order(mut operations: Vec<Operation>) -> Result<Report> {
         .collect();
     let keys: BTreeSet<&str> = operations.iter().map(|op| op.micro_ops[0].key()).collect();
     let (keys, left) = (keys.len(), keys.len() - left_out.len());
-    ensure!(left * 2 >= keys, "deletes of unknown outcome leave only {left} keys to judge");
+    ensure!(left * 2 >= keys, "deletes with unknown outcome leave only {left} keys to check");
     for operation in &mut operations {
         if left_out.contains(operation.micro_ops[0].key()) {
             // The operation keeps its place in its session, but no longer affects its key.
@@ -264,7 +264,8 @@ mod tests {
         recorder.ok(process, 0, vec![op], extras).unwrap();
     }
 
-    /// A write, a delete with unknown outcome, and a reader that finds the key first absent, then as written.
+    /// Records a write, a delete with an unknown outcome, and a reader that sees the value and then finds the
+    /// key absent.
     fn deleted_and_back() -> Recorder<std::io::Sink> {
         let recorder = Recorder::new(std::io::sink());
         let key = || "k".to_owned();
@@ -349,7 +350,7 @@ mod tests {
     fn the_key_of_an_unknown_delete_is_left_out_and_no_other() {
         let recorder = deleted_and_back();
         assert_eq!(verdict(&recorder), sequential::Verdict::Sequential);
-        // Another key goes back: a reader sees the second value, then the first.
+        // On another key, a reader goes back in time: it sees the second value, then the first.
         for (value, version) in [(2, 2), (3, 3)] {
             ok(&recorder, 5, MicroOp::Write { key: "l".to_owned(), value }, Some(version));
         }

@@ -1,11 +1,11 @@
-//! The directory of a run, which is most wanted when something went wrong.
+//! The temporary directory of a run, which is kept for debugging after a failure.
 
 use std::path::Path;
 
 use anyhow::Result;
 use tempfile::TempDir;
 
-/// A directory that is kept unless all went well.
+/// A temporary directory that stays on disk unless [`Kept::discard`] is called.
 pub struct Kept(Option<TempDir>);
 
 impl Kept {
@@ -20,10 +20,10 @@ impl Kept {
 
     /// The directory's path.
     pub fn path(&self) -> &Path {
-        self.0.as_ref().expect("it is there until it is discarded").path()
+        self.0.as_ref().expect("the directory exists until it is discarded").path()
     }
 
-    /// Removes the directory after all went well.
+    /// Removes the directory. Call it after a successful run.
     pub fn discard(mut self) {
         drop(self.0.take());
     }

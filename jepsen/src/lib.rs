@@ -1,4 +1,4 @@
-//! Latitude checked on real processes, disks and networks.
+//! The fault harness: checks Latitude on real processes, disks and networks.
 //!
 //! ```text
 //!   Load: clients of a workload ─▶ nodes ◀─ Nemesis: faults

@@ -1,16 +1,17 @@
-//! Recorded load: processes that use a few keys, with the answers that they got.
+//! Runs client processes on a few keys, and records their requests and replies in a history.
 //!
 //! ```text
-//!   process ─▶ invoke ─▶ door ─▶ ok       it took effect
-//!      │                      ├─ mismatch the condition did not hold
-//!      │                      ├─ fail     an error whose outcome is NOT_APPLIED
-//!      │                      └─ info     an error whose outcome is UNKNOWN; the session continues as a new process
-//!      └─ now and then leaves its session, and continues one that was left in another region
+//!   process ─▶ invoke ─▶ transport ─▶ ok       it took effect
+//!      │                           ├─ mismatch the condition did not hold
+//!      │                           ├─ fail     an error with outcome NOT_APPLIED
+//!      │                           └─ info     an error with outcome UNKNOWN; the session continues as a new process
+//!      └─ occasionally releases its session, and resumes one that was released in another region
 //! ```
 //!
-//! Each operation uses one of the levels of the load's [`Workload`], on the same keys. A process of the
-//! history is a session, which may move between nodes and regions. A value's version in the history is that
-//! of its write, comparable over all keys: its time, then log above local, then its writer.
+//! Each operation uses one of the levels of the load's [`Workload`], on the same keys. A process in the
+//! history is a session, which may move between nodes and regions. A value carries the version of the write
+//! that produced it. Versions are comparable across keys: first by time, then log writes above local writes,
+//! then by writer.
 
 mod door;
 mod keys;
@@ -47,11 +48,11 @@ pub use workload::Workload;
 
 /// The number of ranges in a load's keyspace.
 pub const RANGES: u32 = 8;
-/// The time limit of one operation with the SDK, including all retries.
+/// The timeout of one SDK operation, including all retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit of an operation of a process that watches a node, which may be able to serve a moment later.
+/// The timeout of a watcher's operation. It is short, because the node may recover at any moment.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time limit of a reader of one node: longer than the node is paused, so that its reads wait there.
+/// The timeout of a single-node reader. It exceeds the node's pause, so that reads queue up at the node.
 const QUEUED_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of processes that read the keys back at the same time.
 const FINAL_READERS: usize = 16;
@@ -76,16 +77,16 @@ struct Shared {
     value_next: AtomicI64,
     phase: AtomicUsize,
     ok: [AtomicU64; 3],
-    /// Reads that a replica answered by its closed timestamp, without asking the leader.
+    /// Reads that a replica served from its closed timestamp, without contacting the leader.
     by_closed_time: AtomicU64,
-    /// Writes whose retry was answered with the result of an earlier attempt.
+    /// Writes whose retry returned the result of an earlier attempt.
     repeated: AtomicU64,
     /// Local writes that were acknowledged during the fault, by region.
     taken_during: BTreeMap<String, AtomicU64>,
     stop: AtomicBool,
     /// Operations that continued a session by its token.
     handed_on: AtomicU64,
-    /// Sessions that were left: process and token. Another process continues them.
+    /// Released sessions, as process and token. Other processes resume them.
     left: Mutex<Vec<(u64, String)>>,
 }
 
@@ -98,7 +99,7 @@ pub struct Load {
 
 /// A load that has ended.
 pub struct Finished {
-    /// Everything that clients asked and were answered.
+    /// All requests and replies of the clients.
     pub history: History,
     /// Whether all replicas are equal, and every key could be read in every region.
     pub complete: Result<()>,
@@ -109,7 +110,7 @@ pub struct Finished {
 pub struct Extent {
     /// The number of clients. Each region gets an equal share.
     pub clients: usize,
-    /// The most operations per second of all clients. `None`: as many as the cluster answers.
+    /// The maximum operations per second over all clients. `None`: no limit.
     pub rate: Option<f64>,
 }
 
@@ -162,8 +163,8 @@ impl Load {
         Ok(Self { shared, processes, history: history.to_owned() })
     }
 
-    /// Adds clients that each use one node at one level, by plain gRPC. They show what a node serves, and when.
-    /// `pause` is the time from one of their operations to the next.
+    /// Adds a watcher for each node and level: a client that uses only that node, over plain gRPC. Watchers
+    /// show when each node serves each level. `pause` is the interval between a watcher's operations.
     ///
     /// # Errors
     /// If an address is invalid.
@@ -221,7 +222,7 @@ impl Load {
         self.note(fault, serde_json::Value::Null)
     }
 
-    /// Records what happened to the cluster in the history.
+    /// Records a cluster event in the history.
     ///
     /// # Errors
     /// If the history cannot be written.
@@ -240,12 +241,12 @@ impl Load {
         self.shared.handed_on.load(Ordering::SeqCst)
     }
 
-    /// The number of reads that a replica answered by its closed timestamp.
+    /// The number of reads that a replica served from its closed timestamp.
     pub fn by_closed_time(&self) -> u64 {
         self.shared.by_closed_time.load(Ordering::SeqCst)
     }
 
-    /// The number of writes whose retry was answered with the result of an earlier attempt.
+    /// The number of writes whose retry returned the result of an earlier attempt.
     pub fn repeated(&self) -> u64 {
         self.shared.repeated.load(Ordering::SeqCst)
     }
@@ -255,10 +256,10 @@ impl Load {
         self.shared.taken_during.get(region).map_or(0, |taken| taken.load(Ordering::SeqCst))
     }
 
-    /// Waits until `count` of the load has reached `least`.
+    /// Waits until `count` returns at least `least`.
     ///
     /// # Errors
-    /// If a process fails, or that does not happen within `most`.
+    /// If a process fails, or the count is not reached within `most`.
     pub async fn until(
         &mut self,
         what: &str,
@@ -278,16 +279,16 @@ impl Load {
     /// Checks that no process of the load has ended.
     ///
     /// # Errors
-    /// The error of the process: an answer that no correct database gives.
+    /// The error of the process that ended: it got a reply that no correct database gives.
     pub fn ensure_running(&mut self) -> Result<()> {
         if let Some(ended) = self.processes.try_join_next() {
             ended??;
-            bail!("a process of the load ended by itself");
+            bail!("a process of the load ended unexpectedly");
         }
         Ok(())
     }
 
-    /// Has every process end after its present operation.
+    /// Signals every process to stop after its current operation.
     pub fn stop(&self) {
         self.shared.stop.store(true, Ordering::SeqCst);
     }
@@ -296,7 +297,7 @@ impl Load {
     /// key once more in every region.
     ///
     /// # Errors
-    /// If a process of the load got an answer that no correct database gives, or the history cannot be written.
+    /// If a process got a reply that no correct database gives, or the history cannot be written.
     pub async fn finish(mut self, target: &Target, most: Duration) -> Result<Finished> {
         self.stop();
         while let Some(ended) = self.processes.join_next().await {

@@ -1,37 +1,38 @@
-//! What this machine allows. The output says what it does not, and which faults are skipped for it.
+//! Detects the fault injection features that this machine supports, and prints why any is unavailable.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use latitude_testbed::{Defects, Disk, Hosts};
 
-/// The library of `latitude-preload`, which is built beside this program.
+/// The `latitude-preload` library, which is built next to this program.
 const LIBRARY: &str = "liblatitude_preload.so";
 
-/// The means for faults.
+/// The available fault injection features.
 pub(crate) struct Machine {
     /// `None`: all nodes are on loopback.
     pub hosts: Option<Hosts>,
-    /// Whether each store can have a disk of its own.
+    /// Whether each store can have a dedicated disk.
     pub has_disks: bool,
-    /// `None`: syncs do not fail, and clocks do not drift.
+    /// The preload library. Without it, sync and clock faults in running nodes are unavailable.
     pub preload: Option<PathBuf>,
 }
 
 impl Machine {
-    /// Tries everything once. `program` is that of the nodes. They load the library only if a fault needs it.
+    /// Probes each feature once. `program` is the nodes' binary. Nodes load the library only if a fault needs
+    /// it.
     pub(crate) async fn find(program: &Path, has_hosts: bool, needs_library: bool) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let hosts = if has_hosts { Some(Hosts::open().await?) } else { None };
         let has_disks = has_hosts
             && Disk::probe(dir.path())
                 .await
-                .inspect_err(|why| println!("The stores have no disks of their own: {why:#}"))
+                .inspect_err(|why| println!("Dedicated disks for the stores are unavailable: {why:#}"))
                 .is_ok();
         let preload = match needs_library {
             true => library(dir.path(), program)
                 .await
-                .inspect_err(|why| println!("Syncs do not fail, and clocks do not drift: {why:#}"))
+                .inspect_err(|why| println!("The preload library for sync and clock faults is unavailable: {why:#}"))
                 .ok(),
             false => None,
         };
@@ -40,7 +41,7 @@ impl Machine {
 }
 
 async fn library(dir: &Path, program: &Path) -> Result<PathBuf> {
-    let own = std::env::current_exe().context("this program has no path")?;
+    let own = std::env::current_exe().context("cannot find the path of this program")?;
     let library = own.with_file_name(LIBRARY);
     Defects::probe(&library, program, dir).await?;
     Ok(library)

@@ -1,6 +1,6 @@
-//! `latitude-jepsen`: clients, faults and a verdict, on real processes, disks and networks.
+//! `latitude-jepsen`: runs clients against a real cluster, injects faults, and prints a verdict.
 
-#![expect(clippy::print_stdout, reason = "a command-line tool talks on its standard output")]
+#![expect(clippy::print_stdout, reason = "a command-line tool prints to standard output")]
 
 mod args;
 mod machine;
@@ -28,7 +28,7 @@ use crate::verdict::{conclude, merged};
 fn main() -> ExitCode {
     let args = Args::parse().settled();
     let needs_hosts = args.to.is_empty() && args.judge.is_none() && !args.loopback;
-    // The program starts again inside, so this comes before all else.
+    // This must come first, because it re-executes the program inside a new network namespace.
     let has_hosts = needs_hosts
         && enter_own_network()
             .inspect_err(|obstacle| println!("All nodes are on loopback: {obstacle:#}"))
@@ -69,7 +69,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     ensure!(has_power || !args.skip_syncs, "--skip-syncs needs --nemesis power");
     let (dir, kept) = match &args.dir {
         Some(dir) => {
-            fs::create_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+            fs::create_dir(dir).with_context(|| format!("cannot create {}", dir.display()))?;
             (dir.clone(), None)
         }
         None => {
@@ -99,7 +99,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
     };
     let target = match &bed {
         Some(bed) => bed.target().clone(),
-        None => Target::find(&args.to).await.context("the cluster does not answer")?,
+        None => Target::find(&args.to).await.context("cannot reach the cluster")?,
     };
     if let Some(bed) = &bed {
         plan.faults.retain(|fault| match fault.obstacle(bed) {
@@ -143,7 +143,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
 }
 
 fn judge_file(args: &Args, file: &Path) -> Result<Finding> {
-    let [workload] = args.workload[..] else { bail!("a history is of one workload") };
+    let [workload] = args.workload[..] else { bail!("--judge needs exactly one --workload") };
     let opened = File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
     let history = History::read(BufReader::new(opened))?;
     let checks = judge(&history, workload);
@@ -159,7 +159,7 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
     let Machine { hosts, has_disks, preload } =
         Machine::find(&binary, has_hosts, needs_library).await?;
     let has_means = has_disks && preload.is_some();
-    ensure!(has_means || !args.skip_syncs, "--skip-syncs needs what this machine does not allow");
+    ensure!(has_means || !args.skip_syncs, "--skip-syncs needs dedicated disks and the preload library; one of them is unavailable");
     let shape = Shape {
         binary,
         old: args.old.clone(),
@@ -175,19 +175,19 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
     Bed::start(shape).await
 }
 
-/// The program under test.
+/// Returns the path of the binary under test.
 fn binary(args: &Args) -> Result<PathBuf> {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("latitude"));
-    let path = args.latitude.clone().or_else(beside).context("this program has no path")?;
+    let path = args.latitude.clone().or_else(beside).context("cannot find the path of this program")?;
     ensure!(
         path.is_file(),
-        "there is no program {}: build it with `cargo build --release -p latitude-server`, or name it with --latitude",
+        "there is no program {}: build it with `cargo build --release -p latitude-server`, or pass its path with --latitude",
         path.display()
     );
     Ok(path)
 }
 
-/// Copies the histories to where they are asked for.
+/// Writes the histories to the paths given by `--history` and `--edn`.
 fn write_histories(args: &Args, judged: &[Judged]) -> Result<()> {
     let place = |file: &Path, workload: &str| match judged.len() {
         1 => file.to_owned(),

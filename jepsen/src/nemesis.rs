@@ -1,7 +1,7 @@
-//! Faults: each is made, lasts for a while, and is undone.
+//! The faults. Each is injected, sustained for a while, and then undone.
 //!
 //! ```text
-//!   begin ─▶ last ─▶ end ─▶ every node is live
+//!   begin ─▶ sustain ─▶ end ─▶ every node is live
 //! ```
 
 mod cluster;
@@ -23,61 +23,61 @@ use crate::bed::Bed;
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum Fault {
-    /// Kill a node (SIGKILL), start it again later
+    /// Kill a node (SIGKILL), and restart it later
     Kill,
     /// Kill all nodes at once
     KillAll,
-    /// Stop a node's threads (SIGSTOP), resume them later
+    /// Suspend a node (SIGSTOP), and resume it later
     Pause,
-    /// Separate a minority of nodes from the others: packets are dropped, connections stay open
+    /// Partition a minority of nodes from the others: packets are dropped, connections stay open
     Partition,
-    /// The same for 15 times as long as other faults: two minutes
+    /// Partition for 15 times as long as other faults: two minutes by default
     LongPartition,
-    /// Separate two halves that only one node still connects
+    /// Partition the cluster into two halves, with one node that reaches both
     Bridge,
-    /// Let each node reach only its neighbours in a ring, so that each sees another majority
+    /// Let each node reach only its neighbours in a ring, so that each sees a different majority
     Ring,
-    /// Drop what one node sends, or what it is sent
+    /// Drop all outgoing or all incoming packets of one node
     OneWay,
-    /// Make the network of a node slow
+    /// Slow down the network of a node
     Slow,
     /// Drop a tenth of the packets to and from a node
     Lossy,
-    /// Lose replies to the SDK, which then sends writes again that were applied
+    /// Drop replies to the SDK, so that it retries writes that were already applied
     LostReplies,
-    /// Start a node with a clock that is wrong, by up to half a minute
+    /// Restart a node with a clock that is off by up to 30 seconds
     Clock,
-    /// Make the clock of a running node jump by up to half a minute, and back later
+    /// Make the clock of a running node jump by up to 30 seconds, and jump back later
     Jump,
     /// Make a node's clock run fast or slow, by up to five percent
     Drift,
     /// Transfer the leadership of ranges twice a second
     Leaders,
-    /// Move replicas from node to node
+    /// Move replicas between nodes
     Move,
-    /// Add a node at a new address; later it leaves
+    /// Add a node at a new address, and decommission it later
     Join,
-    /// Decommission a node; once it has left, it joins again with an empty store
+    /// Decommission a node, then let it rejoin with an empty store
     Decommission,
-    /// Restart one node after the other, as for an upgrade
+    /// Restart the nodes one at a time, as in an upgrade
     Rolling,
-    /// Replace the older release of `--old` by the present one, node by node
+    /// Upgrade from the `--old` release to the release under test, node by node
     Upgrade,
-    /// Delete a node's store: it starts again with an empty one
+    /// Delete a node's store, and restart the node with an empty one
     Wipe,
-    /// Cut the power of all nodes: what was not synced is lost
+    /// Cut the power of all nodes: unsynced data is lost
     Power,
     /// Fill the disk of a node
     Full,
-    /// Make the syncs of a node fail: it must stop, and what it has not synced is lost
+    /// Make the syncs of a node fail: it must stop, and its unsynced data is lost
     Sync,
     /// Make each sync of a node take two seconds
     SlowDisk,
-    /// Flip bits in a file of a store: the cluster must become whole again
+    /// Flip bits in a file of a store: the cluster must recover fully
     Flip,
-    /// Cut off the end of a file of a store: the cluster must become whole again
+    /// Truncate a file of a store: the cluster must recover fully
     Truncate,
-    /// Copy a node's store, and put the old copy back later
+    /// Copy a node's store, and restore the stale copy later
     OldCopy,
 }
 
@@ -119,7 +119,7 @@ impl Fault {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Whether the nodes must load the library of `latitude-preload` for it.
+    /// Whether this fault requires the nodes to load the `latitude-preload` library.
     pub fn needs_library(self) -> bool {
         matches!(self, Self::Sync | Self::SlowDisk | Self::Drift | Self::Jump)
     }
@@ -132,17 +132,17 @@ impl Fault {
         )
     }
 
-    /// How long it lasts, if most faults last for the `usual` time.
+    /// Returns the duration of this fault, given the `usual` duration of faults.
     pub fn time(self, usual: Duration) -> Duration {
         if self == Self::LongPartition { usual * 15 } else { usual }
     }
 
-    /// Why this fault cannot be made here. `None`: it can.
+    /// Returns the reason why this fault cannot be injected into this cluster, if there is one.
     pub fn obstacle(self, bed: &Bed) -> Option<&'static str> {
         let node = bed.cluster.node(0);
         match self {
             Self::Power | Self::Full if node.disk().is_none() => {
-                Some("it needs a disk for each store")
+                Some("it needs a dedicated disk for each store")
             }
             _ if self.needs_library() && node.defects().is_none() => {
                 Some("it needs the library latitude-preload")
@@ -165,10 +165,10 @@ impl Fault {
         }
     }
 
-    /// Makes the fault. Returns the names of the nodes that it affects.
+    /// Injects the fault. Returns the names of the affected nodes.
     ///
     /// # Errors
-    /// If it cannot be made.
+    /// If it cannot be injected.
     pub async fn begin(self, bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
         match self {
             Self::Kill => processes::kill(bed, random).await,
@@ -205,10 +205,10 @@ impl Fault {
         }
     }
 
-    /// Lets the fault last for this time on these nodes.
+    /// Sustains the fault on `nodes` for `time`.
     ///
     /// # Errors
-    /// If the cluster refuses what is asked of it.
+    /// If the cluster rejects a request.
     pub async fn last(
         self,
         bed: &Bed,
@@ -220,7 +220,7 @@ impl Fault {
             Self::Leaders => cluster::transfer_leaders(bed, time, random).await,
             Self::Move => cluster::move_replicas(bed, time, random).await,
             Self::Rolling => processes::restart_each(bed, Duration::ZERO).await,
-            // Nodes of both releases form the cluster for a while.
+            // Run a mixed-version cluster for a while.
             Self::Upgrade => processes::restart_each(bed, time / nodes.len() as u32).await,
             Self::OldCopy => copies::put_back(bed, nodes, time).await,
             _ => {

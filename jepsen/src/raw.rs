@@ -22,7 +22,7 @@ pub struct Raw {
 }
 
 impl Raw {
-    /// Connects to the node at an address when first used.
+    /// Creates a connection that dials the node on first use.
     ///
     /// # Errors
     /// If the address is invalid.
@@ -52,13 +52,13 @@ impl Raw {
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     }
 
-    /// The cluster's clock at this node, for the births of ids.
+    /// Reads the cluster clock at this node, to use as the birth of operation ids.
     ///
     /// # Errors
-    /// If the node does not answer.
+    /// If the node does not reply.
     pub async fn clock(&self) -> Result<u64> {
         let hello = self.client().hello(v1::HelloRequest::default()).await;
-        Ok(hello.context("the node does not say hello")?.into_inner().clock)
+        Ok(hello.context("the Hello call failed")?.into_inner().clock)
     }
 }
 
@@ -99,14 +99,14 @@ pub fn swap(key: &str, expected: Option<&str>, new: &str) -> Operation {
     })
 }
 
-/// Creates operation ids of one new client.
+/// Generates the operation ids of one client.
 pub struct Ids {
     client: [u8; 16],
     sequence: AtomicU64,
 }
 
 impl Ids {
-    /// A new client.
+    /// Starts with a new random client id.
     pub fn new() -> Self {
         use rand::RngExt;
         let client = rand::make_rng::<rand::rngs::SmallRng>().random();
@@ -130,17 +130,17 @@ impl Default for Ids {
     }
 }
 
-/// A node's answer to plain HTTP: the status and the body.
+/// Sends a plain HTTP GET to a node. Returns the status and the body.
 ///
 /// # Errors
-/// If it does not answer.
+/// If the node does not respond.
 pub async fn http(address: SocketAddr, path: &str) -> Result<(u16, String)> {
     let mut stream = tokio::net::TcpStream::connect(address).await?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let (head, body) =
-        answer.split_once("\r\n\r\n").context("the answer has no end of its head")?;
-    let status = head.split(' ').nth(1).context("the answer has no status")?;
+        answer.split_once("\r\n\r\n").context("the HTTP response has no end of headers")?;
+    let status = head.split(' ').nth(1).context("the HTTP response has no status")?;
     Ok((status.parse()?, body.to_owned()))
 }

@@ -20,7 +20,7 @@ const REFUSED_FOR: Duration = Duration::from_millis(200);
 
 type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
-/// The network. Clones are the same one.
+/// A network that can drop replies. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct Replies(Arc<Mutex<State>>);
 
@@ -33,7 +33,7 @@ struct State {
 }
 
 impl Replies {
-    /// Loses one in so many pieces of data that arrive, and its connection. `None`: nothing is lost.
+    /// Drops one in every `count` incoming reads, and breaks its connection. `None` drops nothing.
     pub(crate) fn lose_every(&self, count: Option<u64>) {
         self.lock().lose_every = count;
     }

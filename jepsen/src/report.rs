@@ -30,29 +30,29 @@ pub use series::Rate;
 
 use text::{seconds, thousands};
 
-/// What a report says of a run beside its events.
+/// The facts about a run that are not in its events.
 #[derive(Clone, Copy, Debug)]
 pub struct Run<'a> {
-    /// The command that makes the run again.
+    /// The command that repeats the run.
     pub command: &'a str,
-    /// Whether the database kept its promises.
+    /// The overall result of the checks.
     pub verdict: Verdict,
-    /// Why. The first line is shown large, the others as they are.
+    /// The explanation. The first line is the headline; the rest is shown verbatim.
     pub reason: &'a str,
 }
 
 /// The result of all checkers together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Every promise was kept.
+    /// Every check holds.
     Valid,
-    /// At least one was broken.
+    /// At least one check found a violation.
     Invalid,
-    /// No promise was found broken, but not all could be checked.
+    /// No check found a violation, but at least one could not be decided.
     Unknown,
 }
 
-/// Returns the page.
+/// Renders the report as an HTML page.
 pub fn render(run: &Run<'_>, events: &[Event]) -> String {
     let figures = figures(events);
     let (class, mark, word) = match run.verdict {

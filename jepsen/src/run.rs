@@ -1,4 +1,4 @@
-//! A run: load, one fault after another, and the verdict.
+//! Runs the load, injects one fault after another, and checks the histories.
 //!
 //! ```text
 //!   quiet │ fault │ quiet │ fault │ quiet      the load goes on all the time
@@ -24,23 +24,23 @@ use crate::load::{Extent, Finished, Load, RANGES, Workload, unserved};
 use crate::nemesis::Fault;
 use crate::target::Target;
 
-/// The time limit for what must happen after a fault: nodes become live, replicas equal.
+/// The timeout for recovery after a fault: nodes must become live, and replicas equal.
 const HEALED_MAX: Duration = Duration::from_secs(300);
 
-/// If the cluster needs longer to be whole again, the output says when it is.
+/// A recovery that takes longer than this gets its own line in the output.
 const HEALED_SOON: Duration = Duration::from_secs(10);
 
-/// How long a split is waited for before the next one.
+/// The timeout of one split request.
 const SPLIT_MAX: Duration = Duration::from_secs(2);
 
-/// What a run does.
+/// The configuration of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// All at the same time, each on its own keyspace.
+    /// The workloads. They run concurrently, each in its own keyspace.
     pub workloads: Vec<Workload>,
-    /// The faults, made in turn in random order. Empty: none.
+    /// The faults to inject, one at a time in random order. May be empty.
     pub faults: Vec<Fault>,
-    /// The time of the load. The last fault ends before.
+    /// The duration of the load. The last fault ends within it.
     pub time: Duration,
     /// How long each fault lasts.
     pub fault_time: Duration,
@@ -52,17 +52,17 @@ pub struct Plan {
     pub watch_every: Duration,
     /// The time between two splits. `None`: no range is split.
     pub split_every: Option<Duration>,
-    /// The most operations per second of each workload.
+    /// The maximum operations per second for each workload.
     pub rate: f64,
-    /// The number of clients of each workload. `None`: its own.
+    /// The number of clients for each workload. `None` uses the workload's default.
     pub clients: Option<usize>,
-    /// Decides the order of the faults and what they affect.
+    /// The random seed for the order and the targets of the faults.
     pub seed: u64,
     /// The directory of the histories.
     pub dir: PathBuf,
 }
 
-/// After a fault from which the cluster has not recovered, the history ends with what there is.
+/// The timeout for the final reads if the cluster did not recover. The history is then left incomplete.
 const BROKEN_MAX: Duration = Duration::from_secs(10);
 
 /// The result of a run.
@@ -85,10 +85,10 @@ pub struct Judged {
     pub checks: Vec<Check>,
 }
 
-/// Runs a plan on a cluster. `say` is told what happens. Without a bed no faults are made.
+/// Runs a plan on a cluster. `say` receives progress messages. Without a `bed`, no faults are injected.
 ///
 /// # Errors
-/// If the cluster refuses the keyspaces, or a fault cannot be made or undone.
+/// If a keyspace cannot be created, or a fault cannot be injected or undone.
 pub async fn run(
     target: &Target,
     mut bed: Option<&mut Bed>,
@@ -136,7 +136,7 @@ pub async fn run(
     {
         recovered = Finding::Broken(stopped);
     }
-    say(format!("{:>4} s  the load ends; reading everything back", started.elapsed().as_secs()));
+    say(format!("{:>4} s  load finished; reading all keys back", started.elapsed().as_secs()));
     loads.iter().for_each(Load::stop);
     let mut judged = Vec::new();
     let most = if matches!(recovered, Finding::Broken(_)) { BROKEN_MAX } else { HEALED_MAX };
@@ -152,7 +152,7 @@ async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallib
     while let Some((pause, workload)) = plan.split_every.zip(plan.workloads.choose(&mut random)) {
         sleep(pause).await;
         let key = [random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')];
-        // A range may have no leader, or be moving.
+        // A split may fail, because the range has no leader or is moving.
         let split =
             timeout(SPLIT_MAX, target.any().admin().split_range(workload.name(), key)).await;
         *count += u32::from(matches!(split, Ok(Ok(split)) if split.created));
@@ -160,7 +160,7 @@ async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallib
     std::future::pending().await
 }
 
-/// Makes one fault after another until there is no time left for one more, or the cluster does not recover.
+/// Injects one fault after another, until the time runs out or the cluster fails to recover.
 async fn disturb(
     bed: &mut Bed,
     plan: &Plan,
@@ -171,12 +171,12 @@ async fn disturb(
 ) -> Result<Finding> {
     let mut random = SmallRng::seed_from_u64(plan.seed);
     let (mut left, mut made): (Vec<Fault>, Vec<Fault>) = (Vec::new(), Vec::new());
-    let mut recovered = Finding::Unknown("there was no time for a fault".to_owned());
+    let mut recovered = Finding::Unknown("the run was too short for any fault".to_owned());
     let mut late = Vec::new();
     let now = || format!("{:>4} s", started.elapsed().as_secs());
     sleep(plan.quiet_time).await;
     while Instant::now() + plan.fault_time + plan.quiet_time <= until {
-        // The next fault might start it again.
+        // Look for crashed nodes now, because the next fault might restart them.
         if let Some(stopped) = bed.stopped().await {
             return Ok(Finding::Broken(stopped));
         }
@@ -185,7 +185,7 @@ async fn disturb(
         left.retain(fits);
         if left.is_empty() {
             left.clone_from(&plan.faults);
-            // An upgrade is made once.
+            // Check again which faults are possible: an upgrade can happen only once.
             left.retain(|fault| fault.obstacle(bed).is_none() && fits(fault));
             left.shuffle(&mut random);
         }
@@ -193,7 +193,7 @@ async fn disturb(
         made.push(fault);
         let name = fault.name();
         let nodes =
-            fault.begin(bed, &mut random).await.with_context(|| format!("cannot {name}"))?;
+            fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
         say(format!("{}  {name}: {}", now(), nodes.join(", ")));
         note(loads, &name, "start", &nodes)?;
         let repeated: u64 = loads.iter().map(Load::repeated).sum();
@@ -204,14 +204,14 @@ async fn disturb(
             let end = Instant::now();
             if fault == Fault::LostReplies {
                 let count = loads.iter().map(Load::repeated).sum::<u64>() - repeated;
-                say(format!("{}  {name}: {count} retries found their write applied", now()));
+                say(format!("{}  {name}: {count} retries found their write already applied", now()));
             }
             let widest = plan.workloads.iter().max_by_key(|workload| workload.levels().len());
             if let Some(&workload) = widest.filter(|_| fault.is_partition()) {
                 let missing =
                     unserved(bed.target(), workload, made.len(), plan.served_within).await?;
                 let missing = Vec::from_iter(missing).join(", ");
-                let after = format!("{}  {name}: {:.1?} after its end", now(), end.elapsed());
+                let after = format!("{}  {name}: {:.1?} after it ended", now(), end.elapsed());
                 if missing.is_empty() {
                     say(format!("{after}, every node has served every range"));
                 } else {
@@ -226,7 +226,7 @@ async fn disturb(
         };
         match ended.await {
             Ok(healed) if healed > HEALED_SOON => {
-                say(format!("{}  {name}: the cluster is whole again", now()));
+                say(format!("{}  {name}: the cluster has recovered", now()));
             }
             Ok(_) => {}
             Err(error) => return Ok(Finding::Broken(format!("after {name}: {error:#}"))),
@@ -237,7 +237,7 @@ async fn disturb(
     let missing = plan.faults.iter().filter(|fault| !made.contains(fault));
     let missing: Vec<String> = missing.map(|fault| fault.name()).collect();
     if !missing.is_empty() {
-        say(format!("{}  not made, there was no time left: {}", now(), missing.join(", ")));
+        say(format!("{}  not injected, because time ran out: {}", now(), missing.join(", ")));
     }
     sleep_until(until).await;
     Ok(if late.is_empty() { recovered } else { Finding::Broken(late.join("\n")) })
@@ -259,15 +259,15 @@ async fn create_keyspace(client: &Client, workload: Workload) -> Result<()> {
     match made {
         Ok(_) => Ok(()),
         Err(error) if error.reason == Reason::KeyspaceExists => bail!(
-            "the keyspace {workload} exists, perhaps of an earlier run: `latitude admin keyspace drop {workload}` removes it"
+            "the keyspace {workload} already exists, perhaps from an earlier run: `latitude admin keyspace drop {workload}` removes it"
         ),
         Err(error) => {
-            Err(error).with_context(|| format!("the keyspace {workload} could not be made"))
+            Err(error).with_context(|| format!("cannot create the keyspace {workload}"))
         }
     }
 }
 
-/// Completes a history and checks it. Replicas that differ, or a key that cannot be read, are a finding too.
+/// Completes a history and checks it. Diverged replicas and unreadable keys count as violations too.
 async fn end(load: Load, target: &Target, most: Duration) -> Judged {
     let (workload, file) = (load.workload(), load.history().to_owned());
     let broken = |name, error| vec![Check { name, finding: Finding::Broken(format!("{error:#}")) }];
@@ -280,7 +280,7 @@ async fn end(load: Load, target: &Target, most: Duration) -> Judged {
             Judged { workload, history: Some(history), file, checks }
         }
         Err(error) => {
-            Judged { workload, history: None, file, checks: broken("possible answers", error) }
+            Judged { workload, history: None, file, checks: broken("valid replies", error) }
         }
     }
 }

@@ -11,20 +11,20 @@ use tokio::time::{Instant, sleep};
 
 /// The time between two attempts.
 const POLL: Duration = Duration::from_millis(50);
-/// The time in which a write under way is acknowledged, and sent to other nodes.
+/// The time allowed for an in-flight local write to be acknowledged and replicated to other nodes.
 const PASSED_ON_WITHIN: Duration = Duration::from_secs(1);
 
 /// A client in each region, and the address of each node.
 #[derive(Clone)]
 pub struct Target {
     clients: Vec<(String, Client)>,
-    /// By the node's name.
+    /// The name and address of each node.
     nodes: Vec<(String, String)>,
-    /// The number of those who have loads make no local writes.
+    /// The number of live [`Held`] guards.
     holds: Arc<AtomicUsize>,
 }
 
-/// While this exists, loads make no local writes.
+/// A guard that pauses the local writes of all loads until it is dropped.
 #[must_use]
 pub struct Held(Arc<AtomicUsize>);
 
@@ -35,16 +35,16 @@ impl Drop for Held {
 }
 
 impl Target {
-    /// A cluster that these clients reach. There must be at least one.
+    /// Creates a target from a client per region. Panics if there is no client.
     pub fn new(clients: Vec<(String, Client)>, nodes: Vec<(String, String)>) -> Self {
-        assert!(!clients.is_empty(), "a cluster is reached from a region");
+        assert!(!clients.is_empty(), "a target needs at least one client");
         Self { clients, nodes, holds: Arc::default() }
     }
 
-    /// Asks a running cluster for its nodes and regions.
+    /// Discovers the nodes and regions of a running cluster.
     ///
     /// # Errors
-    /// If no node answers.
+    /// If no node replies.
     pub async fn find(seeds: &[String]) -> Result<Self> {
         let nodes = Client::builder().seeds(seeds).build().admin().nodes().await?;
         let nodes = nodes.into_iter().filter(|node| node.live);
@@ -79,8 +79,8 @@ impl Target {
         &self.nodes
     }
 
-    /// Has loads make no local writes, and waits until other nodes have those that were acknowledged. A local write is
-    /// acknowledged once one disk has it, so without this it could be lost with the disk.
+    /// Pauses local writes, and waits for the acknowledged ones to reach other nodes. A local write is
+    /// acknowledged once it is on one disk, so without this pause it could be lost with that disk.
     pub async fn hold_local_writes(&self) -> Held {
         self.holds.fetch_add(1, Ordering::SeqCst);
         let held = Held(Arc::clone(&self.holds));
@@ -88,7 +88,7 @@ impl Target {
         held
     }
 
-    /// Whether loads may make local writes now.
+    /// Whether loads may send local writes now.
     pub(crate) fn takes_local_writes(&self) -> bool {
         self.holds.load(Ordering::SeqCst) == 0
     }
@@ -109,7 +109,7 @@ impl Target {
         let admin = self.any().admin();
         for range in admin.ranges(keyspace).await? {
             let range = RangeId(range.range_id);
-            // While a replica moves, not all of them can be compared.
+            // An audit is incomplete while a replica moves, so retry it.
             let audit = eventually("all replicas are compared", most, async || {
                 let audit = admin.audit(range, Some(most)).await?;
                 ensure!(audit.verdict() != wire::AuditVerdict::Incomplete, "{audit:?}");
@@ -122,7 +122,7 @@ impl Target {
     }
 }
 
-/// Retries until it succeeds.
+/// Retries `attempt` until it succeeds.
 ///
 /// # Errors
 /// The last failure, if it does not succeed within `most`.
@@ -135,7 +135,7 @@ pub async fn eventually<T>(
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(error) if Instant::now() >= deadline => bail!("waited for: {what}: {error:#}"),
+            Err(error) if Instant::now() >= deadline => bail!("timed out waiting until {what}: {error:#}"),
             Err(_) => sleep(POLL).await,
         }
     }

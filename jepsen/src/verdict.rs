@@ -1,4 +1,4 @@
-//! The verdict on a run: that of the checkers, and what else a good database does.
+//! The verdict on a run: the checkers' findings, plus checks for panics, recovery and availability.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,17 +9,17 @@ use latitude_jepsen::judge::{Check, Finding, worst};
 use latitude_jepsen::report::{self, Figures, Recovery};
 use latitude_jepsen::run::Judged;
 
-/// With fewer successful operations before or after a fault, a run shows nothing.
+/// With fewer successful operations before or after a fault, a run is inconclusive.
 const OK_MIN: u64 = 20;
 
 /// The verdict, with all checks.
 pub(crate) struct Verdict {
     pub worst: Finding,
-    /// The checks by what they are about.
+    /// The checks, grouped by workload, followed by those of the cluster.
     checks: Vec<(String, Vec<Check>)>,
 }
 
-/// Draws the conclusion from the checks of all workloads and from the figures.
+/// Combines the checks of all workloads and the figures into a verdict.
 pub(crate) fn conclude(
     judged: &[Judged],
     figures: &Figures,
@@ -100,7 +100,7 @@ impl Verdict {
         }
     }
 
-    /// One line for each check, and a last one for the verdict.
+    /// Returns a line with the verdict, followed by a line for each check.
     pub(crate) fn text(&self) -> String {
         let mut text = match self.worst {
             Finding::Holds => "Valid: every check holds.\n".to_owned(),
@@ -116,7 +116,8 @@ impl Verdict {
     }
 }
 
-/// The events of all histories in one, by time. Faults are in each of them and are kept once.
+/// Merges the events of all histories by time. Every history records the faults, so only the first copy is
+/// kept.
 pub(crate) fn merged(judged: &[Judged]) -> Vec<Event> {
     let mut numbers: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     let mut events = Vec::new();

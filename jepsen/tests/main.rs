@@ -1,4 +1,4 @@
-//! The integration tests of this crate. They are one program, because each program takes long to link.
+//! The integration tests of this crate. They form one program, because linking each program is slow.
 
 mod one_node;
 mod planted;

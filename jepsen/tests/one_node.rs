@@ -17,7 +17,7 @@ const LONG: Duration = Duration::from_secs(120);
 async fn start(dir: &Path) -> Result<Option<(Cluster, Client)>> {
     let latitude = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).with_file_name("latitude");
     if !latitude.is_file() {
-        eprintln!("skipped: it needs {}", latitude.display());
+        eprintln!("skipped: needs {}", latitude.display());
         return Ok(None);
     }
     let builder = ClusterBuilder::new(latitude, dir).nodes_in(&[EU]).without_wan();
@@ -47,7 +47,8 @@ async fn the_probe_names_what_a_node_refuses_and_nothing_once_it_serves() -> Res
     Ok(())
 }
 
-/// Cuts an acknowledged write off the end of a store's log. Returns whether the node then answers without it.
+/// Removes an acknowledged write from the end of a store's journal. Returns whether the node then serves
+/// reads without it.
 async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
     let dir = tempfile::tempdir()?;
     let Some((cluster, client)) = start(dir.path()).await? else { return Ok(None) };
@@ -72,7 +73,7 @@ async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
     }
     node.start().await?;
     let keyspace = keyspace.with_timeout(Duration::from_millis(500));
-    let is_lost = eventually("the node is in quarantine or answers", LONG, async || {
+    let is_lost = eventually("the node is in quarantine or replies", LONG, async || {
         let status = client.status_of(&node.address().to_string()).await?;
         Ok(status.quarantine.is_empty() && keyspace.get("lost").await?.value.is_none())
     });

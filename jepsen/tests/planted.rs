@@ -1,4 +1,5 @@
-//! An injected bug that only real processes, disks and a power failure show.
+//! Checks that the harness finds an injected bug that shows only with real processes, disks and a power
+//! failure.
 
 use std::process::Command;
 
@@ -18,7 +19,7 @@ fn syncs_that_do_nothing_are_noticed_after_a_power_failure() {
         return;
     }
     assert_eq!(output.status.code(), Some(1), "{said}{error}");
-    // A lost add, a lost remove, or a store that has lost so much that its node does not start.
+    // Expect a lost add, a lost remove, or a store that is too damaged for its node to start.
     let lost = ["an added element is missing", "a removed element is back", "after power:"];
     assert!(lost.iter().any(|loss| said.contains(loss)), "{said}{error}");
 }

@@ -1,4 +1,4 @@
-//! The program as its user runs it, with a fault, on the network that this machine allows.
+//! Runs the harness end to end with one fault, on whichever network this machine supports.
 
 use std::fs;
 use std::process::Command;
@@ -23,7 +23,7 @@ fn a_run_with_a_killed_node_is_valid_and_leaves_a_report_and_a_history_that_is_v
         "--time=18",
         "--fault-time=4",
         "--quiet-time=4",
-        // A busy machine may be slow to serve again. How fast it is, is not this test's subject.
+        // A busy machine may recover slowly, and this test is not about recovery time.
         "--served-within=60",
         "--report",
         &report,

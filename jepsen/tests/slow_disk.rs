@@ -1,4 +1,4 @@
-//! A node with a slow disk answers in time, if only to say that it cannot serve.
+//! A node with a slow disk replies by the deadline, even if only with an error.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use latitude_rpc::pb::v1;
 use latitude_testbed::{ClusterBuilder, EU};
 use tokio::time::{Instant, sleep};
 
-/// Longer than the reserve of the node's clock on its disk, so that the clock stands still between two syncs.
+/// Longer than the clock reserve that the node persists, so that its clock stops between two syncs.
 const SYNC_TIME: Duration = Duration::from_secs(20);
 const DEADLINE: Duration = Duration::from_millis(500);
 
@@ -17,7 +17,7 @@ async fn a_write_is_answered_by_its_deadline_while_the_clock_waits_for_the_disk(
     let programs = Path::new(env!("CARGO_BIN_EXE_latitude-jepsen")).parent().unwrap();
     let (latitude, library) = (programs.join("latitude"), programs.join("liblatitude_preload.so"));
     if !latitude.is_file() || !library.is_file() {
-        println!("skipped: it needs {} and {}", latitude.display(), library.display());
+        println!("skipped: needs {} and {}", latitude.display(), library.display());
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -35,7 +35,7 @@ async fn a_write_is_answered_by_its_deadline_while_the_clock_waits_for_the_disk(
         let began = Instant::now();
         let answer = raw.execute(write).await;
         let took = began.elapsed();
-        // A request that waits for the disk takes longer, however busy the machine is.
+        // A request that waited for the disk would exceed this bound, which a busy machine does not reach.
         assert!(took < SYNC_TIME / 2, "after {took:?}: {answer:?}");
         sleep(DEADLINE).await;
     }

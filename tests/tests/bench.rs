@@ -36,7 +36,7 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
 #[test]
 fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
     for (line, wanted) in [
-        ("bench ycsb --workload a --binary nowhere/etcd", "etcd gets only the puts and gets"),
+        ("bench ycsb --workload a --binary nowhere/etcd", "etcd does not support this measurement"),
         ("bench --binary /", "/ is a directory"),
     ] {
         let ran = Command::new(binary()?).args(line.split(' ')).output()?;

@@ -1,4 +1,4 @@
-//! etcd: its command line, and the few messages of its public API that a load needs.
+//! The command line of etcd, and the few messages of its public API that the benchmark needs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 use super::{Commands, data, free_ports};
 
-/// Longer than any answer takes under the load of a run.
+/// The request timeout: longer than any request takes under benchmark load.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The default of 2 GiB is reached within minutes, because etcd keeps old versions.
 const QUOTA: &str = "--quota-backend-bytes=8589934592";
@@ -35,7 +35,7 @@ struct PutReply {}
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
-    /// Whether the node may answer from what it has, without asking others.
+    /// Whether the node may reply from its local state, without contacting a quorum.
     #[prost(bool, tag = "7")]
     serializable: bool,
 }
@@ -59,14 +59,14 @@ struct StatusRequest {}
 struct StatusReply {
     #[prost(message, optional, tag = "1")]
     header: Option<Header>,
-    /// 0 if there is none.
+    /// The leader's member id; 0 if there is none.
     #[prost(uint64, tag = "4")]
     leader: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct Header {
-    /// The node that answers.
+    /// The member id of the node that replied.
     #[prost(uint64, tag = "2")]
     member: u64,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Etcd {
 impl Etcd {
     pub(super) fn connect(address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .with_context(|| format!("{address} is no address"))?;
+            .with_context(|| format!("invalid address {address}"))?;
         Ok(Self { channel: endpoint.timeout(TIMEOUT).tcp_nodelay(true).connect_lazy() })
     }
 
@@ -89,7 +89,7 @@ impl Etcd {
         self.ask("/etcdserverpb.KV/Put", request).await.map(|PutReply {}| ())
     }
 
-    /// Reads a key: linearizable, unless any node's state will do.
+    /// Reads a key. The read is linearizable unless `any` is set.
     pub(crate) async fn get(&self, key: &[u8], any: bool) -> Result<Option<Bytes>, Status> {
         let request = RangeRequest { key: Bytes::copy_from_slice(key), serializable: any };
         let reply: RangeReply = self.ask("/etcdserverpb.KV/Range", request).await?;
@@ -108,7 +108,8 @@ impl Etcd {
     }
 }
 
-/// The node that leads; `None` if there is none yet. Clients ask it, because any other node would pass writes on to it.
+/// Returns the leader's address; `None` if there is no leader yet. Clients connect to the leader, because any
+/// other node would forward writes to it.
 pub(super) async fn leader(addresses: &[String]) -> Option<String> {
     for address in addresses {
         let client = Etcd::connect(address).ok()?;

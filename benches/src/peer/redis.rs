@@ -1,4 +1,4 @@
-//! Redis: its command line, and the part of its protocol (RESP) that a load needs.
+//! The command line of Redis, and the part of its protocol (RESP) that the benchmark needs.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 
 use super::{Commands, data, free_ports};
 
-/// A client of Redis with a connection of its own, because answers come in the order of the requests.
+/// A Redis client. Each has its own connection, because replies arrive in request order.
 #[derive(Clone, Debug)]
 pub(crate) struct Redis {
     address: String,
@@ -20,7 +20,7 @@ pub(crate) struct Redis {
     stream: Arc<Mutex<Option<BufReader<TcpStream>>>>,
 }
 
-/// An answer.
+/// A RESP reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Reply {
     Done,
@@ -33,7 +33,7 @@ impl Redis {
         Self { address: address.to_string(), stream: Arc::default() }
     }
 
-    /// Another client of the same Redis.
+    /// Creates another client of the same server.
     pub(crate) fn another(&self) -> Self {
         Self::new(&self.address)
     }
@@ -54,7 +54,7 @@ impl Redis {
 
     async fn ask(&self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut slot = self.stream.lock().await;
-        // Taken out until the answer is complete: after half an answer the stream cannot be used again.
+        // Take the stream out until the reply is complete: after a partial reply it cannot be reused.
         let mut stream = match slot.take() {
             Some(stream) => stream,
             None => {
@@ -71,7 +71,7 @@ impl Redis {
 }
 
 fn unexpected(reply: &Reply) -> io::Error {
-    io::Error::other(format!("Redis answers {reply:?}"))
+    io::Error::other(format!("unexpected reply from Redis: {reply:?}"))
 }
 
 fn command(words: &[&[u8]]) -> Vec<u8> {
@@ -106,7 +106,7 @@ async fn read(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Reply> {
 
 pub(super) async fn serving(addresses: &[String]) -> Option<String> {
     let address = addresses.first()?;
-    // While it loads its data it refuses.
+    // Redis rejects requests while it loads its data.
     Redis::new(address).get(b"any").await.ok()?;
     Some(address.clone())
 }
@@ -114,7 +114,7 @@ pub(super) async fn serving(addresses: &[String]) -> Option<String> {
 pub(super) fn commands(program: &Path, dir: &Path) -> Result<Commands> {
     let port = free_ports(1)?[0];
     let (port_text, data) = (port.to_string(), data(dir, 0)?.display().to_string());
-    // The last two: no snapshots beside the log.
+    // `--save ""` disables snapshots, which leaves only the append-only log.
     let args = ["--bind", "127.0.0.1", "--port", &port_text, "--dir", &data];
     let synced = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
     let command = Binary::new(program).args(args).args(synced);

@@ -1,4 +1,4 @@
-//! The results of the wide-area measurement, for people and for tools.
+//! Renders the wide-area results as tables or as JSON.
 
 use serde_json::{Value as Json, json};
 
@@ -14,7 +14,7 @@ pub(super) fn near_table(rows: &[WideAreaRow]) -> Option<String> {
         "P99",
         "P50 ms FAR APART",
         "P99",
-        "P99 MORE",
+        "P99 INCREASE",
     ];
     let of_row = |row: &WideAreaRow| {
         let region = row.region.clone();

@@ -1,4 +1,4 @@
-//! The facts that a reader needs to repeat a run or to compare it with another.
+//! The metadata that a reader needs to repeat a run or to compare it with another.
 
 use serde_json::{Value as Json, json};
 
@@ -29,7 +29,7 @@ impl About {
     pub(crate) fn fields(&self) -> [(&'static str, String); 5] {
         let updates = match self.shape {
             Shape::Register => {
-                format!("write all {FIELDS} fields (YCSB's default is one: --record map)")
+                format!("write all {FIELDS} fields (for YCSB's default of one field, use --record map)")
             }
             Shape::Map => "write one field".to_string(),
         };

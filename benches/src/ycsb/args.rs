@@ -1,4 +1,4 @@
-//! The flags of `latitude bench ycsb`. The comments are the help: they speak to its reader.
+//! The flags of `latitude bench ycsb`. The doc comments of the fields are the `--help` text.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::run::{Own, Target};
 /// Shown below the flags.
 pub const EXAMPLES: &str = "\
 A record has ten fields of 100 bytes. All records are written first (load phase), then the workload runs (run \
-phase). Without --to it brings up a cluster of its own on this machine, which is gone afterwards.
+phase). Without --to, the command starts a temporary cluster on this machine and removes it afterwards.
 
-Without --rate each client sends its next request when it has the answer. With --rate requests are due at even \
-distances, and a latency counts from when its request was due: a pause of the cluster shows in all of them.
+Without --rate, each client sends its next request when it receives the reply. With --rate, requests are due at even \
+intervals and latency is measured from the due time, so a stall of the cluster shows in every request that it delays.
 
 Examples:
   latitude bench ycsb --workload a --level causal --clients 64 --time 60
@@ -29,91 +29,91 @@ Examples:
   latitude bench ycsb --from eu,us,ap --wide-area --level causal --report report.html
   latitude bench ycsb --to 10.0.0.1:7400 --records 10000000 --phase load";
 
-/// If neither a time nor a number of operations is named.
+/// The default duration, used when neither `--time` nor `--operations` is given.
 const TIME: Duration = Duration::from_secs(60);
 
 /// The arguments of `latitude bench ycsb`.
 #[derive(Args, Clone, Debug)]
 pub struct YcsbArgs {
-    /// Nodes of a running cluster to put under load, instead of one of its own
+    /// Benchmark the running cluster at these addresses instead of starting a temporary one
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = address)]
     pub to: Vec<String>,
-    /// Core workloads, one after another: a (half reads, half updates), b (95 % reads), c (reads only), d (95 % reads
-    /// of the latest, 5 % inserts), e (95 % short scans, 5 % inserts), f (half reads, half read-modify-writes)
+    /// Core workloads to run, in order: a (half reads, half updates), b (95 % reads), c (reads only), d (95 %
+    /// reads of the latest records, 5 % inserts), e (95 % short scans, 5 % inserts), f (half reads, half
+    /// read-modify-writes)
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "a", value_parser = core())]
     pub workload: Vec<Core>,
-    /// The consistency asked for, or a share of the requests for each: strict=10,causal=90. Repeat the flag to measure
-    /// one after another
+    /// Consistency level, or a weighted mix such as strict=10,causal=90. Repeat the flag to measure several
     #[arg(long, short, value_name = "LEVEL", default_value = "strict")]
     pub level: Vec<Levels>,
-    /// How many clients ask at once
+    /// Number of concurrent clients
     #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "64", value_parser = value_parser!(u32).range(1..=10_000))]
     pub clients: Vec<u32>,
-    /// How long requests count: 60, 90s, 5m [default: 60, or no limit with --operations]
+    /// Duration of the measurement: 60, 90s, 5m [default: 60, or no limit with --operations]
     #[arg(long, value_name = "SECONDS", value_parser = duration)]
     pub time: Option<Duration>,
-    /// How many operations count at most
+    /// Stop after measuring this many operations
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
     pub operations: Option<u64>,
-    /// How long requests are sent before they count
+    /// Warm-up time before the measurement starts
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = duration)]
     pub warm_up: Duration,
-    /// Requests due in a second, of all clients together (open loop)
+    /// Send this many requests per second in total, on a fixed schedule (open loop)
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
-    /// The regions that the clients are in, in turn [default: that of the first node]
+    /// Regions of the clients, assigned round-robin [default: the region of the first node]
     #[arg(long, value_name = "REGION", value_delimiter = ',')]
     pub from: Vec<String>,
-    /// Puts the regions of its own cluster 80 (eu, us), 150 (us, ap) and 220 ms (eu, ap) apart
+    /// Simulate round trips of 80 ms (eu-us), 150 ms (us-ap) and 220 ms (eu-ap) in the temporary cluster
     #[arg(long, conflicts_with = "to")]
     pub wide_area: bool,
-    /// How many connections the clients of a region share
+    /// Number of connections that the clients of each region share
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
-    /// Makes each client a session, which reads its own writes at every level
+    /// Give each client a session, so that it reads its own writes at every level
     #[arg(long)]
     pub session: bool,
-    /// How many records there are
+    /// Number of records
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=1_000_000_000))]
     pub records: u64,
-    /// How a record is stored: in a register (an update writes all fields) or in a map (it writes one)
+    /// Store each record as a register (an update writes all fields) or as a map (an update writes one)
     #[arg(long, value_name = "TYPE", default_value = "register", value_parser = shape())]
     pub record: Shape,
-    /// Which phase to run: records that an earlier run has loaded need not be loaded again
+    /// Phase to run. Use `run` to reuse the records that an earlier run loaded
     #[arg(long, value_name = "PHASE", default_value = "both", value_parser = phases())]
     pub phase: Phases,
-    /// The keyspace; made if there is none of this name
+    /// Keyspace to use; created if it does not exist
     #[arg(long, short, value_name = "NAME", default_value = "ycsb")]
     pub keyspace: String,
-    /// Into how many ranges to cut the keyspace when it is made
+    /// Number of ranges, if the keyspace is created
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub ranges: u32,
-    /// Writes the latencies of every interval to this file, as an HdrHistogram log
+    /// Write the latencies of every interval to this file, as an HdrHistogram log
     #[arg(long, value_name = "FILE")]
     pub histogram: Option<PathBuf>,
-    /// Writes a page with charts to this file; it needs no other file and no network
+    /// Write a self-contained HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Makes the choice of operations and records repeatable
+    /// Random seed for the choice of operations and records
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub seed: u64,
-    /// How many nodes its own cluster has
+    /// Number of nodes in the temporary cluster
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=9), conflicts_with = "to")]
     pub nodes: u32,
-    /// Below which directory its own cluster stores [default: the system's for temporary files]
+    /// Parent directory for the temporary cluster's stores [default: the system's temporary directory]
     #[arg(long, value_name = "DIR", conflicts_with = "to")]
     pub dir: Option<PathBuf>,
-    /// The program of its own cluster [default: this one]
+    /// Binary to run the temporary cluster with [default: this program]
     #[arg(long, value_name = "FILE", conflicts_with = "to")]
     pub binary: Option<PathBuf>,
 }
 
 impl YcsbArgs {
-    /// What is to be measured. `this` is the program of a cluster of its own, unless another is named; `client` has the
-    /// settings of clients of a running one.
+    /// Converts the flags to run options. `this` is the default binary for a temporary cluster. `client` has
+    /// the settings for connecting to a running cluster.
     ///
     /// # Errors
-    /// If flags do not fit together; the text names them.
+    /// If flags conflict. The message names them.
     pub fn options(self, this: PathBuf, client: Builder) -> Result<Options, String> {
         let regions = self.from.len();
         if let Some(few) = self.clients.iter().find(|clients| (**clients as usize) < regions) {
@@ -123,7 +123,7 @@ impl YcsbArgs {
             ));
         }
         if let Some(twice) = (1..regions).find(|at| self.from[..*at].contains(&self.from[*at])) {
-            return Err(format!("--from names {} twice", self.from[twice]));
+            return Err(format!("--from lists {} twice", self.from[twice]));
         }
         let target = if self.to.is_empty() {
             let binaries = vec![self.binary.unwrap_or(this)];
@@ -184,7 +184,7 @@ fn phases() -> impl TypedValueParser<Value = Phases> {
     named(&Phases::ALL, Phases::name)
 }
 
-/// Seconds, or a number with ms, s, m or h; at most a day.
+/// Parses seconds, or a number with the unit ms, s, m or h. The maximum is one day.
 fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -198,7 +198,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     let ms =
         number.parse().ok().zip(unit).and_then(|(number, unit)| u64::checked_mul(number, unit));
     ms.filter(|ms| (1..=86_400_000).contains(ms)).map(Duration::from_millis).ok_or_else(|| {
-        "write seconds, or a time like 500ms, 90s or 5m, of at most a day".to_string()
+        "expected seconds, or a duration such as 500ms, 90s or 5m, up to one day".to_string()
     })
 }
 
@@ -206,7 +206,7 @@ fn address(text: &str) -> Result<String, String> {
     let fits = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
-    if fits { Ok(text.to_string()) } else { Err("write HOST:PORT, like 127.0.0.1:7400".into()) }
+    if fits { Ok(text.to_string()) } else { Err("expected HOST:PORT, such as 127.0.0.1:7400".into()) }
 }
 
 #[cfg(test)]

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 240.0;
-/// Room for the labels of both axes, and on the other sides for half a label.
+/// Margins: room for the axis labels at the left and the bottom, and for half a label on the other sides.
 const LEFT: f64 = 56.0;
 const RIGHT: f64 = 32.0;
 const TOP: f64 = 10.0;
 const BOTTOM: f64 = 26.0;
-/// The most steps of a linear axis.
+/// The maximum number of steps on a linear axis.
 const STEPS: f64 = 6.0;
 
 /// A line and its name. Points without a value interrupt it.
@@ -19,26 +19,26 @@ pub(crate) struct Line {
     pub(crate) points: Vec<(f64, Option<f64>)>,
 }
 
-/// How an axis shows its values.
+/// The scale of an axis.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Scale {
     /// From 0 to a value.
     Linear(f64),
-    /// By powers of ten, between two of them.
+    /// Logarithmic, between two powers of ten, given as exponents.
     Powers(i32, i32),
-    /// Shares below 1 by their nines: 0, 90 %, 99 %, and so on, up to so many.
+    /// Percentiles: 0, 90 %, 99 % and so on, up to this number of nines.
     Nines(i32),
 }
 
 impl Scale {
-    /// A linear scale for values from 0 on.
+    /// A linear scale from 0 that covers the values.
     pub(crate) fn linear(values: impl Iterator<Item = f64>) -> Self {
         let most = values.fold(0.0, f64::max);
         let step = step(most);
         Self::Linear((most / step).ceil().max(1.0) * step)
     }
 
-    /// A scale by powers of ten for values above 0.
+    /// A logarithmic scale that covers the positive values.
     pub(crate) fn powers(values: impl Iterator<Item = f64>) -> Self {
         let (least, most) = values
             .filter(|value| *value > 0.0)
@@ -52,7 +52,7 @@ impl Scale {
         Self::Powers(low, (most.log10().ceil() as i32).max(low + 1))
     }
 
-    /// Where a value is: 0 at the beginning of the axis, 1 at its end.
+    /// The position of a value: 0 at the start of the axis, 1 at its end.
     fn place(self, value: f64) -> f64 {
         let place = match self {
             Self::Linear(most) => value / most,
@@ -62,7 +62,7 @@ impl Scale {
         place.clamp(0.0, 1.0)
     }
 
-    /// The labelled values.
+    /// The values of the ticks, with their labels.
     fn ticks(self) -> Vec<(f64, String)> {
         match self {
             Self::Linear(most) => {
@@ -81,7 +81,7 @@ impl Scale {
     }
 }
 
-/// 1, 2 or 5 times a power of ten, so that an axis has few steps.
+/// The distance between ticks: 1, 2 or 5 times a power of ten, for at most [`STEPS`] steps.
 fn step(most: f64) -> f64 {
     let rough = most.max(f64::MIN_POSITIVE) / STEPS;
     let power = 10_f64.powf(rough.log10().floor());
@@ -89,7 +89,7 @@ fn step(most: f64) -> f64 {
     factor.unwrap_or(10.0) * power
 }
 
-/// Without the noise of binary fractions.
+/// Rounds to six decimals, to hide floating-point error.
 fn round(value: f64) -> f64 {
     (value * 1e6).round() / 1e6
 }
@@ -102,7 +102,7 @@ fn short(value: f64) -> String {
     }
 }
 
-/// Draws lines. `describe` says in words what a point is; a reader sees it when pointing at it.
+/// Draws a line chart. `describe` returns the tooltip of a point.
 pub(crate) fn draw(
     label: &str,
     lines: &[Line],

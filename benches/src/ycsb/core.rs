@@ -1,6 +1,6 @@
-//! The core workloads A to F: which operations, in which shares, on which records.
+//! The core workloads A to F: their operation mixes and request distributions.
 //!
-//! The shares and distributions are those of the property files `workloada` to `workloadf` that YCSB is published with.
+//! The proportions and distributions come from YCSB's property files `workloada` to `workloadf`.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -24,7 +24,7 @@ pub enum Core {
     F,
 }
 
-/// What a client does with a record.
+/// The kind of an operation on a record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     /// Reads a record.
@@ -35,14 +35,14 @@ pub enum Kind {
     Insert,
     /// Reads records in the order of their keys.
     Scan,
-    /// Reads a record, then updates it. Both are one operation, without a condition.
+    /// Reads a record, then updates it unconditionally. The two requests count as one operation.
     ReadModifyWrite,
 }
 
 /// A mix of operations, in percent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mix {
-    /// What reports call it.
+    /// The name in reports.
     pub name: String,
     /// The kinds with their shares, which add up to 100.
     pub shares: Vec<(Kind, u32)>,
@@ -51,10 +51,10 @@ pub struct Mix {
 }
 
 impl Core {
-    /// All of them.
+    /// All core workloads.
     pub const ALL: [Self; 6] = [Self::A, Self::B, Self::C, Self::D, Self::E, Self::F];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::A => "a",
@@ -66,7 +66,7 @@ impl Core {
         }
     }
 
-    /// Its definition.
+    /// Returns the workload's definition.
     pub fn mix(self) -> Mix {
         let (shares, popularity) = match self {
             Self::A => (vec![(Kind::Read, 50), (Kind::Update, 50)], Popularity::Zipfian),
@@ -94,7 +94,7 @@ impl Kind {
 }
 
 impl Mix {
-    /// The next operation's kind.
+    /// Draws the kind of the next operation.
     pub(crate) fn draw(&self, rng: &mut SmallRng) -> Kind {
         let mut left = rng.random_range(0..100);
         for (kind, share) in &self.shares {

@@ -1,4 +1,4 @@
-//! The clients: each sends one request after another, in a closed loop or when one is due.
+//! The clients. Each sends one request at a time: at once in a closed loop, or on schedule in an open loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,32 +20,32 @@ use super::records::{FIELDS, Records, key_of};
 use super::store::{Request, Store};
 use super::tally::{Class, Tally};
 
-/// The most records that a scan reads, as in workload E.
+/// The maximum number of records in a scan, as in workload E.
 const SCAN_MOST: usize = 100;
 /// A client's pause after an error, so that it does not spin if requests fail at once.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
-/// How often a record that cannot be loaded is tried.
+/// The number of attempts to write each record in the load phase.
 const LOAD_ATTEMPTS: u32 = 5;
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) mix: Mix,
     pub(crate) levels: Levels,
     pub(crate) records: Arc<Records>,
     pub(crate) tally: Tally,
-    /// Operations count that are sent from `begin` on. None is sent that is due after `end`.
+    /// Operations sent from `begin` on are measured. Operations due after `end` are not sent.
     pub(crate) begin: Instant,
     pub(crate) end: Instant,
-    /// So many are left to count.
+    /// The number of operations that remain to be measured.
     pub(crate) left: AtomicU64,
     pub(crate) over: AtomicBool,
-    /// By region; empty in a closed loop.
+    /// One per region; empty in a closed loop.
     pub(crate) lanes: Vec<Arc<Lane>>,
 }
 
 impl Shared {
-    /// Takes one of the operations that are left. Ends the run if there is none.
+    /// Claims one of the remaining operations. Stops the run if none remains.
     fn count_one(&self) -> bool {
         let took = self
             .left
@@ -56,14 +56,14 @@ impl Shared {
         took.is_ok()
     }
 
-    /// Lets no client begin another operation.
+    /// Stops all clients from starting another operation.
     pub(crate) fn stop(&self) {
         self.over.store(true, Ordering::Relaxed);
         self.lanes.iter().for_each(|lane| lane.close());
     }
 }
 
-/// Asks until the run is over.
+/// Sends requests until the run ends.
 pub(crate) async fn ask<S: Store>(
     shared: Arc<Shared>,
     store: Arc<S>,
@@ -83,7 +83,8 @@ pub(crate) async fn ask<S: Store>(
         if shared.over.load(Ordering::Relaxed) || due >= shared.end {
             return;
         }
-        // Not when it was due: else an overloaded cluster would spend the run on what was due before it.
+        // Use the send time, not the due time. Otherwise an overloaded cluster would spend the run on the
+        // backlog from the warm-up.
         let counts = Instant::now() >= shared.begin;
         if counts && !shared.count_one() {
             return;
@@ -150,7 +151,7 @@ pub(crate) async fn load<S: Store>(
                 let mut attempt = 1;
                 while let Err(refusal) = store.perform(insert.clone()).await {
                     if attempt == LOAD_ATTEMPTS {
-                        bail!("the records cannot be written: {refusal}");
+                        bail!("cannot load the records: {refusal}");
                     }
                     attempt += 1;
                     sleep(PAUSE_AFTER_ERROR).await;
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
     use crate::service::Refusal;
 
-    /// A database that answers at once.
+    /// A database that replies immediately.
     struct AtOnce;
 
     impl Store for AtOnce {
@@ -206,13 +207,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_request_has_waited_since_it_was_due() {
-        // A minute ago the cluster stopped, and now it answers at once.
+        // The cluster stalled a minute ago, and now replies immediately.
         let begin = Instant::now() - Duration::from_secs(60);
         let open = shared(begin, 50, vec![Lane::start(begin, 1.0)]);
         let waited = latencies(&open).await.latencies;
         assert_eq!(waited.len(), 50);
         assert!(waited.max() >= 59_900_000_000, "the first was due a minute ago: {}", waited.max());
-        assert!(waited.min() >= 10_000_000_000, "so was the last, eleven seconds ago");
+        assert!(waited.min() >= 10_000_000_000, "the last was due eleven seconds ago");
     }
 
     #[tokio::test]

@@ -1,20 +1,21 @@
-//! A histogram as text: the compressed form V2 of HdrHistogram, in base64.
+//! Encodes a histogram as text: HdrHistogram's compressed V2 format, in base64.
 //!
 //! ```text
 //!   counts ─▶ ZigZag LEB128, zeros as one negative number ─▶ header ─▶ zlib ─▶ header ─▶ base64
 //! ```
 //!
-//! The library can write it too, but with a compressor and a parser among its dependencies. A histogram has few
-//! counts and long gaps, which the first step has removed already, so zlib's blocks are stored and not compressed.
+//! The `hdrhistogram` crate can write this format, but only with a compressor and a parser as extra
+//! dependencies. A histogram has few counts and long runs of zeros, which the first step already removes, so
+//! the zlib blocks are stored uncompressed.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hdrhistogram::Histogram;
 
-/// The cookies of both forms; the bit 0x10 stands for words of variable length.
+/// The magic numbers of the plain and the compressed format. Bit 0x10 selects variable-length words.
 const COOKIE: u32 = 0x1c84_9303 | 0x10;
 const COMPRESSED_COOKIE: u32 = 0x1c84_9304 | 0x10;
-/// The most bytes in a stored block.
+/// The maximum size of a stored block, in bytes.
 const BLOCK: usize = 0xffff;
 
 /// Encodes a histogram for a line of a log.
@@ -23,7 +24,7 @@ pub(crate) fn encode(histogram: &Histogram<u64>) -> String {
     let mut plain = Vec::with_capacity(40 + counts.len());
     plain.extend(COOKIE.to_be_bytes());
     plain.extend((counts.len() as u32).to_be_bytes());
-    // No value is shifted.
+    // The normalizing index offset: values are not shifted.
     plain.extend(0_u32.to_be_bytes());
     plain.extend(u32::from(histogram.sigfig()).to_be_bytes());
     plain.extend(histogram.low().to_be_bytes());
@@ -59,7 +60,8 @@ fn counts(histogram: &Histogram<u64>) -> Vec<u8> {
     bytes
 }
 
-/// Seven bits in a byte, the lowest first. Counts stay far below the 56 bits from which HdrHistogram's form differs.
+/// Appends a ZigZag LEB128 number: seven bits per byte, lowest first. HdrHistogram's variant differs only
+/// from 56 bits on, and counts stay far below that.
 fn leb128(number: i64, bytes: &mut Vec<u8>) {
     let mut zigzag = ((number << 1) ^ (number >> 63)) as u64;
     while zigzag >= 0x80 {
@@ -97,7 +99,7 @@ mod tests {
     fn a_histogram_is_written_as_other_libraries_read_it() {
         let mut histogram = Histogram::new_with_bounds(1_000, 1_000_000_000, 3).unwrap();
         histogram.record(2_000_000).unwrap();
-        // HdrHistogram for Python finds the one value in this text.
+        // HdrHistogram for Python decodes this text to the same single value.
         let text =
             "HISTFAAAADZ4AQErANT/HISTEwAAAAMAAAAAAAAAAwAAAAAAAAPoAAAAADuaygA/8AAAAAAAAMEuAm0CBfc=";
         assert_eq!(encode(&histogram), text);
@@ -121,7 +123,7 @@ mod tests {
         let stream = zlib(b"Wikipedia");
         assert_eq!(stream[..7], [0x78, 0x01, 1, 9, 0, 0xf6, 0xff]);
         assert_eq!(stream[16..], 0x11e6_0398_u32.to_be_bytes());
-        // A full block, and one of a byte.
+        // One full block, and one block with a single byte.
         assert_eq!(zlib(&[0; BLOCK + 1]).len(), 2 + 5 + BLOCK + 5 + 1 + 4);
     }
 }

@@ -1,4 +1,4 @@
-//! Requests to Latitude, and the two forms that a record can have there.
+//! Sends YCSB requests to Latitude, which stores a record as a register or as a map.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::records::{FIELD_BYTES, FIELDS};
 use super::store::{Got, Request, Store};
 use crate::service::Refusal;
 
-/// A request's time limit: longer than any answer takes under the load of a run.
+/// The request timeout: longer than any request takes under benchmark load.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const FIELD_NAMES: [&str; FIELDS] = [
     "field0", "field1", "field2", "field3", "field4", "field5", "field6", "field7", "field8",
@@ -28,10 +28,10 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// Both.
+    /// All record types.
     pub const ALL: [Self; 2] = [Self::Register, Self::Map];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
@@ -49,7 +49,7 @@ pub(crate) struct Latitude {
 }
 
 impl Latitude {
-    /// A client that shares its connection with others, and its session with none.
+    /// Creates a client that shares the connection of `keyspace`, but never its session.
     pub(crate) fn new(keyspace: &Keyspace, shape: Shape, in_session: bool) -> Self {
         let keyspace = match in_session {
             true => keyspace.clone().with_session(Session::new()),
@@ -60,7 +60,7 @@ impl Latitude {
 
     fn at(&self, level: Level) -> &Keyspace {
         let index = Level::ALL.iter().position(|one| *one == level);
-        &self.by_level[index.expect("there are only those levels")]
+        &self.by_level[index.expect("Level::ALL has every level")]
     }
 
     async fn read(&self, request: &Request) -> latitude_client::Result<Got> {
@@ -103,7 +103,7 @@ impl Latitude {
             Kind::Update => self.update(request).await?,
             Kind::Insert => self.insert(request).await?,
             Kind::Scan => {
-                // Above all keys, which are letters and digits.
+                // `~` sorts after all keys, which consist of letters and digits.
                 let scan = Scan::span(request.key, b"~").limit(request.count);
                 self.at(request.level).scan(scan).await?;
             }
@@ -123,7 +123,7 @@ impl Store for Latitude {
     }
 }
 
-/// A connection from a region.
+/// Creates a connection for clients in `region`.
 pub(crate) fn connect(client: Builder, addresses: &[String], region: &str) -> Client {
     client.seeds(addresses).region(region).timeout(TIMEOUT).build()
 }
@@ -145,17 +145,17 @@ pub(crate) async fn prepare(client: &Client, name: &str, shape: Shape, ranges: u
     };
     match client.admin().create_keyspace(request).await {
         Ok(_) => return Ok(()),
-        // A user that may not make keyspaces can use one that exists.
+        // A user without permission to create keyspaces can still use an existing one.
         Err(error) if matches!(error.reason, Reason::KeyspaceExists | Reason::PermissionDenied) => {
         }
-        Err(error) => return Err(anyhow!("the keyspace cannot be made: {error}")),
+        Err(error) => return Err(anyhow!("cannot create the keyspace: {error}")),
     }
     let keyspaces = client.admin().keyspaces().await.map_err(|error| anyhow!("{error}"))?;
     let found = keyspaces.iter().find(|keyspace| keyspace.name == name);
     let same = found.is_none_or(|found| found.r#type() == wanted);
     ensure!(
         same,
-        "the keyspace {name} exists and is no {}: name another one with --keyspace",
+        "the keyspace {name} exists, but its type is not {}: choose another with --keyspace",
         shape.name()
     );
     Ok(())

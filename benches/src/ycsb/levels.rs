@@ -1,4 +1,4 @@
-//! The consistency of the requests: one level for all, or a share for each.
+//! The consistency level of requests: a single level, or a weighted mix.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 pub struct Levels(Vec<(Level, u32)>);
 
 impl Levels {
-    /// The level of the next request.
+    /// Draws the level of the next request.
     pub(crate) fn draw(&self, rng: &mut SmallRng) -> Level {
         if let [(level, _)] = self.0[..] {
             return level;
@@ -51,7 +51,7 @@ impl FromStr for Levels {
         let level = |name: &str| {
             name.parse::<Level>().map_err(|_| {
                 let names = Level::ALL.map(Level::name).join(", ");
-                format!("{name:?} is no level; the levels are {names}")
+                format!("{name:?} is not a level; the levels are {names}")
             })
         };
         if !text.contains([',', '=']) {
@@ -60,14 +60,14 @@ impl FromStr for Levels {
         let mut levels: Vec<(Level, u32)> = Vec::new();
         for part in text.split(',') {
             let Some((name, share)) = part.split_once('=') else {
-                return Err("several levels need a share each, like strict=10,causal=90".into());
+                return Err("several levels need a share each, such as strict=10,causal=90".into());
             };
             let level = level(name.trim())?;
             let share = share.trim().parse().ok().filter(|share| (1..=1000).contains(share));
             let share = share
                 .ok_or_else(|| format!("the share of {level} must be a number from 1 to 1000"))?;
             if levels.iter().any(|(other, _)| *other == level) {
-                return Err(format!("{level} is named twice"));
+                return Err(format!("{level} is listed twice"));
             }
             levels.push((level, share));
         }
@@ -96,7 +96,7 @@ mod tests {
             ("strict=0", "from 1 to 1000"),
             ("strict=-1", "from 1 to 1000"),
             ("strict=5,strict=5", "twice"),
-            ("", "is no level"),
+            ("", "is not a level"),
             ("causal=50,", "a share each"),
         ] {
             let error = text.parse::<Levels>().unwrap_err();

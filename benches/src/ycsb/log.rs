@@ -1,4 +1,4 @@
-//! The log of all latencies, which the tools of HdrHistogram read.
+//! Writes all latencies to an interval log that HdrHistogram's tools can read.
 //!
 //! It has a line for each interval and kind of operation. Latencies are in nanoseconds.
 
@@ -20,7 +20,7 @@ const NS_PER_MS: f64 = 1e6;
 #[derive(Debug)]
 pub(crate) struct Log<W: Write = BufWriter<File>> {
     out: W,
-    /// Times in the log count from here.
+    /// Times in the log are relative to this instant.
     start: Instant,
 }
 
@@ -29,7 +29,7 @@ impl Log {
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let cannot = || format!("--histogram: cannot write {}", path.display());
         let file = File::create(path).with_context(cannot)?;
-        #[expect(clippy::disallowed_methods, reason = "the log names the time at which it began")]
+        #[expect(clippy::disallowed_methods, reason = "the log records its start time")]
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self::begin(BufWriter::new(file), now).with_context(cannot)
     }
@@ -62,14 +62,14 @@ impl<W: Write> Log<W> {
             .context("--histogram: cannot write the log")
     }
 
-    /// Hands everything to the operating system, so that the log can be read while it grows.
+    /// Flushes the buffer, so that the log can be read during the run.
     pub(crate) fn flush(&mut self) -> Result<()> {
         self.out.flush().context("--histogram: cannot write the log")
     }
 }
 
-/// What the lines of a class are found by: `read.causal.eu`, behind a prefix if several loads are measured. Neither
-/// commas nor spaces may be in it.
+/// Returns the tag of a class's lines, such as `read.causal.eu`, with a prefix if several loads are measured.
+/// A tag must not contain commas or spaces.
 pub(crate) fn tag(prefix: Option<&str>, class: Class, regions: &[String]) -> String {
     let level = class.level.name();
     let mut parts = vec![class.kind.name(), level];

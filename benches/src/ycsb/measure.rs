@@ -20,27 +20,27 @@ use super::tally::{Count, Interval, Tally};
 use crate::machine;
 use crate::process::Usage;
 
-/// A run has at most about so many intervals, of a second or more each.
+/// A run is divided into at most about this many intervals, each at least one second long.
 const INTERVALS: u32 = 300;
-/// The end of a run that is limited by its operations only: a day.
+/// The time limit of a run that sets only a number of operations: one day.
 const FOREVER: Duration = Duration::from_secs(86_400);
 
-/// A load.
+/// The parameters of one measurement.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
     /// The operations.
     pub(crate) mix: Mix,
     /// Their consistency.
     pub(crate) levels: Levels,
-    /// Requests due in a second; `None`: each client sends its next request when it has the answer.
+    /// Requests per second in an open loop; `None` for a closed loop.
     pub(crate) rate: Option<u32>,
-    /// How long requests are sent before they count.
+    /// The warm-up time before the measurement starts.
     pub(crate) warm_up: Duration,
-    /// How long requests count, at most.
+    /// The maximum duration of the measurement.
     pub(crate) time: Option<Duration>,
-    /// How many requests count, at most.
+    /// The maximum number of measured operations.
     pub(crate) operations: Option<u64>,
-    /// Makes the requests repeatable.
+    /// The random seed for the requests.
     pub(crate) seed: u64,
 }
 
@@ -53,10 +53,10 @@ pub(crate) struct Ended<'a> {
     pub(crate) moment: Moment,
 }
 
-/// Is told of each interval when it ends.
+/// Called at the end of each interval.
 pub(crate) type Each<'a> = &'a mut dyn FnMut(&Ended<'_>) -> Result<()>;
 
-/// CPU time since some moment.
+/// Cumulative CPU times at one instant.
 #[derive(Clone, Copy)]
 struct Reading {
     at: Instant,
@@ -73,7 +73,7 @@ impl Reading {
         Ok(Self { at: Instant::now(), machine: machine::busy()?, own, nodes: nodes.transpose()? })
     }
 
-    /// What was spent since `before`, for each of `operations` in `seconds`.
+    /// Returns the CPU cost per operation since `before`, given `operations` in `seconds`.
     fn since(self, before: Self, operations: u64, seconds: f64) -> Cost {
         let elapsed = (self.at - before.at).as_secs_f64().max(f64::EPSILON);
         let per_operation = |cpu: Duration| {
@@ -92,11 +92,11 @@ impl Reading {
     }
 }
 
-/// Puts the load on a database. Each of the `clients` has the index of its region. `pids` are the processes of the nodes,
-/// whose CPU time is measured.
+/// Runs the load against a database. Each of the `clients` comes with the index of its region. `pids` are the
+/// node processes whose CPU time is measured.
 ///
 /// # Errors
-/// If a node has ended, or `each` fails. Operations that fail are counted, and are no error here.
+/// If a node has exited, or `each` fails. Failed operations are only counted.
 pub(crate) async fn measure<S: Store>(
     load: &Load,
     clients: Vec<(usize, S)>,
@@ -131,7 +131,7 @@ pub(crate) async fn measure<S: Store>(
         running.spawn(ask(Arc::clone(&shared), Arc::new(store), region, chooser, seed));
     }
     let watched = watch(&shared, load, &mut running, pids, each).await;
-    // Also after an error: the pacers end with their lanes.
+    // Stop after an error too: a pacer thread exits only when its queue is closed.
     shared.stop();
     let watched = watched?;
 
@@ -141,7 +141,7 @@ pub(crate) async fn measure<S: Store>(
         let region = regions.get(class.region).cloned().unwrap_or_default();
         Row::of(Some((class.kind, class.level, region)), count, seconds)
     });
-    // A run that its number of operations has ended leaves nothing unsent.
+    // A run that ended at its operation limit has no unsent requests.
     let late = |lane: &Arc<Lane>| if watched.ended < end { 0 } else { lane.unsent(end) };
     let unsent = shared.lanes.iter().map(late).sum();
     Ok(Outcome {
@@ -158,11 +158,11 @@ pub(crate) async fn measure<S: Store>(
     })
 }
 
-/// How many records may be inserted. If the time is the limit, as many as there are.
+/// Estimates the number of inserts. For a run with only a time limit, this is the current number of records.
 fn expected(load: &Load, records: &Records) -> u64 {
     match load.operations {
         _ if load.mix.inserts() == 0.0 => 0,
-        // Twice what is likely, as in YCSB.
+        // Twice the expected number, as in YCSB.
         Some(operations) => (operations as f64 * load.mix.inserts() * 2.0) as u64,
         None => records.count(),
     }
@@ -176,7 +176,7 @@ struct Watched {
     ended: Instant,
 }
 
-/// Cuts intervals until the run is over. Operations that are answered after its end count in the last interval.
+/// Collects intervals until the run ends. Operations that complete after the end count in the last interval.
 async fn watch(
     shared: &Shared,
     load: &Load,
@@ -197,7 +197,7 @@ async fn watch(
         };
         let to = if all_ended { Instant::now().min(shared.end) } else { next };
         let is_last = all_ended || to == shared.end;
-        // Read before the last answers have come, so that operations that hang do not delay the reading.
+        // Read before waiting for the last replies, so that hanging operations do not delay the reading.
         let after = if is_last { Some(Reading::take(pids)?) } else { None };
         if is_last {
             shared.stop();

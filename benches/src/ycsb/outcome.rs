@@ -1,4 +1,4 @@
-//! What was measured under one load.
+//! The results of measuring one load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(crate) struct Outcome {
     pub(crate) levels: Levels,
     pub(crate) clients: usize,
     pub(crate) rate: Option<u32>,
-    /// How long requests were sent that count.
+    /// The duration of the measurement.
     pub(crate) seconds: f64,
     /// By operation, level and region.
     pub(crate) rows: Vec<Row>,
@@ -27,12 +27,12 @@ pub(crate) struct Outcome {
     pub(crate) cost: Cost,
 }
 
-/// The CPU time that operations took.
+/// The CPU cost of the operations.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(crate) struct Cost {
-    /// Of all nodes for an operation, in microseconds.
+    /// CPU time of all nodes per operation, in microseconds.
     pub(crate) server_us: Option<f64>,
-    /// Of this process for an operation.
+    /// CPU time of this process per operation, in microseconds.
     pub(crate) client_us: Option<f64>,
     /// Cores that other processes kept busy.
     pub(crate) other_cores: Option<f64>,
@@ -41,34 +41,34 @@ pub(crate) struct Cost {
 /// Operations that are reported together.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Row {
-    /// `None`: all.
+    /// `None` for the total over all classes.
     pub(crate) class: Option<(Kind, Level, String)>,
-    /// Operations that were answered.
+    /// The number of successful operations.
     pub(crate) count: u64,
-    /// Those of them that found no record.
+    /// How many of them found no record.
     pub(crate) absent: u64,
     pub(crate) errors: BTreeMap<&'static str, u64>,
     pub(crate) per_second: f64,
     pub(crate) mean_ms: f64,
-    /// p50, p95, p99, p99.9 and the largest.
+    /// p50, p95, p99, p99.9 and the maximum.
     pub(crate) latency_ms: [f64; 5],
-    /// Shares of the answers, each with the latency in milliseconds below which they came.
+    /// The latency distribution: pairs of a quantile and its latency in milliseconds.
     pub(crate) curve: Vec<(f64, f64)>,
 }
 
-/// A short part of the run.
+/// The summary of one interval.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Moment {
-    /// Its end, in seconds.
+    /// The end of the interval, in seconds since the measurement started.
     pub(crate) at: f64,
     pub(crate) per_second: f64,
-    /// p50, p99 and p99.9; `None` if nothing was answered.
+    /// p50, p99 and p99.9; `None` if no operation succeeded.
     pub(crate) latency_ms: Option<[f64; 3]>,
     pub(crate) errors: u64,
 }
 
 const NS_PER_MS: f64 = 1e6;
-/// The points of a curve. One for which there are too few answers is left out.
+/// The quantiles of a latency curve. A quantile with too few samples is omitted.
 const CURVE: [f64; 15] = [
     0.0, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.98, 0.99, 0.995, 0.998, 0.999, 0.9995, 0.9999, 0.99999,
 ];
@@ -114,7 +114,7 @@ impl Moment {
 }
 
 impl Outcome {
-    /// For people: `workload a, 64 clients, causal`.
+    /// Returns a title such as `workload a, 64 clients, causal`.
     pub(crate) fn title(&self) -> String {
         let rate = self.rate.map_or_else(String::new, |rate| format!("{rate} requests/s, "));
         let clients = if self.clients == 1 { "client" } else { "clients" };

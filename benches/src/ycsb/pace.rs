@@ -1,11 +1,11 @@
-//! When requests are due in an open loop.
+//! Schedules the requests of an open loop.
 //!
 //! ```text
-//!   pacer (a thread) ── request n is due at start + n / rate ──▶ lane ──▶ the client that waits longest
+//!   pacer (a thread) ── request n is due at start + n / rate ──▶ queue ──▶ the client that has waited longest
 //! ```
 //!
-//! A request's latency counts from when it was due, not from when a client was free to send it. So a pause of the
-//! cluster shows in all requests that were due during it (no *coordinated omission*).
+//! Latency is measured from the time a request was due, not from the time a client was free to send it. A
+//! stall of the cluster therefore shows in every request that was due during it (no *coordinated omission*).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// The pacer looks at least this often whether its lane is closed.
+/// The pacer checks at least this often whether its queue is closed.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The times at which requests are due: evenly spread.
+/// Evenly spaced due times.
 #[derive(Clone, Copy, Debug)]
 struct Schedule {
     start: Instant,
@@ -25,12 +25,12 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// When request `number` is due, counted from 0.
+    /// Returns the due time of request `number`, counted from 0.
     fn due(&self, number: u64) -> Instant {
         self.start + Duration::from_secs_f64(number as f64 / self.per_second)
     }
 
-    /// How many requests have become due until `now`.
+    /// Returns the number of requests that are due by `now`.
     fn count(&self, now: Instant) -> u64 {
         if now < self.start {
             return 0;
@@ -41,7 +41,7 @@ impl Schedule {
     }
 }
 
-/// Requests that become due at a rate, for clients that take one after another.
+/// A queue of requests that become due at a fixed rate. Clients take them one at a time.
 #[derive(Debug)]
 pub(crate) struct Lane {
     schedule: Schedule,
@@ -50,14 +50,14 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// Starts a lane with its pacer. The pacer ends when the lane is closed.
+    /// Creates a queue and starts its pacer thread, which exits when the queue is closed.
     pub(crate) fn start(start: Instant, per_second: f64) -> Arc<Self> {
         let schedule = Schedule { start, per_second };
         let lane = Arc::new(Self { schedule, due: Semaphore::new(0), taken: AtomicU64::new(0) });
         let paced = Arc::clone(&lane);
         #[expect(
             clippy::disallowed_methods,
-            reason = "tokio's timer is exact to a millisecond only, which is longer than a request takes"
+            reason = "tokio's timer has a resolution of one millisecond, which is longer than a request takes"
         )]
         std::thread::spawn(move || {
             let mut handed = 0;
@@ -72,19 +72,19 @@ impl Lane {
         lane
     }
 
-    /// Waits until the next request is due and takes it. Returns when it was due, which may be long ago if all
-    /// clients were busy; `None` if the lane is closed.
+    /// Waits until the next request is due and takes it. Returns its due time, which may be long ago if all
+    /// clients were busy; `None` if the queue is closed.
     pub(crate) async fn next(&self) -> Option<Instant> {
         self.due.acquire().await.ok()?.forget();
         Some(self.schedule.due(self.taken.fetch_add(1, Ordering::Relaxed)))
     }
 
-    /// Ends the lane. What is due and not taken is never sent.
+    /// Closes the queue. Requests that are still in it are never sent.
     pub(crate) fn close(&self) {
         self.due.close();
     }
 
-    /// How many requests were due before `end` and not taken.
+    /// Returns the number of requests that were due before `end` and never taken.
     pub(crate) fn unsent(&self, end: Instant) -> u64 {
         self.schedule.count(end).saturating_sub(self.taken.load(Ordering::Relaxed))
     }
@@ -119,7 +119,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_client_is_told_when_its_request_was_due() {
-        // So long ago that all of them are late.
+        // Start far enough in the past that all requests are late.
         let start = Instant::now() - Duration::from_secs(10);
         let lane = Lane::start(start, 10.0);
         for number in 0..100 {

@@ -13,10 +13,10 @@ use super::outcome::{Moment, Outcome};
 use super::table::{cells, remarks};
 
 const STYLE: &str = include_str!("page.css");
-/// What the largest share of a curve is: 99.999 %.
+/// The percentile axis ends at 99.999 %.
 const NINES: i32 = 5;
 
-/// A page that will be written.
+/// The report file, which is created before the run and written after it.
 #[derive(Debug)]
 pub(crate) struct Page {
     path: PathBuf,
@@ -93,13 +93,13 @@ fn throughput(moments: &[Moment]) -> Markup {
         name: name.to_string(),
         points: moments.iter().map(|moment| (moment.at, Some(figure(moment)))).collect(),
     };
-    let mut lines = vec![line("answered", &|moment| moment.per_second)];
+    let mut lines = vec![line("succeeded", &|moment| moment.per_second)];
     if moments.iter().any(|moment| moment.errors > 0) {
         lines.push(line("failed", &|moment| moment.errors as f64));
     }
     let most = Scale::linear(values(&lines));
     let describe = |second: f64, rate: f64| format!("{rate:.0} operations/s at {second:.0} s");
-    figure("Operations a second, over time in seconds", &lines, (time(moments), most), describe)
+    figure("Operations per second, over time in seconds", &lines, (time(moments), most), describe)
 }
 
 fn latencies(moments: &[Moment]) -> Markup {
@@ -134,7 +134,7 @@ fn percentiles(outcome: &Outcome) -> Markup {
     let scales = (Scale::Nines(NINES), Scale::powers(values(&lines)));
     let describe = |share: f64, ms: f64| format!("{:.5} % within {ms:.2} ms", share * 100.0);
     figure(
-        "Latency in milliseconds, by the share of answers that came sooner",
+        "Latency in milliseconds, by percentile",
         &lines,
         scales,
         describe,

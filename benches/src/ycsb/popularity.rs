@@ -1,14 +1,15 @@
-//! Chooses records: which are popular, and how much.
+//! Chooses the record for each request, by one of YCSB's distributions.
 //!
 //! ```text
 //!   zipfian   rank of 10,000,000,000 ─▶ hash ─▶ record     the same few records, spread over all
-//!   latest    newest record - rank                         what was inserted last is read most
+//!   latest    newest record - rank                         the newest records are read most
 //!   uniform   any record
 //! ```
 //!
-//! The generators follow YCSB, which draws zipfian ranks from ten thousand million items however many records there
-//! are, and then hashes them. So the most popular record gets about 4 % of the requests. Ranks are drawn as in Gray,
-//! Sundaresan, Englert, Baclawski, Weinberger: *Quickly Generating Billion-Record Synthetic Databases* (SIGMOD 1994).
+//! The generators follow YCSB, which draws zipfian ranks from ten billion items regardless of the record
+//! count, and then hashes them. The most popular record therefore gets about 4 % of the requests. Ranks are
+//! drawn as in Gray, Sundaresan, Englert, Baclawski, Weinberger: *Quickly Generating Billion-Record Synthetic
+//! Databases* (SIGMOD 1994).
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
@@ -24,19 +25,19 @@ const ITEMS_ZETA: f64 = 26.469_028_201_783_02;
 /// A distribution of requests over records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Popularity {
-    /// Few records get most requests. They are spread over all records.
+    /// A few records, spread over the key space, get most requests.
     Zipfian,
     /// The newest records get most requests.
     Latest,
-    /// All records get the same.
+    /// Every record is equally likely.
     Uniform,
 }
 
 impl Popularity {
-    /// All of them.
+    /// All distributions.
     pub const ALL: [Self; 3] = [Self::Zipfian, Self::Latest, Self::Uniform];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Zipfian => "zipfian",
@@ -66,7 +67,7 @@ impl Zipf {
         Self::with_zeta(items, weights(0, items))
     }
 
-    /// The same over more items. Takes time proportional to those that are new.
+    /// Extends the distribution to `items`. Takes time proportional to the number of new items.
     fn grow(&mut self, items: u64) {
         if items > self.items {
             *self = Self::with_zeta(items, self.zeta + weights(self.items, items));
@@ -97,8 +98,8 @@ fn weights(from: u64, to: u64) -> f64 {
 /// Chooses the records of one client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Chooser {
-    /// `space`: the number of records that there may be at the end of the run. A change of it would make other records
-    /// popular, so it is fixed, and records that are not there yet are drawn again.
+    /// `space` is the number of records that may exist at the end of the run. It is fixed, because changing
+    /// it would make other records popular. A draw that hits a record that does not exist yet is repeated.
     Zipfian {
         ranks: Zipf,
         space: u64,
@@ -120,7 +121,7 @@ impl Chooser {
         }
     }
 
-    /// The number of a record below `records`, of which there must be one.
+    /// Draws a record number below `records`, which must not be 0.
     pub(crate) fn choose(&mut self, records: u64, rng: &mut SmallRng) -> u64 {
         match self {
             Self::Zipfian { ranks, space } => loop {
@@ -158,14 +159,14 @@ mod tests {
         shares
     }
 
-    /// The share of a rank below `items`.
+    /// The probability of a rank, given the sum of all weights.
     fn published(rank: u64, items_zeta: f64) -> f64 {
         ((rank + 1) as f64).powf(-SKEW) / items_zeta
     }
 
     #[test]
     fn the_weights_of_all_items_are_the_published_constant() {
-        // By Euler and Maclaurin; a sum of ten thousand million powers takes minutes.
+        // Use the Euler-Maclaurin approximation, because summing ten billion powers takes minutes.
         let exact = weights(0, 1000);
         let (first, last) = (1000.5_f64, ITEMS as f64 + 0.5);
         let rest = (last.powf(1.0 - SKEW) - first.powf(1.0 - SKEW)) / (1.0 - SKEW);
@@ -176,7 +177,7 @@ mod tests {
     fn zipfian_requests_go_to_a_few_records_that_are_spread() {
         let shares = shares(Chooser::new(Popularity::Zipfian, RECORDS, 0), RECORDS);
         assert!(shares.keys().all(|record| *record < RECORDS));
-        // All other ranks fall on the records at random, so each record gets a bit of them.
+        // The other ranks hash to random records, which adds a little to each record's share.
         let rest = 1.0 / RECORDS as f64;
         for rank in [0, 1] {
             let got = shares[&(mix(rank) % RECORDS)];
@@ -194,7 +195,8 @@ mod tests {
             let most = shares.iter().max_by(|one, other| one.1.total_cmp(other.1)).unwrap();
             *most.0
         };
-        // The most popular item that is there at the beginning is there later.
+        // At first the winner is the most popular item whose record exists. Later it is the most popular item
+        // of all.
         let first = (0..).map(|rank| mix(rank) % (2 * RECORDS)).find(|one| *one < RECORDS);
         assert_eq!(Some(most(RECORDS)), first);
         assert_eq!(most(2 * RECORDS), mix(0) % (2 * RECORDS));

@@ -10,9 +10,9 @@ use rand::rngs::SmallRng;
 use crate::keys::{KEY_LEN, key};
 use crate::load::Values;
 
-/// The fields of a record, and the bytes of each.
+/// The number of fields in a record.
 pub(crate) const FIELDS: usize = 10;
-/// The bytes of a field.
+/// The size of a field in bytes.
 pub(crate) const FIELD_BYTES: usize = 100;
 
 /// The records that clients choose from. Inserts add to them.
@@ -27,12 +27,12 @@ pub(crate) struct Records {
 #[derive(Debug)]
 struct Inserts {
     next: u64,
-    /// Records that are written, while one below them is not.
+    /// Records whose insert finished while an earlier insert is still in flight.
     ahead: BTreeSet<u64>,
 }
 
 impl Records {
-    /// `count` records.
+    /// Starts with `count` existing records.
     pub(crate) fn new(count: u64) -> Self {
         let inserts = Inserts { next: count, ahead: BTreeSet::new() };
         let values = Values::new(FIELDS * FIELD_BYTES);
@@ -46,15 +46,15 @@ impl Records {
 
     /// The number of the next record to insert.
     pub(crate) fn begin_insert(&self) -> u64 {
-        let mut inserts = self.inserts.lock().expect("nothing panics with the lock");
+        let mut inserts = self.inserts.lock().expect("the lock is not poisoned");
         inserts.next += 1;
         inserts.next - 1
     }
 
-    /// Offers an inserted record to readers, once all before it are written. One that failed counts too, as in YCSB;
-    /// else no later one would ever be read.
+    /// Makes an inserted record available to readers once all earlier inserts have finished. As in YCSB, a
+    /// failed insert counts as finished; otherwise no later record would ever be read.
     pub(crate) fn end_insert(&self, record: u64) {
-        let mut inserts = self.inserts.lock().expect("nothing panics with the lock");
+        let mut inserts = self.inserts.lock().expect("the lock is not poisoned");
         inserts.ahead.insert(record);
         let mut present = self.count();
         while inserts.ahead.remove(&present) {

@@ -1,4 +1,4 @@
-//! The phases of a run, and what is measured in which order.
+//! Runs the load phase, then measures each combination of workload, level and client count.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,24 +23,24 @@ use crate::cluster::{Subject, Wiring};
 use crate::idle::await_quiet;
 use crate::run::{Say, Target};
 
-/// The clients of the load phase.
+/// The number of clients in the load phase.
 const LOADERS: usize = 64;
-/// A phase tells its progress about so often, and at most every second.
+/// The run phase prints about this many progress lines, and at most one per second.
 const LINES: u32 = 30;
 const LOADING_LINES_EVERY: Duration = Duration::from_secs(5);
 
-/// What to measure, and on what.
+/// The options of a YCSB run.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) target: Target,
-    /// Whether the regions of a cluster of its own are far apart.
+    /// Whether to simulate wide-area latency in a temporary cluster.
     pub(crate) wide_area: bool,
     pub(crate) workloads: Vec<Core>,
     pub(crate) levels: Vec<Levels>,
     pub(crate) clients: Vec<u32>,
     /// Empty: the region of the first node.
     pub(crate) regions: Vec<String>,
-    /// Of each region.
+    /// The number of connections per region.
     pub(crate) connections: u32,
     pub(crate) in_session: bool,
     pub(crate) records: u64,
@@ -62,9 +62,9 @@ pub struct Options {
 pub enum Phases {
     /// Writes all records.
     Load,
-    /// Runs the workloads on records that are there.
+    /// Runs the workloads on existing records.
     Run,
-    /// One after the other.
+    /// Loads, then runs.
     Both,
 }
 
@@ -72,7 +72,7 @@ impl Phases {
     /// All choices.
     pub const ALL: [Self; 3] = [Self::Load, Self::Run, Self::Both];
 
-    /// Its name, as users write it.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Load => "load",
@@ -95,17 +95,16 @@ struct Place {
     keyspaces: Vec<Keyspace>,
 }
 
-/// Runs the phases. `say` is told of the progress.
+/// Runs the phases. `say` receives progress messages.
 ///
 /// # Errors
-/// If the cluster does not start or answer, or a file cannot be written. Operations that fail are counted, and are no
-/// error here.
+/// If the cluster does not start or reply, or a file cannot be written. Failed operations are only counted.
 pub async fn run(
     options: &Options,
     invocation: Invocation,
     say: &mut dyn FnMut(&str),
 ) -> Result<Report> {
-    // Files come first: a run of an hour must not end with a path that cannot be written.
+    // Create the files first, so that an unwritable path fails now and not after an hour's run.
     let mut log = options.histogram.as_deref().map(Log::create).transpose()?;
     let page = options.page.as_deref().map(Page::create).transpose()?;
     let subject = start(options, say).await?;
@@ -139,7 +138,7 @@ async fn start(options: &Options, say: Say<'_>) -> Result<Subject> {
     match &options.target {
         Target::Running(addresses, client) => Ok(Subject::running(addresses, client)),
         Target::Own(own) => {
-            let binary = own.binaries.first().context("no program is named")?;
+            let binary = own.binaries.first().context("no binary was given")?;
             say(&format!("starting {} nodes of {}", own.nodes, binary.display()));
             let wiring = if options.wide_area { Wiring::Published } else { Wiring::Direct };
             Subject::start(binary, String::new(), own.dir.as_ref(), own.nodes, wiring).await
@@ -147,7 +146,8 @@ async fn start(options: &Options, say: Say<'_>) -> Result<Subject> {
     }
 }
 
-/// The clients' regions. Those of a running cluster are not known, so any name is taken.
+/// Returns the clients' regions. The regions of a running cluster are unknown, so any name is accepted for
+/// it.
 fn regions(options: &Options, subject: &Subject) -> Result<Vec<String>> {
     let known = &subject.regions;
     if options.regions.is_empty() {
@@ -157,7 +157,7 @@ fn regions(options: &Options, subject: &Subject) -> Result<Vec<String>> {
     if let Some(stray) = stray {
         let mut known = known.clone();
         known.dedup();
-        return Err(anyhow!("--from: no node is in {stray:?}; there are {}", known.join(", ")));
+        return Err(anyhow!("--from: no node is in {stray:?}; the regions are {}", known.join(", ")));
     }
     Ok(options.regions.clone())
 }
@@ -172,7 +172,7 @@ async fn places(
         |region: &String| connect(subject.client(), &subject.addresses_from(region), region);
     let first: Client = connect(&regions[0]);
     prepare(&first, &options.keyspace, options.shape, options.ranges).await?;
-    say("waiting until leaders are in their places");
+    say("waiting for stable leaders");
     await_quiet(&first).await?;
     let place = |region: &String| Place {
         region: region.clone(),
@@ -200,7 +200,7 @@ async fn load_all(
     loop {
         tokio::select! {
             done = &mut loading => break done?,
-            _ = look.tick() => say(&format!("{} of {count} are written", loaded.load(Ordering::Relaxed))),
+            _ = look.tick() => say(&format!("{} of {count} records written", loaded.load(Ordering::Relaxed))),
         }
     }
     let seconds = begun.elapsed().as_secs_f64().max(f64::EPSILON);
@@ -208,7 +208,7 @@ async fn load_all(
     Ok(())
 }
 
-/// The loads to measure, but for their numbers of clients.
+/// Returns a load for each combination of workload and level. The caller adds the client count.
 fn loads(options: &Options) -> impl Iterator<Item = Load> {
     options.workloads.iter().flat_map(|core| {
         options.levels.iter().map(|levels| Load {
@@ -234,7 +234,7 @@ async fn run_one(
 ) -> Result<Outcome> {
     let title = format!("workload {}, {clients} clients, {}", load.mix.name, load.levels);
     say(&format!("run phase: {title}"));
-    // Clients are in all regions in turn, and there on all connections in turn.
+    // Assign clients round-robin to regions, and within a region to connections.
     let stores = (0..clients).map(|client| {
         let (region, nth) = (client % places.len(), client / places.len());
         let keyspaces = &places[region].keyspaces;
@@ -260,7 +260,7 @@ async fn run_one(
     measure(load, stores.collect(), &regions, records, pids.as_deref(), &mut each).await
 }
 
-/// The lines about a run phase while it runs.
+/// Produces the progress lines of a run phase.
 struct Telling {
     every: f64,
     next: f64,
@@ -275,7 +275,7 @@ impl Telling {
 
     fn line(&mut self, moment: &Moment) -> Option<String> {
         self.errors += moment.errors;
-        // Half a second of leeway: intervals do not end exactly in time.
+        // Allow half a second of slack, because intervals do not end exactly on time.
         if moment.at + 0.5 < self.next {
             return None;
         }

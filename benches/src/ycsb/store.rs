@@ -1,4 +1,4 @@
-//! What the generator asks of a database.
+//! The interface between the load generator and a database.
 
 use std::future::Future;
 
@@ -11,13 +11,13 @@ use crate::service::Refusal;
 /// A request for a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Request {
-    /// What to do.
+    /// The operation.
     pub(crate) kind: Kind,
-    /// The consistency asked for.
+    /// The consistency level.
     pub(crate) level: Level,
-    /// The record's key; of a scan, the first one.
+    /// The record's key, or the start key of a scan.
     pub(crate) key: [u8; 16],
-    /// New contents for all fields, one after another; empty if nothing is written.
+    /// New contents for all fields, concatenated; empty if nothing is written.
     pub(crate) contents: Bytes,
     /// The field that an update changes, if the database can write one field.
     pub(crate) field: usize,
@@ -25,17 +25,17 @@ pub(crate) struct Request {
     pub(crate) count: usize,
 }
 
-/// What a client got.
+/// The result of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Got {
-    /// What it asked for.
+    /// The operation completed.
     Done,
-    /// Nothing: the record that it read is not there.
+    /// The record to read does not exist.
     Absent,
 }
 
 /// A client of a database. The generator has one for each client that it simulates.
 pub(crate) trait Store: Send + Sync + 'static {
-    /// Does what is requested.
+    /// Executes a request.
     fn perform(&self, request: Request) -> impl Future<Output = Result<Got, Refusal>> + Send;
 }

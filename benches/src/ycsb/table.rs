@@ -57,7 +57,7 @@ pub(crate) fn cells(outcome: &Outcome) -> (Vec<&'static str>, Vec<Vec<String>>) 
     (header, rows.collect())
 }
 
-/// What a reader must know beside the table.
+/// Returns the notes below the table: CPU cost, failures, missing records and unsent requests.
 pub(crate) fn remarks(outcome: &Outcome) -> Vec<String> {
     let mut remarks = Vec::new();
     let cost = &outcome.cost;
@@ -65,7 +65,7 @@ pub(crate) fn remarks(outcome: &Outcome) -> Vec<String> {
         let others =
             cost.other_cores.map(|cores| format!("; other processes kept {cores:.1} cores busy"));
         remarks.push(format!(
-            "CPU time for an operation: {server:.0} us of all nodes, {client:.0} us of this process{}",
+            "CPU time per operation: {server:.0} us on all nodes, {client:.0} us in this process{}",
             others.unwrap_or_default()
         ));
     }
@@ -75,20 +75,20 @@ pub(crate) fn remarks(outcome: &Outcome) -> Vec<String> {
     }
     if outcome.all.absent > 0 {
         remarks.push(format!(
-            "{} reads found no record: it was not loaded (see --phase), or a weaker level than strict did not show it yet",
+            "{} reads found no record: it was not loaded (see --phase), or was not yet visible at a level below strict",
             outcome.all.absent
         ));
     }
     if outcome.unsent > 0 {
         remarks.push(format!(
-            "{} requests were due and never sent, because all clients were busy: take more --clients or a lower --rate",
+            "{} requests were due but never sent, because all clients were busy: raise --clients or lower --rate",
             outcome.unsent
         ));
     }
     remarks
 }
 
-/// A line for each moment, then for each operation, then for all.
+/// Returns a JSON line for each interval, then one for each class of operations, then one for the total.
 fn lines(outcome: &Outcome, about: &About) -> String {
     let load = json!({
         "workload": outcome.mix.name,

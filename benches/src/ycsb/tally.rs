@@ -10,8 +10,8 @@ use latitude_client::Level;
 use super::core::Kind;
 use super::store::Got;
 
-/// The latencies that can be told apart: from a microsecond to ten minutes, with three digits. They are recorded in
-/// nanoseconds, because that is what tools for histogram logs expect.
+/// The histogram covers one microsecond to ten minutes with three significant digits. It records nanoseconds,
+/// because the tools for histogram logs expect that unit.
 const LEAST: u64 = 1_000;
 const MOST: u64 = 600_000_000_000;
 const DIGITS: u8 = 3;
@@ -28,9 +28,9 @@ pub(crate) struct Class {
 /// The operations of a class, or of several.
 #[derive(Clone, Debug)]
 pub(crate) struct Count {
-    /// Latencies of operations that were answered, in nanoseconds.
+    /// Latencies of successful operations, in nanoseconds.
     pub(crate) latencies: Histogram<u64>,
-    /// Those of them that found no record to read.
+    /// How many of them found no record to read.
     pub(crate) absent: u64,
     /// Operations that failed, by reason.
     pub(crate) errors: BTreeMap<&'static str, u64>,
@@ -39,7 +39,7 @@ pub(crate) struct Count {
 impl Count {
     pub(crate) fn new() -> Self {
         let latencies = Histogram::new_with_bounds(LEAST, MOST, DIGITS)
-            .expect("the bounds are in order and the digits few");
+            .expect("the bounds and the precision are valid");
         Self { latencies, absent: 0, errors: BTreeMap::new() }
     }
 
@@ -55,7 +55,7 @@ impl Count {
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
-        self.latencies.add(&other.latencies).expect("all have the same bounds");
+        self.latencies.add(&other.latencies).expect("all histograms have the same bounds");
         self.absent += other.absent;
         for (reason, count) in &other.errors {
             *self.errors.entry(reason).or_default() += count;
@@ -66,7 +66,7 @@ impl Count {
         self.errors.values().sum()
     }
 
-    /// The sum of several.
+    /// Adds up several counts.
     pub(crate) fn sum<'a>(counts: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut sum = Self::new();
         counts.into_iter().for_each(|count| sum.add(count));
@@ -77,19 +77,19 @@ impl Count {
 /// The operations of an interval.
 pub(crate) type Interval = BTreeMap<Class, Count>;
 
-/// Where clients count their operations.
+/// The counts of the current interval, shared by all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(Mutex<Interval>);
 
 impl Tally {
     pub(crate) fn record(&self, class: Class, result: Result<Got, &'static str>, took: Duration) {
-        let mut interval = self.0.lock().expect("nothing panics with the lock");
+        let mut interval = self.0.lock().expect("the lock is not poisoned");
         interval.entry(class).or_insert_with(Count::new).record(result, took);
     }
 
-    /// Ends an interval. Returns what was counted in it, and begins the next one.
+    /// Returns the counts of the current interval, and starts the next one.
     pub(crate) fn cut(&self) -> Interval {
-        std::mem::take(&mut self.0.lock().expect("nothing panics with the lock"))
+        std::mem::take(&mut self.0.lock().expect("the lock is not poisoned"))
     }
 }
 

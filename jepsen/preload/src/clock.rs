@@ -1,4 +1,4 @@
-//! A wall clock that jumps, or runs fast or slow. The monotonic clock stays right.
+//! A wall clock that jumps, or runs fast or slow. The monotonic clock is not affected.
 
 use std::sync::atomic::Ordering;
 
@@ -8,17 +8,17 @@ use crate::control::control;
 
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// What a clock shows that has gained `ppm` microseconds in each second since a moment.
+/// Returns the reading at `now` of a clock that has gained `ppm` microseconds per second since `since`.
 fn drifted(now: i64, since: i64, ppm: i64) -> i64 {
     let gained = i128::from(now - since) * i128::from(ppm) / 1_000_000;
     now + gained as i64
 }
 
 /// # Safety
-/// `time` is null, or valid for a write, as for the function of the C library.
+/// `time` must be null or valid for a write, as for the C library's function.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    // SAFETY: the caller promises that the place is valid; the kernel checks it once more.
+    // SAFETY: the caller guarantees that the pointer is valid, and the kernel checks it again.
     let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     if result != 0 || !is_wall {
@@ -28,7 +28,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) -> c_i
     let ppm = control.drift_ppm.load(Ordering::Acquire);
     let offset = control.offset_ms.load(Ordering::Relaxed) * 1_000_000;
     if ppm != 0 || offset != 0 {
-        // SAFETY: the kernel has just written there.
+        // SAFETY: the kernel has just written through this pointer.
         let time = unsafe { &mut *time };
         let now = time.tv_sec * SECOND_NS + time.tv_nsec;
         let shown = drifted(now, control.drift_since_ns.load(Ordering::Relaxed), ppm) + offset;

@@ -4,37 +4,37 @@ use std::ffi::CStr;
 use std::ptr;
 use std::sync::atomic::{AtomicI64, AtomicPtr, Ordering};
 
-/// The variable that names the control file.
+/// The environment variable with the path of the control file.
 const VARIABLE: &CStr = c"LATITUDE_PRELOAD";
 
-/// The control file: numbers in the order and the format of this machine.
+/// The layout of the control file: 64-bit integers in native byte order.
 #[repr(C)]
 #[derive(Default)]
 pub(crate) struct Control {
-    /// 0: syncs are made. 1: they fail with EIO, and are not made. 2: they succeed, and are not made.
+    /// 0: syncs run normally. 1: they are skipped and fail with EIO. 2: they are skipped and report success.
     pub syncs: AtomicI64,
-    /// A sync first takes so many milliseconds.
+    /// The delay before each sync, in milliseconds.
     pub sync_delay_ms: AtomicI64,
-    /// The wall clock gains so many microseconds in each second.
+    /// The microseconds that the wall clock gains per second.
     pub drift_ppm: AtomicI64,
-    /// It does so since this moment: nanoseconds since the Unix epoch.
+    /// The start of the drift, in nanoseconds since the Unix epoch.
     pub drift_since_ns: AtomicI64,
     /// Set to 1 by this library, once it is loaded.
     pub loaded: AtomicI64,
-    /// The wall clock is ahead by so many milliseconds.
+    /// The milliseconds added to the wall clock.
     pub offset_ms: AtomicI64,
 }
 
 /// Null until the file is mapped.
 static CONTROL: AtomicPtr<Control> = AtomicPtr::new(ptr::null_mut());
 
-/// The control file. `None` before the library is initialized, and without the variable.
+/// Returns the control file. `None` before the library is initialized, or if the variable is not set.
 pub(crate) fn control() -> Option<&'static Control> {
-    // SAFETY: the pointer is null, or that of a mapping of the right size that is never removed.
+    // SAFETY: the pointer is null, or points to a mapping of the right size that is never unmapped.
     unsafe { CONTROL.load(Ordering::Acquire).as_ref() }
 }
 
-/// The loader calls this before the program begins. The functions of this library may have been called before.
+/// The loader calls this before `main`. The other functions of this library may be called even earlier.
 #[used]
 #[unsafe(link_section = ".init_array")]
 static INITIALIZE: extern "C" fn() = initialize;
@@ -45,12 +45,12 @@ extern "C" fn initialize() {
     if path.is_null() {
         return;
     }
-    // SAFETY: the environment's strings end with a zero.
+    // SAFETY: environment strings are NUL-terminated.
     match map(unsafe { CStr::from_ptr(path) }) {
         Some(control) => take(control),
         None => {
-            // A process without its faults would pass every test.
-            let message = c"latitude-preload: LATITUDE_PRELOAD names no control file\n";
+            // Abort, because a process that ran without its faults would pass every test.
+            let message = c"latitude-preload: LATITUDE_PRELOAD is not the path of a valid control file\n";
             // SAFETY: the pointer and the length are those of the message.
             unsafe { libc::write(2, message.as_ptr().cast(), message.count_bytes()) };
             std::process::abort();
@@ -65,11 +65,11 @@ fn take(control: *mut Control) {
     }
 }
 
-/// Maps the file. This uses nothing that allocates: the program's allocator may read the clock.
+/// Maps the file. This must not allocate, because the program's allocator may read the clock.
 fn map(path: &CStr) -> Option<*mut Control> {
     let length = size_of::<Control>();
-    // SAFETY: the path ends with a zero, `found` is a valid place for the result, and the mapping is at a new
-    // address. The file is longer than what is read of it, and the harness never shortens it.
+    // SAFETY: the path is NUL-terminated, `found` is valid for a write, and the mapping is at a new address.
+    // The file is at least as long as the mapping, and the harness never truncates it.
     unsafe {
         let file = libc::open(path.as_ptr(), libc::O_RDWR | libc::O_CLOEXEC);
         if file < 0 {
@@ -87,7 +87,8 @@ fn map(path: &CStr) -> Option<*mut Control> {
     }
 }
 
-/// In tests the library is a part of the program: its functions are called as if it were preloaded.
+/// Runs a test with a new `Control`. The test program links this library, so its functions act as if
+/// preloaded.
 #[cfg(test)]
 pub(crate) fn with_control<T>(test: impl FnOnce(&'static Control) -> T) -> T {
     use std::sync::{Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! A process with `LD_PRELOAD=liblatitude_preload.so` has a bad disk and a bad clock, as its control file says.
+//! Injects disk and clock faults into a process that runs with `LD_PRELOAD=liblatitude_preload.so`.
 //!
 //! ```text
 //!   process ── fsync, clock_gettime ─▶ this library ─▶ kernel
@@ -6,12 +6,13 @@
 //!   fault harness ── writes ─▶ control file, mapped into the process
 //! ```
 //!
-//! The variable `LATITUDE_PRELOAD` names the control file. It has six numbers of 64 bits ([`Control`]), and a
-//! change counts from the next call on. The crate `latitude-testbed` writes it (`defects.rs`).
+//! The variable `LATITUDE_PRELOAD` has the path of the control file. The file holds six 64-bit integers
+//! ([`Control`]), and a change takes effect at the next call. The crate `latitude-testbed` writes it
+//! (`defects.rs`).
 //!
-//! This is the only crate with unsafe code: it takes the place of functions of the C library.
+//! This is the only crate with unsafe code, because it overrides functions of the C library.
 
-#![expect(unsafe_code, reason = "it takes the place of functions of the C library")]
+#![expect(unsafe_code, reason = "it overrides functions of the C library")]
 
 mod clock;
 mod control;

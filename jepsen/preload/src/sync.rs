@@ -1,4 +1,4 @@
-//! Syncs that fail, take long, or are not made.
+//! Makes syncs fail, delays them, or skips them.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use libc::{c_int, c_long, c_uint, off64_t};
 
 use crate::control::control;
 
-/// Does what the control file says with a sync, which `make` would make.
+/// Applies the control file's settings to a sync. `make` performs the real system call.
 fn sync(make: impl FnOnce() -> c_long) -> c_int {
     let Some(control) = control() else { return make() as c_int };
     let delay = control.sync_delay_ms.load(Ordering::Relaxed);
@@ -18,7 +18,7 @@ fn sync(make: impl FnOnce() -> c_long) -> c_int {
     match control.syncs.load(Ordering::Relaxed) {
         0 => make() as c_int,
         1 => {
-            // SAFETY: the place of this thread's error number is always valid.
+            // SAFETY: the pointer to this thread's `errno` is always valid.
             unsafe { *libc::__errno_location() = libc::EIO };
             -1
         }
@@ -28,7 +28,7 @@ fn sync(make: impl FnOnce() -> c_long) -> c_int {
 
 #[unsafe(no_mangle)]
 extern "C" fn fsync(file: c_int) -> c_int {
-    // SAFETY: the kernel checks the file's number, here and below.
+    // SAFETY: the kernel validates the file descriptor, here and below.
     sync(|| unsafe { libc::syscall(libc::SYS_fsync, file) })
 }
 
@@ -63,7 +63,7 @@ mod tests {
                 result.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
             }));
             control.syncs.store(2, Ordering::SeqCst);
-            // A file that is not open cannot be synced.
+            // A real sync of an invalid descriptor fails, so success proves that it was skipped.
             assert_eq!(fsync(-1), 0);
             control.syncs.store(0, Ordering::SeqCst);
             assert_eq!(fsync(-1), -1);

@@ -1,14 +1,14 @@
-//! What a history of several consistency levels must keep strictly.
+//! Extracts the strictly consistent part of a history with several consistency levels.
 
 use std::collections::BTreeMap;
 
 use latitude_checker::History;
 use latitude_checker::history::{Body, Event, MicroOp, Phase};
 
-/// The part of a history of registers that must be strictly consistent: all writes, and the strict reads.
+/// Returns the part of a register history that must be strictly consistent: all writes, and the strict reads.
 ///
-/// A causal or eventual write enters the log at any time after it was sent. So its outcome is unknown here, and
-/// it has a process of its own, because a process ends with an unknown outcome.
+/// A causal or eventual write can enter the log at any time after it was sent, so the result gives it an
+/// unknown outcome. It also gets its own process, because an unknown outcome ends a process.
 pub fn strict(history: &History) -> History {
     let mut process_next =
         history.events().iter().filter_map(process_of).max().map_or(0, |last| last + 1);
@@ -45,7 +45,7 @@ pub fn strict(history: &History) -> History {
         }
         events.push(event);
     }
-    History::new(events).expect("whole operations were left out, and new processes are unused")
+    History::new(events).expect("only whole operations were omitted, and the new process ids are unused")
 }
 
 fn process_of(event: &Event) -> Option<u64> {
@@ -55,13 +55,13 @@ fn process_of(event: &Event) -> Option<u64> {
     }
 }
 
-/// Where the log has an operation.
+/// The time at which an operation is ordered in the log.
 #[derive(Clone, Copy)]
 enum Place {
-    /// Between its request and its answer.
+    /// Between its request and its reply.
     Here,
-    /// At any time after its request; the operation gets this process.
+    /// At any time after its request. The operation is reassigned to this process.
     Later(u64),
-    /// Nowhere.
+    /// Never: the operation is omitted.
     None,
 }

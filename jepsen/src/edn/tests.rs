@@ -105,7 +105,7 @@ fn knossos_gets_one_register_and_checks_that_it_was_empty() {
     ];
     assert_eq!(ends, expected);
     let refused = write_key(&history, "c", Vec::new()).unwrap_err();
-    assert_eq!(refused.to_string(), "key c: `add 3` is no operation of a register alone");
+    assert_eq!(refused.to_string(), "key c: `add 3` is not a single-register operation");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The two ways to the cluster: the SDK, and plain gRPC to one node.
+//! The two ways to send an operation: the SDK, and plain gRPC to one node.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use super::workload::Workload;
 use super::{node, sdk};
 use crate::raw::Raw;
 
-/// A way to the cluster.
+/// The way in which a process reaches the cluster.
 #[derive(Clone)]
 pub(super) enum Door {
-    /// The SDK, which finds a node that can answer, and retries.
+    /// The SDK, which routes requests and retries them.
     Sdk(Keyspace),
-    /// Plain gRPC to one node, which does what it can within this time. Nothing is retried.
+    /// Plain gRPC to one node, with this timeout and no retries.
     Node(Raw, Duration),
 }
 
-/// What a process knows of a key by its last operation there.
+/// The state of a key, as of a process's last operation on it.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
     pub value: Value,
-    /// Names the siblings that were read in the next write. Empty for other types.
+    /// Identifies the siblings that were read, so that the next write replaces them. Empty for other types.
     pub context: Bytes,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Ended {
 }
 
 impl Door {
-    /// Runs an operation in a session. `seen` is the value that a condition expects.
+    /// Runs an operation in a session. `seen` is the value that a conditional write expects.
     pub(super) async fn ask(
         &self,
         workload: Workload,
@@ -77,11 +77,11 @@ impl Door {
     }
 }
 
-/// The version for the history: comparable over all keys, in the store's order.
+/// Converts a write time to a history version, which is comparable across keys and sorts as in the store.
 pub(super) fn version(version: &WriteTime) -> Option<Version> {
     let WriteTime { time, writer, sequence } = *version;
     Some(Version(match writer {
-        // At equal times a log write is larger.
+        // At equal times, a log write sorts above a local write.
         Writer::Node(node) => vec![time.0, 1, u64::from(node.0), sequence],
         Writer::Client(client) => {
             let client = u128::from_be_bytes(client.0);

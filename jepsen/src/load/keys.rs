@@ -2,15 +2,15 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// First letters in different ranges.
+/// First characters that spread the keys over the ranges.
 pub(super) const LETTERS: &[u8] = b"059BGLQVaeimrw";
 
-/// The keys. A key that is full is replaced by a new one at the same place.
+/// The keys of a load. When a key is full, a new key replaces it in the same slot.
 pub(super) struct Keys(Vec<Place>);
 
 struct Place {
     name: String,
-    /// The number of keys that were full before this one.
+    /// The number of keys that this slot has already filled.
     full: AtomicUsize,
 }
 
@@ -25,12 +25,12 @@ impl Keys {
         self.0.len()
     }
 
-    /// The present key at a place.
+    /// Returns the current key of a slot.
     pub(super) fn at(&self, at: usize) -> String {
         self.0[at].key(self.0[at].full.load(Ordering::SeqCst))
     }
 
-    /// Replaces a key that is full, unless that has been done.
+    /// Replaces a full key, unless another process already has.
     pub(super) fn replace(&self, at: usize, key: &str) {
         let place = &self.0[at];
         let full = place.full.load(Ordering::SeqCst);
@@ -40,7 +40,7 @@ impl Keys {
         }
     }
 
-    /// All keys, also those that were replaced.
+    /// Returns all keys, including replaced ones.
     pub(super) fn all(&self) -> Vec<String> {
         let keys = |place: &Place| {
             let full = place.full.load(Ordering::SeqCst);

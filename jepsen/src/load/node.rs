@@ -1,4 +1,4 @@
-//! Runs one operation of the load at one node by plain gRPC, and converts the answer for the history.
+//! Runs one operation at one node over plain gRPC, and converts the reply for the history.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::values::{bytes_of, value_of};
 use super::workload::Workload;
 use crate::raw::{self, Raw};
 
-/// The request for an operation in a session.
+/// Builds the request for an operation in a session.
 pub(super) fn command(
     workload: Workload,
     level: Level,
@@ -38,7 +38,7 @@ pub(super) fn command(
     })
 }
 
-/// Sends a request. Copies the session's token from the answer, as a client without the SDK does.
+/// Sends a request, and copies the session token from the reply, as a client without the SDK must.
 pub(super) async fn ask(
     workload: Workload,
     node: &Raw,
@@ -50,9 +50,9 @@ pub(super) async fn ask(
         Ok(reply) => reply,
         Err(error) => return Ok(Ended::Failed(error)),
     };
-    ensure!(!reply.token.is_empty(), "the answer to {micro_op} carries no token");
+    ensure!(!reply.token.is_empty(), "the reply to {micro_op} has no token");
     *session = Session::from_token(&BASE64.encode(&reply.token))?;
-    ended(workload, micro_op, reply.result.context("an answer without a result")?)
+    ended(workload, micro_op, reply.result.context("the reply has no result")?)
 }
 
 fn operation(workload: Workload, micro_op: &MicroOp, seen: &Seen) -> Result<Operation> {
@@ -107,7 +107,7 @@ fn operation(workload: Workload, micro_op: &MicroOp, seen: &Seen) -> Result<Oper
         MicroOp::Remove { element, .. } => {
             Operation::SetRemove(v1::SetRemove { key, element: bytes_of(*element) })
         }
-        other => bail!("the load does not know {other}"),
+        other => bail!("the load does not support {other}"),
     })
 }
 
@@ -133,7 +133,7 @@ fn ended(workload: Workload, micro_op: &MicroOp, answer: Answer) -> Result<Ended
         Answer::Write(written) => (micro_op.clone(), written.version),
         Answer::CompareAndSet(swapped) => (micro_op.clone(), swapped.version),
         Answer::CounterAdd(added) => (micro_op.clone(), added.version),
-        other => bail!("{micro_op} was answered with {other:?}"),
+        other => bail!("unexpected reply to {micro_op}: {other:?}"),
     };
     let version = version_of(found)?;
     Ok(match is_applied {

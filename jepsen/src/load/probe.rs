@@ -1,7 +1,7 @@
-//! Asks every node for a read and a write of every range at every level.
+//! Sends every node a read and a write for every range at every level.
 //!
-//! One success of a level at a node says little: the node may serve the ranges that it leads, and fail to pass
-//! anything on.
+//! One success per level and node proves little: the node may serve the ranges that it leads, but fail to
+//! forward requests for the others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,16 +18,16 @@ use super::keys::LETTERS;
 use crate::raw::Raw;
 use crate::target::Target;
 
-/// The time limit of one attempt.
+/// The timeout of one attempt.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// The time between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// What has not been served `within` this time in a workload's keyspace, such as `strict writes at n2`. It uses keys
-/// that end with `tag`, and that are in no history.
+/// Returns the kinds of request that did not succeed `within` this time in a workload's keyspace, such as
+/// `strict writes at n2`. The probe's keys end with `tag`, and appear in no history.
 ///
 /// # Errors
-/// If an address is invalid, or an answer is one that no correct database gives.
+/// If an address is invalid, or a node gives a reply that no correct database gives.
 pub async fn unserved(
     target: &Target,
     workload: Workload,

@@ -1,4 +1,4 @@
-//! One process of the load: runs an operation after another, and records them.
+//! One process of the load: runs operations one at a time, and records them.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -15,22 +15,23 @@ use super::door::{Door, Ended, Seen, read};
 use super::workload::Habit;
 use super::{Phase, Shared};
 
-/// The average number of operations after which a session is handed on.
+/// The average number of operations after which a process releases its session.
 const OPERATIONS_OF_A_SESSION: u32 = 40;
 
-/// The pause of a process after an error of a single node, which answers at once if it cannot serve.
+/// The pause after an error over plain gRPC. A node that cannot serve fails at once, so the process would
+/// spin.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 
-/// What a process does.
+/// The configuration of a process.
 pub(super) struct Role {
     pub door: Door,
-    /// The region or the node that the history names.
+    /// The region or node to record in the history.
     pub place: String,
     pub habit: Habit,
-    /// Its only level. `None`: those of its habit.
+    /// A fixed level. If `None`, `habit` chooses the level.
     pub level: Option<Level>,
     pub only_reads: bool,
-    /// The least time from the start of an operation to that of the next.
+    /// The minimum interval between the starts of two operations.
     pub pause: Duration,
 }
 
@@ -66,7 +67,7 @@ impl Shared {
         let Role { door, place, habit, only_reads, pause, .. } = &role;
         let mut random = SmallRng::seed_from_u64(seed);
         let mut caller = self.new_caller();
-        // The last value seen of each key, so that some conditions hold.
+        // Remember the last value of each key, so that some conditional writes succeed.
         let mut known = vec![(String::new(), Seen::default()); self.keys.len()];
         while !self.stop.load(Ordering::SeqCst) {
             let began = Instant::now();
@@ -109,11 +110,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Leaves the session, so that another process can continue it. A process that roams then continues the
-    /// session that was left first, from the text of its token.
+    /// Releases the session, so that another process can resume it. A roaming process then resumes the oldest
+    /// released session from its token.
     fn change_session(&self, caller: &mut Caller, habit: Habit) -> Result<()> {
         let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
-        // A session without operations has no token to hand on.
+        // A session without operations has no token to release.
         if caller.token_from.is_none()
             && let Some(token) = caller.session.token()
         {
@@ -128,8 +129,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs and records one operation. Returns whether it was answered. After an unknown outcome the caller
-    /// continues as another process, with the session of the last answer.
+    /// Runs and records one operation. Returns `false` if it ended with an error. After an unknown outcome
+    /// the caller continues as a new process, with the session state of the last reply.
     pub(super) async fn run(
         &self,
         way: Way<'_>,
@@ -182,7 +183,7 @@ impl Shared {
                 let extras =
                     Extras { receipt: Some(error.to_string().into()), ..Extras::default() };
                 let is_final = way.is_final;
-                ensure!(!is_final, "a key cannot be read after the fault is gone: {error}");
+                ensure!(!is_final, "a final read failed after the fault ended: {error}");
                 if error.may_have_applied() {
                     caller.process = self.recorder.info(process, now, extras)?;
                     caller.token_from = Some(process);

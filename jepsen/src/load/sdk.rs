@@ -1,4 +1,4 @@
-//! Runs one operation of the load with the SDK, and converts the answer for the history.
+//! Runs one operation with the SDK, and converts the reply for the history.
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
@@ -74,12 +74,12 @@ pub(super) async fn ask(
             let expected = expected.map_or(Expected::Absent, Expected::Value);
             keyspace.compare_and_set(key, expected, Some(list)).await.map(compared)
         }
-        other => bail!("the load does not know {other}"),
+        other => bail!("the load does not support {other}"),
     };
     Ok(ended.unwrap_or_else(Ended::Failed))
 }
 
-/// The bytes of the list that was seen, if any, and of the same list with one more element.
+/// Returns the encoding of the list that was seen, if any, and of that list with `value` appended.
 pub(super) fn appended(seen: &Value, value: i64) -> (Option<Bytes>, Bytes) {
     match seen {
         Value::List(list) => {
@@ -142,7 +142,7 @@ async fn found(workload: Workload, keyspace: &Keyspace, key: &str) -> Result<End
     Ok(ended.unwrap_or_else(Ended::Failed))
 }
 
-/// A flag that is off does not exist.
+/// The history records a disabled flag as absent.
 pub(super) fn flag_of(is_on: bool) -> Value {
     if is_on { Value::Integer(1) } else { Value::Absent }
 }
@@ -155,10 +155,10 @@ pub(super) fn register_of(workload: Workload, bytes: &[u8]) -> Result<Value> {
     })
 }
 
-/// The load puts each field with its own name as its value.
+/// Decodes a map field. The load writes each field with its own name as its value.
 pub(super) fn field_of(field: &[u8], value: &[u8]) -> Result<i64> {
     if field != value {
-        bail!("the field {field:?} holds {value:?}, which was never put there");
+        bail!("the field {field:?} holds {value:?}, which was never written to it");
     }
     value_of(field)
 }

@@ -1,26 +1,26 @@
-//! The numbers of a history as the bytes that the database stores.
+//! Converts between the numbers in a history and the bytes that the database stores.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 
-/// A number as text.
+/// Encodes a number as text.
 pub(super) fn bytes_of(value: i64) -> Bytes {
     value.to_string().into()
 }
 
-/// A number that the load has written.
+/// Decodes a number that the load wrote.
 pub(super) fn value_of(bytes: &[u8]) -> Result<i64> {
-    let text = std::str::from_utf8(bytes).context("a value that was never written")?;
-    text.parse().with_context(|| format!("a value that was never written: {text:?}"))
+    let text = std::str::from_utf8(bytes).context("read a value that was never written")?;
+    text.parse().with_context(|| format!("read a value that was never written: {text:?}"))
 }
 
-/// A list as text: its numbers with spaces between them.
+/// Encodes a list as numbers separated by spaces.
 pub(super) fn bytes_of_list(list: &[i64]) -> Bytes {
     let numbers: Vec<String> = list.iter().map(i64::to_string).collect();
     numbers.join(" ").into()
 }
 
-/// A list that the load has written.
+/// Decodes a list that the load wrote.
 pub(super) fn list_of(bytes: &[u8]) -> Result<Vec<i64>> {
     bytes.split(|byte| *byte == b' ').map(value_of).collect()
 }

@@ -9,12 +9,12 @@ use rand::{Rng, RngExt};
 
 use crate::bank;
 
-/// What the clients do.
+/// The operations that the clients run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Workload {
-    /// Read, write, delete, compare and set: strict and sequential
+    /// Read, write, delete and compare-and-set registers, at levels strict and sequential
     Register,
-    /// Append to lists by compare and set: strict and sequential
+    /// Append to lists with compare-and-set, at levels strict and sequential
     Append,
     /// Read and write registers at all four levels, on the same keys
     Mixed,
@@ -30,41 +30,42 @@ pub enum Workload {
     Map,
     /// Turn flags on and off at all four levels
     Flag,
-    /// Write siblings in the place of those that were read, at all four levels
+    /// Write values that replace the siblings last read, at all four levels
     Siblings,
-    /// Transfer money between the accounts in a key by compare and set: strict and sequential
+    /// Transfer money between the accounts in one key with compare-and-set, at levels strict and sequential
     Bank,
-    /// Many readers of a few keys, who must agree on the order of writes: strict and sequential
+    /// Check that many readers of a few keys agree on the order of writes, at levels strict and sequential
     LongFork,
-    /// Write keys and delete them for good, at all four levels
+    /// Write keys, then delete them permanently, at all four levels
     Deletes,
-    /// Write ever new keys at all four levels, so that no later write hides a lost one
+    /// Keep writing new keys at all four levels, so that no later write hides a lost one
     Durability,
 }
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Habit {
-    /// Uses all levels of the workload, and continues sessions that others have left in any region.
+    /// Uses all levels of the workload, and resumes sessions that other processes released in any region.
     Roams,
-    /// Uses only local levels and its own sessions. It leaves a session that is stuck: a value from the log
-    /// may have causes that the region lacks, and a session that has read it waits for them (contract 1.1).
+    /// Uses only local levels and its own sessions. It abandons a session that is stuck: a value from the log
+    /// may have dependencies that the region lacks, and a session that has read it waits for them (contract
+    /// 1.1).
     Stays,
-    /// The same as [`Stays`](Self::Stays), but reads only at level eventual, which adds no dependencies. A
-    /// region that is cut off can serve all its operations.
+    /// Like [`Stays`](Self::Stays), but reads only at level eventual, which adds no dependencies. A
+    /// partitioned region can serve all its operations.
     ReadsAlone,
 }
 
 /// The length at which a list, a set or a map is full.
 const LIST_MAX: usize = 50;
-/// The average number of operations on a flag.
+/// The average number of operations on a flag before its key is replaced.
 const OPERATIONS_OF_A_FLAG: u32 = 60;
 
 /// The bounds of a counter in [`Workload::Bounded`].
 const BOUNDS: (i64, i64) = (0, 100);
 
 impl Workload {
-    /// The name, which is also that of its keyspace.
+    /// The name of the workload and of its keyspace.
     pub fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
@@ -126,7 +127,7 @@ impl Workload {
         }
     }
 
-    /// The number of clients, unless it is given.
+    /// The default number of clients.
     pub fn clients(self) -> usize {
         match self.value_type() {
             wire::ValueType::Register => 12,
@@ -134,7 +135,8 @@ impl Workload {
         }
     }
 
-    /// The behaviour of a process. Processes are assigned to regions in turn, so each region has all behaviours.
+    /// The behaviour of a process. Processes are assigned to regions round-robin, so each region gets every
+    /// behaviour.
     pub(super) fn habit(self, process: usize) -> Habit {
         match (self, process % 12) {
             _ if self.is_log() => Habit::Roams,
@@ -153,20 +155,20 @@ impl Workload {
         *levels.choose(random).unwrap_or(&Level::Strict)
     }
 
-    /// Whether a key is full after an operation, and replaced by another one. `seen` is its value.
+    /// Whether a key is full after an operation, and must be replaced by a new key. `seen` is its value.
     pub(super) fn fills(self, seen: &Value, is_deleted: bool, random: &mut impl Rng) -> bool {
         match (self, seen) {
             (Self::Deletes, _) => is_deleted,
             (Self::Durability, Value::Integer(_)) => true,
-            // With fewer operations on a key it is more certain what its last state must be.
+            // With fewer operations on a key, the checker can determine its final state more precisely.
             (Self::Flag, _) => random.random_ratio(1, OPERATIONS_OF_A_FLAG),
             (_, Value::List(list)) => list.len() >= LIST_MAX,
             _ => false,
         }
     }
 
-    /// The next operation on a key, one that `level` allows. `number` is a new value, `seen` the last value
-    /// that the process saw.
+    /// Chooses the next operation on a key, among those that `level` allows. `number` is a new unique value.
+    /// `seen` is the last value that the process saw.
     pub(super) fn next(
         self,
         key: &str,
@@ -192,7 +194,7 @@ impl Workload {
             (Self::Bank | Self::LongFork | Self::Deletes | Self::Durability, ..) => {
                 MicroOp::Read { key: key(), value: Value::Absent }
             }
-            // Its condition hardly holds if the process does not know the list.
+            // Prefer a read: an append's condition rarely holds if the process does not know the list.
             (Self::Append, 45..80, Value::Absent) => {
                 MicroOp::Read { key: key(), value: Value::Absent }
             }
@@ -215,7 +217,7 @@ impl Workload {
             (Self::Siblings, 60.., Value::List(read)) if !read.is_empty() => {
                 MicroOp::Replace { key: key(), read: read.clone(), value: number }
             }
-            // Without having read, a write adds one more.
+            // A write without a context adds one more sibling.
             (Self::Siblings, 45..55, _) => MicroOp::Add { key: key(), amount: number },
             (Self::Siblings, ..) => MicroOp::Read { key: key(), value: Value::Absent },
             (_, 45..66, _) => MicroOp::Write { key: key(), value: number },
@@ -223,7 +225,8 @@ impl Workload {
                 MicroOp::CompareAndSet { key: key(), from: Some(*from), to: number }
             }
             (_, 66..95, _) if is_log => MicroOp::PutIfAbsent { key: key(), value: number },
-            // An answer does not say which delete it shows: too vague for the checks of `Mixed` and `Causal`.
+            // A read does not identify the delete that it observed, which the checks of `Mixed` and `Causal`
+            // would need.
             (Self::Register, ..) => MicroOp::Delete { key: key() },
             (Self::Mixed | Self::Causal, ..) => MicroOp::Write { key: key(), value: number },
         }

@@ -1,4 +1,4 @@
-//! Changes of the cluster that an operator or the rebalancer could ask for at any moment.
+//! Leader transfers and replica moves, which an operator or the rebalancer could request at any moment.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::bed::Bed;
 
 /// The time between two transfers.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(500);
-/// The time that a replica may take to move before the next one is asked for.
+/// The timeout of one replica move.
 const MOVE_MAX: Duration = Duration::from_secs(30);
 
 /// A random range, and the nodes that hold a replica of it.
@@ -36,7 +36,7 @@ pub(super) async fn transfer_leaders(
             .filter(|node| *node != range.leader)
             .collect();
         if let Some(to) = others.choose(random) {
-            // A replica that lags refuses. The next one may not.
+            // Ignore errors: a lagging replica rejects the transfer, but the next transfer may succeed.
             _ = admin.transfer_leader(RangeId(range.range_id), NodeId(*to)).await;
         }
         sleep(TRANSFER_PAUSE).await;
@@ -56,7 +56,7 @@ pub(super) async fn move_replicas(bed: &Bed, time: Duration, random: &mut SmallR
             .map(|node| node.node)
             .collect();
         if let (Some(from), Some(to)) = (holders.choose(random), free.choose(random)) {
-            // The range may be changing already.
+            // Ignore errors: the range may already be changing.
             let range = RangeId(range.range_id);
             _ = admin.move_replica(range, NodeId(*from), NodeId(*to), MOVE_MAX).await;
         }

@@ -1,7 +1,7 @@
-//! A store that is put back from an old copy, which lacks what its node has acknowledged since.
+//! Restores a store from a stale copy, which lacks the writes that its node has acknowledged since.
 //!
 //! ```text
-//!   begin ── copy ── the cluster goes on ── copy put back ── the node is refused, or catches up ── end
+//!   begin ── copy ── the cluster keeps running ── copy restored ── the node is rejected, or catches up ── end
 //! ```
 
 use std::fs;
@@ -17,7 +17,7 @@ use super::processes::{START_MAX, any, named};
 use super::stores::{clear, replace};
 use crate::bed::Bed;
 
-/// The place of a node's copy. A store may be the mount of a disk, so it is not in there.
+/// Returns the path of a node's copy. It is outside the store, which may be the mount point of a disk.
 fn place(node: &Node) -> PathBuf {
     node.store().with_extension("copy")
 }
@@ -30,7 +30,7 @@ pub(super) async fn copy(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
     Ok(vec![node.name().to_owned()])
 }
 
-/// Lets the cluster go on for half of the time, and puts the copies back for the other half.
+/// Waits for half of `time`, restores the copies, and waits for the other half.
 pub(super) async fn put_back(bed: &Bed, nodes: &[String], time: Duration) -> Result<()> {
     sleep(time / 2).await;
     for name in nodes {
@@ -46,7 +46,7 @@ pub(super) async fn put_back(bed: &Bed, nodes: &[String], time: Duration) -> Res
     Ok(())
 }
 
-/// Gives the nodes an empty store that the others refuse, as an operator would.
+/// Gives an empty store to each node that the cluster rejects, as an operator would.
 pub(super) async fn replace_refused(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
         let address = named(bed, name)?.address().to_string();

@@ -12,16 +12,16 @@ use crate::bed::Bed;
 
 /// The time that each sync of a slow disk takes.
 const SYNC_TIME: Duration = Duration::from_secs(2);
-/// The time in which a node must notice that a sync has failed.
+/// The timeout for a node to exit after a failed sync.
 const NOTICED_WITHIN: Duration = Duration::from_secs(5);
-/// The least and the largest error of a clock's rate, in parts per million.
+/// The range of clock drift, in parts per million.
 const DRIFT_PPM: std::ops::RangeInclusive<i64> = 10_000..=50_000;
 
 fn defects(node: &Node) -> Result<&Defects> {
-    node.defects().context("the machine of the node can have no defects")
+    node.defects().context("the node runs without the preload library")
 }
 
-/// Sets what happens to the syncs of all nodes.
+/// Sets the sync behaviour of all nodes.
 pub(super) fn set_syncs(bed: &Bed, syncs: Syncs) -> Result<()> {
     bed.cluster.nodes().iter().try_for_each(|node| defects(node)?.set_syncs(syncs))
 }
@@ -32,14 +32,15 @@ pub(super) fn fail_syncs(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
     Ok(vec![node.name().to_owned()])
 }
 
-/// Ends [`fail_syncs`]. The node must have stopped, and what it has not synced is lost, if its disk can lose it.
+/// Ends [`fail_syncs`]. The node must have exited. If it has a dedicated disk, its unsynced data is
+/// discarded.
 pub(super) async fn replace_disks(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
         let node = named(bed, name)?;
-        node.ended(NOTICED_WITHIN).await.context("a sync has failed")?;
+        node.ended(NOTICED_WITHIN).await.context("the node did not exit after a failed sync")?;
         if node.disk().is_some() {
             let at = bed.cluster.nodes().iter().position(|other| other.name() == name);
-            bed.cluster.lose_power(&[at.context("it has a place")?]).await?;
+            bed.cluster.lose_power(&[at.context("the node is not in the cluster")?]).await?;
         }
         defects(node)?.set_syncs(Syncs::Made)?;
     }
@@ -70,7 +71,7 @@ pub(super) fn jump(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     Ok(vec![node.name().to_owned()])
 }
 
-/// Ends [`drift`] and [`jump`]: the clock is right again, at once.
+/// Ends [`drift`] and [`jump`]: the clock jumps back to the correct time.
 pub(super) fn set_right(bed: &Bed, nodes: &[String]) -> Result<()> {
     nodes.iter().try_for_each(|name| {
         let defects = defects(named(bed, name)?)?;

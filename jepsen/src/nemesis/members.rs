@@ -13,7 +13,7 @@ use super::stores::clear;
 use crate::bed::Bed;
 use crate::target::eventually;
 
-/// The time limit for all replicas of a node to move.
+/// The timeout for moving all replicas off a node.
 const LEAVE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) async fn join(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
@@ -27,7 +27,7 @@ pub(super) async fn remove_joined(bed: &mut Bed) -> Result<()> {
     let node = bed.cluster.node(bed.cluster.nodes().len() - 1);
     ask_to_leave(bed, node).await?;
     stop_once_gone(bed, node).await?;
-    // Its log is not looked at later.
+    // Check for panics now, because the final check does not read the log of a removed node.
     let panics = bed.panics()?;
     ensure!(panics.is_empty(), "{}", panics.join("\n"));
     bed.cluster.remove_last_node().await
@@ -39,7 +39,7 @@ pub(super) async fn decommission(bed: &Bed, random: &mut SmallRng) -> Result<Vec
     Ok(vec![node.name().to_owned()])
 }
 
-/// Ends [`decommission`]. Local writes go on all the time: a node that has left must have passed on all of its own.
+/// Ends [`decommission`]. Local writes are not paused: a node must replicate all of its own before it leaves.
 pub(super) async fn join_again(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
         let node = named(bed, name)?;
@@ -50,8 +50,8 @@ pub(super) async fn join_again(bed: &Bed, nodes: &[String]) -> Result<()> {
 }
 
 async fn ask_to_leave(bed: &Bed, node: &Node) -> Result<()> {
-    eventually("the node is told to leave", START_MAX, async || {
-        let member = member(bed, node).await?.context("it is not a member")?;
+    eventually("the node is marked as leaving", START_MAX, async || {
+        let member = member(bed, node).await?.context("the node is not a member")?;
         bed.target().any().admin().set_node(NodeId(member.node), NodeState::Leaving).await?;
         Ok(())
     })
@@ -67,7 +67,7 @@ async fn stop_once_gone(bed: &Bed, node: &Node) -> Result<()> {
     node.kill9().await
 }
 
-/// The newest member at a node's address. With each empty store the node gets a new number.
+/// Returns the newest member at a node's address. A node gets a new id with each empty store.
 async fn member(bed: &Bed, node: &Node) -> Result<Option<NodeStatus>> {
     let address = node.address().to_string();
     let members = bed.target().client(node.region()).admin().nodes().await?.into_iter();

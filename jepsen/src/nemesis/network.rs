@@ -11,13 +11,13 @@ use rand::seq::SliceRandom;
 use super::processes::any;
 use crate::bed::Bed;
 
-/// The speed of a slow host: enough for heartbeats, far too little for the load.
+/// The bandwidth of a slow host, in kbit/s: enough for heartbeats, far too little for the load.
 const SLOW_KILOBITS: u32 = 300;
 /// The round trip of a slow link.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(800);
 /// The share of packets that a lossy link drops, in each direction.
 const LOST_PERCENT: u8 = 10;
-/// One in so many replies is lost: enough arrive to open new connections.
+/// One reply in this many is dropped. Enough still arrive to open new connections.
 pub(super) const REPLIES_PER_LOSS: u64 = 10;
 
 /// The parts of the network in random order.
@@ -62,7 +62,7 @@ pub(super) async fn ring(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
     Ok(nodes_in(bed, &parts))
 }
 
-/// The pairs of places in a ring that are further apart than a majority needs.
+/// Returns the pairs of ring positions to disconnect. Each node keeps just enough neighbours for a majority.
 fn across_ring(count: usize) -> impl Iterator<Item = (usize, usize)> {
     let reach = (count / 2).div_ceil(2);
     (0..count).flat_map(move |at| (reach + 1..count - reach).map(move |by| (at, (at + by) % count)))
@@ -70,14 +70,14 @@ fn across_ring(count: usize) -> impl Iterator<Item = (usize, usize)> {
 
 pub(super) async fn lose_packets(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let name = any(bed, random).name();
-    bed.cluster.hosts().context("there are no hosts")?.lose(name, Some(LOST_PERCENT)).await?;
+    bed.cluster.hosts().context("the nodes have no network namespaces")?.lose(name, Some(LOST_PERCENT)).await?;
     Ok(vec![name.to_owned()])
 }
 
 /// Ends [`lose_packets`].
 pub(super) async fn keep_packets(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        bed.cluster.hosts().context("there are no hosts")?.lose(name, None).await?;
+        bed.cluster.hosts().context("the nodes have no network namespaces")?.lose(name, None).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Faults of processes: killed, paused, restarted, with a wrong clock.
+//! Process faults: kill, pause, restart, and restart with a skewed clock.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::sleep;
 use super::all;
 use crate::bed::Bed;
 
-/// The time limit for a node to start or to stop.
+/// The timeout for a node to start or to stop.
 pub(super) const START_MAX: Duration = Duration::from_secs(60);
 
-/// The largest error of a clock.
+/// The maximum clock skew, in milliseconds.
 pub(super) const SKEW_MS_MAX: i64 = 30_000;
 
 pub(super) fn any<'a>(bed: &'a Bed, random: &mut SmallRng) -> &'a Node {
@@ -59,9 +59,9 @@ pub(super) async fn set_clock(bed: &Bed, random: &mut SmallRng) -> Result<Vec<St
     Ok(vec![node.name().to_owned()])
 }
 
-/// Starts nodes that do not run, and starts the others again.
+/// Restarts the nodes, killing any that still run.
 pub(super) async fn restart(bed: &Bed, nodes: &[String]) -> Result<()> {
-    // All at once: a node that needs a quorum may not listen before the others run.
+    // Start all nodes before waiting: a node that needs a quorum may not listen until the others run.
     for name in nodes {
         let node = named(bed, name)?;
         node.kill9().await?;

@@ -18,14 +18,14 @@ use super::{all, defects};
 use crate::bed::Bed;
 use crate::target::eventually;
 
-/// The time before a power failure in which syncs do nothing, if that bug is injected. The kernel writes nothing
-/// back by itself so soon.
+/// How long syncs are skipped before a power failure, if that bug is injected. The kernel's background
+/// writeback does not start this soon.
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
 
-/// The time limit for the rebuild of a node's quarantined replicas.
+/// The timeout for rebuilding a node's quarantined replicas.
 const REBUILT_WITHIN: Duration = Duration::from_secs(300);
 
-/// The most bytes in a row that are damaged.
+/// The maximum number of consecutive bytes to corrupt.
 const DAMAGED_MAX: u64 = 64;
 
 pub(super) async fn wipe(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
@@ -43,7 +43,7 @@ pub(super) async fn replace(bed: &Bed, name: &str) -> Result<()> {
     restart(bed, &[name.to_owned()]).await
 }
 
-/// Removes everything in a store. The directory itself may be the mount of a disk, and stays.
+/// Removes everything in a store, except the directory itself, which may be the mount point of a disk.
 pub(super) fn clear(store: &Path) -> Result<()> {
     for entry in fs::read_dir(store)? {
         let path = entry?.path();
@@ -55,8 +55,8 @@ pub(super) fn clear(store: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Ends [`damage`] as the manual says. A store is replaced if its node has stopped or asks for that. A single
-/// quarantined replica must be rebuilt without help.
+/// Ends [`damage`] as the manual describes. The store is replaced if its node has exited or reports that it
+/// needs an empty store. A single quarantined replica must be rebuilt automatically.
 pub(super) async fn repair(bed: &Bed, nodes: &[String]) -> Result<()> {
     // RocksDB finds damage in a table only when it reads that block, which could stop the node during a later fault.
     let is_latent =
@@ -65,7 +65,7 @@ pub(super) async fn repair(bed: &Bed, nodes: &[String]) -> Result<()> {
         let node = named(bed, name)?;
         let address = node.address().to_string();
         let needs_new_store =
-            eventually("the damaged node is whole again", REBUILT_WITHIN, async || {
+            eventually("the damaged node has recovered", REBUILT_WITHIN, async || {
                 if node.pid().await.is_none() {
                     return Ok(true);
                 }
@@ -100,7 +100,7 @@ pub(super) async fn lose_power(bed: &Bed) -> Result<Vec<String>> {
 
 pub(super) fn fill(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
     let node = any(bed, random);
-    node.disk().context("the node has no disk of its own")?.fill()?;
+    node.disk().context("the node has no dedicated disk")?.fill()?;
     Ok(vec![node.name().to_owned()])
 }
 
@@ -108,7 +108,7 @@ pub(super) fn fill(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
 pub(super) async fn free(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
         let node = named(bed, name)?;
-        node.disk().context("the node has no disk of its own")?.free()?;
+        node.disk().context("the node has no dedicated disk")?.free()?;
         if node.pid().await.is_none() {
             restart(bed, std::slice::from_ref(name)).await?;
         }
@@ -116,7 +116,7 @@ pub(super) async fn free(bed: &Bed, nodes: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Damages a file of a node that is down for a moment. The node may refuse to start.
+/// Stops a node, damages one of its files, and starts it again. The node may refuse to start.
 pub(super) async fn damage(
     bed: &mut Bed,
     random: &mut SmallRng,
@@ -154,7 +154,8 @@ pub(super) fn truncate(file: &File, len: u64, random: &mut SmallRng) -> Result<(
     Ok(file.set_len(random.random_range(0..len))?)
 }
 
-/// A file and its length. Each kind is equally likely: names of one kind differ only in their digits.
+/// Picks a random file, and returns it with its length. Each kind of file is equally likely. Files of one
+/// kind have names that differ only in their digits.
 fn any_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
     let mut kinds: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for file in files_in(store)? {

@@ -1,4 +1,4 @@
-//! Operations counted in buckets of time, so that a long run makes no larger page than a short one.
+//! Aggregates operations into time buckets, so that the page size does not depend on the length of the run.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ const SECOND: u64 = 1_000_000_000;
 pub(super) struct Buckets {
     pub(super) width: u64,
     pub(super) levels: BTreeMap<Option<Level>, Vec<Bucket>>,
-    /// From when to when clients wanted answers of a level.
+    /// The start and end of the load at each level.
     pub(super) load: BTreeMap<Option<Level>, (u64, u64)>,
-    /// Of all levels: operations that failed, and operations whose outcome is unknown.
+    /// For each bucket, over all levels: the number of failed operations, and of those with an unknown outcome.
     pub(super) failures: Vec<[u64; 2]>,
 }
 
@@ -37,7 +37,7 @@ impl Buckets {
         let mut latencies: BTreeMap<_, Vec<Vec<u64>>> = BTreeMap::new();
         let mut failures = vec![[0; 2]; count];
         let mut load = BTreeMap::new();
-        // The final reads are no load of the run: they would dwarf it.
+        // Skip the final reads: their burst would dwarf the regular load.
         for sample in samples.operations.iter().filter(|sample| !sample.is_final) {
             let at = usize::try_from(sample.end / width).unwrap_or(0);
             let of_level = latencies.entry(sample.level).or_insert_with(|| vec![Vec::new(); count]);
@@ -56,7 +56,7 @@ impl Buckets {
         Self { width, levels: levels.collect(), load, failures }
     }
 
-    /// A count as a rate.
+    /// Converts a count per bucket to a rate per second.
     pub(super) fn per_second(&self, count: u64) -> f64 {
         count as f64 * SECOND as f64 / self.width as f64
     }
@@ -75,7 +75,7 @@ impl Bucket {
     }
 }
 
-/// The smallest round width that makes few enough buckets.
+/// The smallest round width, in nanoseconds, that gives at most [`COUNT_MAX`] buckets.
 fn width(length: u64) -> u64 {
     let tenth = SECOND / 10;
     let rounds = [1, 2, 5, 10, 20, 30, 50, 100, 150, 300, 600, 1_200, 3_000, 6_000, 18_000, 36_000];

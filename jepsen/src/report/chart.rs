@@ -1,12 +1,12 @@
-//! Faults, throughput, latency and failures on one axis of time.
+//! Faults, throughput, latency and failures on one time axis.
 //!
 //! ```text
 //!             ┌ partition n3 ┐      lanes
-//!   strict    ▇▇▇▇▁ ▁▇▇▇▇▇▇▇▇▇      a strip for each level: successes a second
+//!   strict    ▇▇▇▇▁ ▁▇▇▇▇▇▇▇▇▇      a strip for each level: successes per second
 //!   causal    ▇▇▇▇▇▇▇▇▇▇▇▇▇▇▇▇
 //!   strict    ──╱‾‾‾╲─────────      a strip for each level: latency
 //!   causal    ────────────────
-//!             ▁▁▇▇▁▁                failed and unknown, of all levels
+//!             ▁▁▇▇▁▁                failed and unknown, over all levels
 //!             0   10   20   30 s
 //! ```
 
@@ -22,7 +22,7 @@ use super::text::{level, rate};
 
 const LANE: f64 = 22.0;
 const LANES_MAX: usize = 8;
-/// The width of a letter of a label, rather too large.
+/// A generous estimate of the width of one character in a label.
 const LETTER: f64 = 7.0;
 const THROUGHPUT: f64 = 46.0;
 const LATENCY: f64 = 62.0;
@@ -57,7 +57,7 @@ pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
     }
 }
 
-/// Labels of faults above each other where they would overlap. Returns the lower end too.
+/// Draws the faults and their labels, in stacked lanes where they would overlap. Also returns the bottom edge.
 fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
     let mut svg = Vec::new();
     let mut taken: Vec<f64> = Vec::new();
@@ -66,7 +66,7 @@ fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
         let label = fault.label();
         let (from, to) = time.span(fault);
         let needed = LETTER * label.chars().count() as f64 + 8.0;
-        // A label stands in its fault, or else after it, or else before it.
+        // Put the label inside the fault's bar if it fits, otherwise after it, otherwise before it.
         let (left, right, x, style) = if needed <= to - from {
             (from, to, from + 5.0, "")
         } else if to + needed <= RIGHT {
@@ -106,7 +106,7 @@ fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
 
 struct Chart {
     svg: Vec<Markup>,
-    /// The lower end of what is drawn.
+    /// The bottom edge of the elements drawn so far.
     y: f64,
     time: Time,
     buckets: Buckets,
@@ -119,7 +119,7 @@ impl Chart {
         self.svg.push(html! { text.heading x="0" y=(y) { (title) " " tspan.legend { (legend) } } });
     }
 
-    /// The left and the right end of a bucket.
+    /// The left and right edge of a bucket.
     fn ends(&self, at: usize) -> (f64, f64) {
         let start = at as u64 * self.buckets.width;
         (self.time.x(start), self.time.x(start + self.buckets.width))
@@ -130,7 +130,7 @@ impl Chart {
     }
 
     fn throughput(&mut self) {
-        let legend = html! { tspan.failed { "■" } " none at all" };
+        let legend = html! { tspan.failed { "■" } " no successes" };
         self.heading("Successful operations per second", legend);
         let levels = self.levels();
         let most = levels.iter().flat_map(|(_, buckets)| buckets).map(|bucket| bucket.ok).max();
@@ -200,7 +200,7 @@ impl Chart {
     fn failures(&mut self) {
         let legend = html! {
             tspan.failed { "■" } " failed, without effect  "
-            tspan.doubt { "■" } " unknown whether they took effect"
+            tspan.doubt { "■" } " outcome unknown"
         };
         self.heading("Failed and unknown operations per second, all levels", legend);
         let totals = self.buckets.failures.iter().map(|[failed, unknown]| failed + unknown);
@@ -227,7 +227,7 @@ impl Chart {
     }
 }
 
-/// The class of a level's colour.
+/// The CSS class for a level's colour.
 fn style(level: Option<Level>) -> String {
     level.map_or_else(|| "other".to_owned(), |level| level.to_string())
 }

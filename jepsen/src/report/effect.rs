@@ -1,4 +1,4 @@
-//! What a fault did to a level, in a few words.
+//! Classifies the effect of a fault on a consistency level.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -8,17 +8,17 @@ use super::figures::NodeGap;
 use super::series::Rate;
 use super::text::seconds;
 
-/// A shorter time without a success is no outage.
+/// The minimum time without a success that counts as an outage.
 const OUTAGE_MIN: Duration = Duration::from_secs(1);
-/// An outage is a time in which at least so many operations usually succeed.
+/// A gap or slowdown counts only if at least this many operations would usually succeed in that time.
 const MISSED_MIN: f64 = 10.0;
-/// A level that lost less of its rate, in percent, kept going.
+/// The minimum loss of throughput, in percent, that counts as a slowdown.
 const LOST_MIN: u64 = 25;
 
-/// From harmless to bad.
+/// The effect of a fault on one level. Variants are ordered by severity.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Effect {
-    /// As before.
+    /// No significant effect.
     None,
     /// Fewer operations succeeded.
     Slower {
@@ -29,9 +29,9 @@ pub enum Effect {
     StoppedAt(Outage),
     /// No operation succeeded at any node.
     Stopped {
-        /// For how long.
+        /// The length of the outage.
         gap: Duration,
-        /// The nodes at which it took clearly longer.
+        /// The nodes at which the outage lasted at least a second longer.
         longer: Option<Outage>,
     },
 }
@@ -44,7 +44,7 @@ pub struct Outage {
 }
 
 impl Effect {
-    /// `usual`: successes a second without a fault.
+    /// Classifies the figures of a fault. `usual` is the fault-free rate of successes per second.
     pub(super) fn new(usual: f64, during: Rate, gap: Duration, nodes: &[NodeGap]) -> Self {
         if is_outage(gap, usual) {
             return Self::Stopped { gap, longer: Outage::new(nodes, gap + OUTAGE_MIN) };
@@ -71,7 +71,7 @@ impl Outage {
     }
 }
 
-/// Whether a time without a success is too long for chance.
+/// Whether a time without a success is too long to be explained by chance.
 pub(super) fn is_outage(gap: Duration, usual: f64) -> bool {
     gap >= OUTAGE_MIN && usual * gap.as_secs_f64() >= MISSED_MIN
 }

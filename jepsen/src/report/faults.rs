@@ -1,4 +1,4 @@
-//! The lines of the nemesis as spans and moments of the run.
+//! Converts nemesis events to faults, which have a duration, and notes, which do not.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use serde_json::Value;
 /// A fault, from its start to the next end of the same name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// The `f` of its lines: `kill`, `partition`.
+    /// The `f` field of its events, such as `kill` or `partition`.
     pub name: String,
-    /// The nodes it was made at.
+    /// The affected nodes.
     pub nodes: Vec<String>,
-    /// Since the first event.
+    /// Relative to the first event.
     pub start: Duration,
-    /// Since the first event. `None`: it lasted until the end of the history.
+    /// Relative to the first event. `None`: it lasted until the end of the history.
     pub end: Option<Duration>,
 }
 
@@ -25,12 +25,12 @@ impl Fault {
     }
 }
 
-/// Any other line of the nemesis.
+/// A nemesis event that neither starts nor ends a fault.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Note {
-    /// Since the first event.
+    /// Relative to the first event.
     pub at: Duration,
-    /// The `f` of the line and its value.
+    /// The event's `f` field and its value.
     pub text: String,
 }
 

@@ -1,8 +1,8 @@
-//! What each fault did to each consistency level, in numbers.
+//! Measures the effect of each fault on each consistency level.
 //!
 //! ```text
 //!   ok per second   ▇▇▇▇▇▇▇▇▇▂  ▁▇▇▇▇▇▇▇▇▇
-//!                   └ before ┘├─ fault ─┤└ after ┘     before and after: the nearest times without any fault
+//!                   └ before ┘├─ fault ─┤└ after ┘     before and after: the nearest fault-free periods
 //!                             └gap┘                    gap: the longest time without a success
 //! ```
 
@@ -18,7 +18,7 @@ use super::faults::{self, Fault, Note};
 use super::samples::{Sample, Samples};
 use super::series::{Rate, Series};
 
-/// A shorter time between two faults shows no rate.
+/// The shortest fault-free period, in nanoseconds, for which a rate is computed.
 const CALM_MIN: u64 = 500_000_000;
 
 /// The figures of a run.
@@ -28,41 +28,41 @@ pub struct Figures {
     pub length: Duration,
     /// In the order of their starts.
     pub faults: Vec<FaultFigures>,
-    /// What the nemesis did beside faults.
+    /// The nemesis events that are not faults.
     pub notes: Vec<Note>,
     /// Sorted by level, the strictest first, and by node.
     pub counts: Vec<Count>,
 }
 
-/// What one fault did.
+/// The effects of one fault.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FaultFigures {
     /// The fault.
     pub fault: Fault,
-    /// The names of other faults at the same time: the figures show the effect of all together.
+    /// The names of overlapping faults. The figures show their combined effect.
     pub together_with: BTreeSet<String>,
-    /// The strictest first.
+    /// The figures of each level, the strictest first.
     pub levels: Vec<LevelFigures>,
-    /// When everything worked again.
+    /// The time to recover after the fault.
     pub recovery: Recovery,
 }
 
-/// What one fault did to one level.
+/// The effect of one fault on one level.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LevelFigures {
-    /// `None`: operations that name no level.
+    /// `None`: operations without a recorded level.
     pub level: Option<Level>,
-    /// In the last time without any fault before it.
+    /// The rate in the last fault-free period before the fault.
     pub before: Rate,
-    /// While it lasted.
+    /// The rate during the fault.
     pub during: Rate,
-    /// In the next time without any fault after it.
+    /// The rate in the first fault-free period after the fault.
     pub after: Rate,
     /// The longest time in which no operation succeeded at any node. It can end after the fault.
     pub gap: Duration,
     /// The same for each node alone, the longest first.
     pub nodes: Vec<NodeGap>,
-    /// All this in a few words.
+    /// The classification of these figures.
     pub effect: Effect,
 }
 
@@ -80,28 +80,28 @@ pub struct NodeGap {
 /// How long after the end of a fault every level succeeded at every node again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Recovery {
-    /// So long.
+    /// All of them recovered within this time.
     After(Duration),
-    /// These never did, although a client asked.
+    /// These levels and nodes never succeeded again, although clients sent requests.
     Never(Vec<(Option<Level>, String)>),
-    /// The fault lasted until the end, or no client asked after it.
+    /// The fault lasted until the end, or no client sent a request after it.
     Unknown,
 }
 
 /// Operations of one level at one node, by outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Count {
-    /// `None`: operations that name no level.
+    /// `None`: operations without a recorded level.
     pub level: Option<Level>,
     /// Empty if it is not known.
     pub node: String,
-    /// Took effect.
+    /// Operations that took effect.
     pub ok: u64,
-    /// Conditional writes that found another value than they expected. The database did as it should.
+    /// Conditional writes whose condition did not hold. These are not errors.
     pub mismatch: u64,
-    /// Had no effect.
+    /// Operations that failed without effect.
     pub failed: u64,
-    /// It is not known whether they took effect.
+    /// Operations that may or may not have taken effect.
     pub unknown: u64,
 }
 
@@ -113,7 +113,7 @@ impl Count {
 }
 
 impl FaultFigures {
-    /// Names the other faults at the same time, if there were any.
+    /// Returns `, together with` and the overlapping faults; empty if there were none.
     pub fn company(&self) -> String {
         let names: Vec<_> = self.together_with.iter().map(String::as_str).collect();
         if names.is_empty() {
@@ -195,11 +195,11 @@ fn count(level: Option<Level>, node: &str, samples: &[&Sample<'_>]) -> Count {
     }
 }
 
-/// The times of load without any fault.
+/// Returns the fault-free periods of the load.
 fn calm(faults: &[Fault], samples: &Samples<'_>) -> Vec<(u64, u64)> {
     let load = || samples.operations.iter().filter(|sample| !sample.is_final);
     let mut from = load().map(|sample| sample.start).min().unwrap_or(0);
-    // An operation that was never answered does not tell how long the load lasted.
+    // Ignore operations without a reply: their end time is only the end of the history.
     let answered = load().filter(|sample| sample.outcome != Outcome::Pending);
     let to = answered.map(|sample| sample.end).max().unwrap_or(0);
     let mut calm = Vec::new();

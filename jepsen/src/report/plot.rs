@@ -1,4 +1,4 @@
-//! Scales and shapes of a chart. All panels share one axis of time.
+//! Scales and shapes of a chart. All panels share one time axis.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use maud::{Markup, html};
 use super::faults::Fault;
 use super::text::seconds;
 
-/// The chart in units of its own; the page scales it.
+/// The chart's dimensions in SVG units; the browser scales it to the page.
 pub(super) const WIDTH: f64 = 1120.0;
 pub(super) const LEFT: f64 = 132.0;
 pub(super) const RIGHT: f64 = 1108.0;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// The axis of time.
+/// The time axis.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Time {
     pub(super) length: u64,
@@ -35,7 +35,7 @@ impl Time {
         (self.x_of(fault.start), fault.end.map_or(RIGHT, |end| self.x_of(end)))
     }
 
-    /// The marks of the axis, and its unit.
+    /// The ticks of the axis, and its unit.
     pub(super) fn ticks(self) -> (Vec<(f64, String)>, &'static str) {
         let steps = [1, 2, 5, 10, 20, 50, 100, 300, 600, 1_200, 3_000, 6_000, 18_000, 36_000];
         let steps = steps.into_iter().map(|step| step * SECOND / 10);
@@ -52,7 +52,7 @@ impl Time {
     }
 }
 
-/// A logarithmic axis of latencies. Its ends are powers of ten, in nanoseconds.
+/// A logarithmic axis of latencies. Its bounds are base-10 logarithms of nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Logarithm {
     low: f64,
@@ -67,11 +67,11 @@ impl Logarithm {
         if high.floor() - low.ceil() >= 1.0 {
             return Self { low, high };
         }
-        // Two marks are needed to read a scale.
+        // Widen the axis, because a scale needs two ticks to be readable.
         Self { low: low.floor(), high: high.ceil() }
     }
 
-    /// How high a latency stands, from 0 to 1.
+    /// The position of a latency on the axis, from 0 to 1.
     pub(super) fn share(self, nanos: f64) -> f64 {
         ((nanos.max(1.0).log10() - self.low) / (self.high - self.low)).clamp(0.0, 1.0)
     }
@@ -90,7 +90,7 @@ impl Logarithm {
     }
 }
 
-/// The smallest round number that is not smaller, to end an axis with.
+/// Rounds up to a round number for the end of an axis.
 pub(super) fn round_up(number: f64) -> f64 {
     let power = 10f64.powf(number.max(1.0).log10().floor());
     let rounds = [1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0];
@@ -103,7 +103,7 @@ pub(super) fn px(coordinate: f64) -> String {
     format!("{coordinate:.1}")
 }
 
-/// `style`: classes of the style sheet.
+/// A text element. `style` is a list of CSS classes.
 pub(super) fn text(style: &str, x: f64, y: f64, text: &str) -> Markup {
     html! { text class=(style) x=(px(x)) y=(px(y)) { (text) } }
 }
@@ -112,7 +112,7 @@ pub(super) fn path(style: &str, commands: &str) -> Markup {
     html! { path class=(style) d=(commands) {} }
 }
 
-/// A horizontal line over the whole time, with its label before it.
+/// A horizontal grid line, with its label on the left.
 pub(super) fn tick(y: f64, label: &str) -> Markup {
     html! {
         (path("grid", &format!("M{LEFT} {y:.1}H{RIGHT}")))
@@ -120,7 +120,7 @@ pub(super) fn tick(y: f64, label: &str) -> Markup {
     }
 }
 
-/// What a reader sees who points at a shape.
+/// The tooltip of a shape.
 pub(super) fn hint(label: &str, from: Duration, to: Option<Duration>) -> Markup {
     html! { title { (label) ": " (seconds(from)) @if let Some(to) = to { " to " (seconds(to)) } } }
 }

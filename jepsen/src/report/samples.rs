@@ -1,4 +1,4 @@
-//! The operations of clients, reduced to what a report shows of them.
+//! Client operations, reduced to the fields that a report needs.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use latitude_checker::history::{Body, Event, Outcome, Phase};
 /// One operation. Times are nanoseconds since the first event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample<'a> {
-    /// `None`: it names no level that exists.
+    /// `None` if the level is missing or invalid.
     pub(super) level: Option<Level>,
-    /// The node that answered, or else the node that was asked; empty if neither is known.
+    /// The node that replied, or else the node that got the request; empty if neither is known.
     pub(super) node: &'a str,
     pub(super) start: u64,
     /// If it has no completion, the end of the history.

@@ -1,4 +1,4 @@
-//! When the operations of one level, or of one level at one node, succeeded.
+//! The times of the successful operations of one level, either overall or at one node.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use latitude_checker::history::Outcome;
 
 use super::samples::Sample;
 
-/// Operations that took effect within a time.
+/// The successful operations in a period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Rate {
-    /// How many.
+    /// The number of operations.
     pub ok: u64,
-    /// Within how long.
+    /// The length of the period.
     pub time: Duration,
 }
 
 impl Rate {
-    /// Operations a second; `None` if there was no time to measure.
+    /// Operations per second; `None` if the period is empty.
     pub fn per_second(self) -> Option<f64> {
         (!self.time.is_zero()).then(|| self.ok as f64 / self.time.as_secs_f64())
     }
@@ -26,16 +26,16 @@ impl Rate {
 #[derive(Clone, Debug)]
 pub(super) struct Series {
     ok: Vec<u64>,
-    /// Clients wanted answers from `first` until `last`. Final reads are made when the load is over, so the time
+    /// The load ran from `first` until `last`. Final reads come after the load, so the idle time
     /// before them is not an outage.
     first: u64,
     last: u64,
-    /// The last invocation, of a final read too.
+    /// The time of the last invocation, including final reads.
     asked: u64,
 }
 
 impl Series {
-    /// `samples` is not sorted by the time of answers.
+    /// `samples` need not be sorted by completion time.
     pub(super) fn new<'a>(samples: impl Iterator<Item = &'a Sample<'a>>) -> Self {
         let mut series = Self { ok: Vec::new(), first: u64::MAX, last: 0, asked: 0 };
         for sample in samples {
@@ -52,7 +52,7 @@ impl Series {
         series
     }
 
-    /// The successes from `from` on and before `to`.
+    /// Counts the successes in `from..to`.
     pub(super) fn rate(&self, (from, to): (u64, u64)) -> Rate {
         let before = |time| self.ok.partition_point(|ok| *ok < time);
         let ok = before(to).saturating_sub(before(from)) as u64;
@@ -75,8 +75,8 @@ impl Series {
         Duration::from_nanos(longest)
     }
 
-    /// How long after `time` the next success was. `Err`: there was none, although a client asked.
-    /// `Ok(None)`: it had never succeeded before, or no client asked.
+    /// Returns the delay from `time` to the next success. `Err`: there was none, although a client sent a request.
+    /// `Ok(None)`: nothing had succeeded before `time`, or no client sent a request after it.
     pub(super) fn recovery(&self, time: u64) -> Result<Option<Duration>, ()> {
         let next = self.ok.partition_point(|ok| *ok < time);
         match self.ok.get(next) {

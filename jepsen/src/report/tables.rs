@@ -8,10 +8,10 @@ use super::effect::Effect;
 use super::figures::{Count, FaultFigures, Figures, LevelFigures};
 use super::text::{level, rate, seconds, thousands};
 
-/// More faults or notes are counted, not listed.
+/// The maximum number of faults or notes to list. The rest are only counted.
 const LISTED_MAX: usize = 200;
 
-/// What each kind of fault did to each level, at a glance.
+/// The overview: the effect of each kind of fault on each level.
 pub(super) fn effects(figures: &Figures) -> Markup {
     let mut kinds: Vec<(&str, Vec<&FaultFigures>)> = Vec::new();
     for faulty in &figures.faults {
@@ -21,19 +21,19 @@ pub(super) fn effects(figures: &Figures) -> Markup {
         }
     }
     if kinds.is_empty() {
-        return html! { section { h2 { "Faults" } p { "None were made in this run." } } };
+        return html! { section { h2 { "Faults" } p { "No faults were injected in this run." } } };
     }
     let levels = figures.levels();
     html! {
         section {
-            h2 { "What the faults did to each level" }
+            h2 { "Effect of the faults on each level" }
             div.wide { table.effects {
                 tr { th { "fault" } @for of in &levels { th { (level(*of)) } } }
                 @for (name, same) in &kinds { (kind(name, same, levels.len())) }
             } }
             p.note {
-                "Stopped: no operation succeeded. Of several faults of a kind, the worst effect is shown. "
-                "“with”: other faults at the same time."
+                "Stopped: no operation succeeded. A fault that occurred several times shows its worst effect. "
+                "“with” lists overlapping faults."
             }
         }
     }
@@ -65,7 +65,7 @@ fn effect(effect: &Effect) -> Markup {
         Effect::StoppedAt { .. } => ("partly", "◐"),
         Effect::Stopped { .. } => ("stopped", "✕"),
     };
-    // A number stays beside its unit.
+    // Keep each number on the same line as its unit.
     let words = effect.to_string().replace(" s", "\u{a0}s");
     html! { td class=(class) { span aria-hidden="true" { (mark) } " " (words) } }
 }
@@ -79,7 +79,7 @@ pub(super) fn faults(figures: &Figures) -> Markup {
                 thead {
                     tr {
                         th rowspan="2" { "level" }
-                        th colspan="3" { "successful operations per second (and in all)" }
+                        th colspan="3" { "successful operations per second (and total)" }
                         th colspan="2" { "longest time without a success" }
                     }
                     (header(&["before", "during", "after", "anywhere", "at the worst node"]))
@@ -97,7 +97,7 @@ pub(super) fn faults(figures: &Figures) -> Markup {
                 }
             } }
             (more(figures.faults.len()))
-            p.note { "Before and after: the nearest times without any fault." }
+            p.note { "Before and after: the nearest fault-free periods." }
         }
     }
 }
@@ -118,7 +118,7 @@ fn row(of: &LevelFigures) -> Markup {
     }
 }
 
-/// The collapsed end of the page: counts, and what the nemesis noted.
+/// The collapsed last section: operation counts, and the nemesis events that are not faults.
 pub(super) fn counts(figures: &Figures) -> Markup {
     let row = |name: &str, node: &str, numbers: [u64; 4]| {
         html! { tr { th { (name) } th { (node) } @for number in numbers { td { (thousands(number)) } } } }
@@ -129,14 +129,14 @@ pub(super) fn counts(figures: &Figures) -> Markup {
         details {
             summary { "Operations by level, node and outcome" }
             div.wide { table.numbers.counts {
-                (header(&["level", "node", "ok", "found another value", "failed", "unknown"]))
+                (header(&["level", "node", "ok", "condition not met", "failed", "unknown"]))
                 @for of in &figures.counts {
                     (row(&level(of.level), if of.node.is_empty() { "not known" } else { &of.node }, numbers(of)))
                 }
                 (row("all", "", total))
             } }
             @if !figures.notes.is_empty() {
-                h3 { "Notes of the nemesis" }
+                h3 { "Other nemesis events" }
                 ul {
                     @for note in figures.notes.iter().take(LISTED_MAX) {
                         li { (seconds(note.at)) ": " code { (note.text) } }

@@ -18,9 +18,9 @@ impl fmt::Display for Recovery {
             Self::Never(missing) => {
                 let missing = missing.iter().map(|(of, node)| format!("{} at {node}", level(*of)));
                 let missing: Vec<_> = missing.collect();
-                write!(f, "after its end these never succeeded again: {}", missing.join(", "))
+                write!(f, "never succeeded again after the fault: {}", missing.join(", "))
             }
-            Self::Unknown => f.write_str("not known when every level succeeded again"),
+            Self::Unknown => f.write_str("recovery time unknown"),
         }
     }
 }

@@ -8,8 +8,8 @@ use super::{Effect, Figures, Outage, Recovery, Run, Verdict, figures, render};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// A history in which each node is asked every 50 ms from 0 to `seconds`, at the level strict and causal.
-/// `outcome` has the outcome of an operation: its time in milliseconds, whether it is strict, its node.
+/// A history in which each node gets a strict and a causal request every 50 ms, from 0 to `seconds`.
+/// `outcome` decides an operation's outcome from its time in milliseconds, whether it is strict, and its node.
 fn history(
     seconds: u64,
     nemesis: &[(u64, &str, serde_json::Value)],
@@ -134,7 +134,7 @@ fn a_fault_ends_with_the_next_end_of_its_name_and_other_lines_are_notes() {
     assert_eq!(faults, expected);
     assert_eq!(figures.notes[0].text, "leader \"n2\"");
     assert_eq!(figures.faults[1].company(), ", together with kill");
-    // The pause began during the kill: the time before both is the last one without a fault.
+    // The pause began during the kill: its last fault-free period is the one before both.
     assert_eq!(figures.faults[1].levels[0].before.time, Duration::from_secs(1));
     assert_eq!(figures.faults[1].levels[0].after.per_second(), None);
 }
@@ -142,7 +142,7 @@ fn a_fault_ends_with_the_next_end_of_its_name_and_other_lines_are_notes() {
 #[test]
 fn a_history_of_nothing_has_a_page() {
     let run = Run { command: "run", verdict: Verdict::Unknown, reason: "" };
-    assert!(render(&run, &[]).contains("None were made in this run."));
+    assert!(render(&run, &[]).contains("No faults were injected in this run."));
     let nemesis = [(0, "kill", start(&[])), (0, "kill", end())];
     assert!(render(&run, history(0, &nemesis, |_, _, _| Phase::Ok).events()).contains("kill"));
 }

@@ -1,4 +1,4 @@
-//! Numbers and foreign text as people and HTML read them.
+//! Formats durations, counts, rates and levels for display.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) fn rate(per_second: Option<f64>) -> String {
     }
 }
 
-/// The name of a level, also of none.
+/// The name of a level, or `no level`.
 pub(super) fn level(level: Option<Level>) -> String {
     level.map_or_else(|| "no level".to_owned(), |level| level.to_string())
 }
