@@ -27,10 +27,10 @@ const KEYS: u64 = 10_000;
 const VALUE: [u8; 1000] = [7; 1000];
 /// The open loop's rate, in percent of the peak.
 const LOAD: u64 = 40;
-const PEAK_FOR: Duration = Duration::from_secs(8);
+const PEAK_DURATION: Duration = Duration::from_secs(8);
 const QUIET: Duration = Duration::from_secs(15);
 /// Rebalancing counts as finished when no replica has moved for this long.
-const AT_REST: Duration = Duration::from_secs(25);
+const SETTLED_AFTER: Duration = Duration::from_secs(25);
 
 /// The second in which a request was due, and its latency (`None` if it failed).
 type Sent = (u64, Option<Duration>);
@@ -44,7 +44,7 @@ fn key(number: u64) -> String {
 /// Measures the peak throughput with closed-loop clients, in puts per second.
 async fn peak(keyspace: &Keyspace) -> Result<u64> {
     let done = Arc::new(AtomicU64::new(0));
-    let until = Instant::now() + PEAK_FOR;
+    let until = Instant::now() + PEAK_DURATION;
     let clients = (0..CLIENTS).map(|client| {
         let (keyspace, done) = (keyspace.clone(), Arc::clone(&done));
         tokio::spawn(async move {
@@ -60,7 +60,7 @@ async fn peak(keyspace: &Keyspace) -> Result<u64> {
     for client in clients.collect::<Vec<_>>() {
         client.await??;
     }
-    Ok(done.load(Ordering::Relaxed) / PEAK_FOR.as_secs())
+    Ok(done.load(Ordering::Relaxed) / PEAK_DURATION.as_secs())
 }
 
 /// Sends `rate` requests per second until the task is dropped.
@@ -83,7 +83,7 @@ async fn send(keyspace: Keyspace, rate: u64, began: Instant, sent: Arc<Mutex<Vec
 
 /// Returns the p99 latency, the lowest goodput of any second, and the number of failures. Goodput is the
 /// fraction of requests that succeeded within one second.
-fn judge(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, usize) {
+fn summarize(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, usize) {
     let within: Vec<_> = sent.iter().filter(|(at, _)| seconds.contains(at)).collect();
     let mut latencies: Vec<_> = within.iter().filter_map(|(_, latency)| *latency).collect();
     latencies.sort_unstable();
@@ -99,7 +99,9 @@ fn judge(sent: &[Sent], seconds: std::ops::Range<u64>) -> (Duration, f64, usize)
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let latitude = std::env::args().nth(1).context("pass the path of the `latitude` binary as the first argument")?;
+    let latitude = std::env::args()
+        .nth(1)
+        .context("pass the path of the `latitude` binary as the first argument")?;
     let dir = tempfile::tempdir()?;
     let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
     let mut cluster = builder.nodes_in(&["eu"; 3]).start().await?;
@@ -111,9 +113,7 @@ async fn main() -> Result<()> {
     let keyspace = client.keyspace("grow").with_level(Level::Strict);
     let peak = peak(&keyspace).await?;
     let rate = peak * LOAD / 100;
-    println!(
-        "peak {peak} strict puts/s; open loop: {rate} requests/s, half of them gets"
-    );
+    println!("peak {peak} strict puts/s; open loop: {rate} requests/s, half of them gets");
 
     let sent = Arc::new(Mutex::new(Vec::new()));
     let began = Instant::now();
@@ -124,7 +124,7 @@ async fn main() -> Result<()> {
         cluster.add_node("eu").await?;
     }
     let mut moving = Instant::now();
-    while moving.elapsed() < AT_REST {
+    while moving.elapsed() < SETTLED_AFTER {
         let moves = client.admin().moves().await?.moves;
         if moves.iter().any(|one| one.ended_unix_ms == 0) {
             moving = Instant::now();
@@ -140,9 +140,9 @@ async fn main() -> Result<()> {
     println!(
         "three nodes joined after {joined} s, the last replica moved after {rested} s: {replicas:?} replicas"
     );
-    let (quiet, ..) = judge(&sent, 2..joined);
+    let (quiet, ..) = summarize(&sent, 2..joined);
     for (name, seconds) in [("quiet", 2..joined), ("growing", joined..rested)] {
-        let (p99, goodput, failed) = judge(&sent, seconds);
+        let (p99, goodput, failed) = summarize(&sent, seconds);
         println!(
             "{name:8} p99 {:6.1} ms ({:.1} ×), goodput at least {:.1} % in each second, {failed} failed",
             p99.as_secs_f64() * 1e3,

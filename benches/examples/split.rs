@@ -47,7 +47,9 @@ async fn longest_writes(
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let latitude = std::env::args().nth(1).context("pass the path of the `latitude` binary as the first argument")?;
+    let latitude = std::env::args()
+        .nth(1)
+        .context("pass the path of the `latitude` binary as the first argument")?;
     let dir = tempfile::tempdir()?;
     let builder = ClusterBuilder::new(latitude, dir.path().join("nodes")).without_wan();
     let cluster = builder.nodes_in(&["eu"; 3]).start().await?;

@@ -11,20 +11,25 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Subject, Wiring};
 use crate::report::IdleRow;
-use crate::run::{Idle, Own, Say};
+use crate::run::{Idle, Own, Progress};
 
 /// Larger counts are spread over several keyspaces, so that creating one does not time out on a busy machine.
 const KEYSPACE_RANGES_MAX: u32 = 250;
 /// Creating hundreds of ranges takes a while.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The measurement starts when no leader has changed for this long.
-const QUIET: Duration = Duration::from_secs(10);
+const STABLE_FOR: Duration = Duration::from_secs(10);
 /// The timeout for leaders to become stable.
-const QUIET_WITHIN: Duration = Duration::from_secs(300);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts a cluster with `ranges` additional ranges and measures it without load.
-pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -> Result<IdleRow> {
+pub(crate) async fn measure(
+    own: &Own,
+    idle: &Idle,
+    ranges: u32,
+    progress: Progress<'_>,
+) -> Result<IdleRow> {
     let binary = own.binaries.first().context("no binary was given")?;
     let dir = own.dir.as_ref();
     let subject = Subject::start(binary, String::new(), dir, own.nodes, Wiring::Counted).await?;
@@ -34,11 +39,13 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
         let request = CreateKeyspaceRequest { name, ranges, ..Default::default() };
         client.admin().create_keyspace(request).await.map_err(|error| anyhow!("{error}"))?;
     }
-    say(&format!("{ranges} ranges: waiting for stable leaders"));
-    let led = await_quiet(&client).await?;
-    say(&format!("{ranges} ranges: measuring for {} s", idle.window.as_secs()));
+    progress(&format!("{ranges} ranges: waiting for stable leaders"));
+    let led = await_stable_leaders(&client).await?;
+    progress(&format!("{ranges} ranges: measuring for {} s", idle.window.as_secs()));
 
-    let read = || async { subject.usages().await?.context("cannot read the resource usage of an external cluster") };
+    let read = || async {
+        subject.usages().await?.context("cannot read the resource usage of an external cluster")
+    };
     let (before, sent_before) = (read().await?, subject.bytes_sent().unwrap_or_default());
     let started = Instant::now();
     sleep(idle.window).await;
@@ -49,7 +56,7 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
     let sent = sent_before.iter().zip(&sent_after);
     Ok(IdleRow {
         ranges,
-        ranges_led: led,
+        total_ranges: led,
         seconds,
         cpu_percent: cpu
             .map(|(before, after)| {
@@ -58,7 +65,7 @@ pub(crate) async fn measure(own: &Own, idle: &Idle, ranges: u32, say: Say<'_>) -
             .collect(),
         resident: after.iter().map(|usage| usage.resident).collect(),
         sent_per_second: sent.map(|(before, after)| (after - before) as f64 / seconds).collect(),
-        led_again: kill_one(&subject).await?,
+        failover: kill_one(&subject).await?,
     })
 }
 
@@ -86,15 +93,15 @@ async fn kill_one(subject: &Subject) -> Result<Option<Duration>> {
             return Ok(Some(killed.elapsed()));
         }
         ensure!(
-            killed.elapsed() < QUIET_WITHIN,
-            "some ranges still have no leader {QUIET_WITHIN:?} after a node was killed"
+            killed.elapsed() < SETTLE_TIMEOUT,
+            "some ranges still have no leader {SETTLE_TIMEOUT:?} after a node was killed"
         );
     }
 }
 
-/// Waits until every range has had the same leader for [`QUIET`]. Returns the number of ranges.
-pub(crate) async fn await_quiet(client: &Client) -> Result<usize> {
-    let deadline = Instant::now() + QUIET_WITHIN;
+/// Waits until every range has had the same leader for [`STABLE_FOR`]. Returns the number of ranges.
+pub(crate) async fn await_stable_leaders(client: &Client) -> Result<usize> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut seen: Vec<(u64, u32, u64)> = Vec::new();
     let mut since = Instant::now();
     loop {
@@ -103,15 +110,15 @@ pub(crate) async fn await_quiet(client: &Client) -> Result<usize> {
         let all_led = now.iter().all(|(_, leader, _)| *leader != 0);
         if !all_led || now != seen {
             (seen, since) = (now, Instant::now());
-        } else if since.elapsed() >= QUIET {
+        } else if since.elapsed() >= STABLE_FOR {
             return Ok(seen.len());
         }
-        let unled = seen.iter().filter(|(_, leader, _)| *leader == 0).count();
+        let leaderless = seen.iter().filter(|(_, leader, _)| *leader == 0).count();
         ensure!(
             Instant::now() < deadline,
-            "leaders did not become stable within {QUIET_WITHIN:?}; {unled} ranges have no leader"
+            "leaders did not become stable within {SETTLE_TIMEOUT:?}; {leaderless} ranges have no leader"
         );
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

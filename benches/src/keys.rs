@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn zipfian_ranks_come_as_often_as_their_law_says() {
+    fn zipfian_ranks_have_the_expected_frequencies() {
         const COUNT: u64 = 1000;
         const DRAWS: u64 = 1_000_000;
         let (chooser, mut rng) =
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keys_are_enough_for_either_distribution() {
+    fn both_distributions_work_with_very_few_keys() {
         for distribution in Distribution::ALL {
             for count in 1..4 {
                 let (chooser, mut rng) =

@@ -115,7 +115,7 @@ impl Running {
         for (client, service) in (0..clients).zip(services.iter().cycle()) {
             let rng = SmallRng::seed_from_u64(seed ^ (u64::from(client) << 32));
             let (common, service) = (Arc::clone(common), service.client(manner));
-            running.spawn(ask(common, service, workload, chooser, window, rng));
+            running.spawn(run_client(common, service, workload, chooser, window, rng));
         }
         Self(running)
     }
@@ -130,7 +130,7 @@ impl Running {
     }
 }
 
-async fn ask(
+async fn run_client(
     common: Arc<Common>,
     service: Service,
     workload: Workload,
@@ -147,7 +147,7 @@ async fn ask(
         if started >= end {
             return tally;
         }
-        let result = service.take(step, key, value).await;
+        let result = service.execute(step, key, value).await;
         let now = Instant::now();
         let counts = started >= begin;
         match result {
@@ -163,9 +163,9 @@ async fn ask(
                 }
             }
             Ok(_) => {}
-            Err(refusal) => {
+            Err(failure) => {
                 if counts {
-                    *tally.errors.entry(refusal.reason).or_default() += 1;
+                    *tally.errors.entry(failure.reason).or_default() += 1;
                 }
                 sleep_until((now + PAUSE_AFTER_ERROR).min(end)).await;
             }
@@ -186,10 +186,10 @@ pub(crate) async fn preload(common: &Arc<Common>, services: &[Service], seed: u6
         loading.spawn(async move {
             for index in (first..common.keys.len()).step_by(PRELOADERS as usize) {
                 let (value, mut attempt) = (common.values.next(&mut rng), 1);
-                let put = || service.take(Step::Put, common.keys.get(index), value.clone());
-                while let Err(refusal) = put().await {
+                let put = || service.execute(Step::Put, common.keys.get(index), value.clone());
+                while let Err(failure) = put().await {
                     if attempt == ATTEMPTS {
-                        bail!("cannot preload the keys: {refusal}");
+                        bail!("cannot preload the keys: {failure}");
                     }
                     attempt += 1;
                     sleep(PAUSE_AFTER_ERROR).await;

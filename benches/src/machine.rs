@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_is_not_work() {
+    fn busy_time_excludes_idle_and_iowait() {
         assert_eq!(busy_ticks("cpu  1 2 4 800 900 8 16 32 0 0\ncpu0 1 1\n"), Some(63));
         assert_eq!(busy_ticks("intr 1 2"), None);
     }

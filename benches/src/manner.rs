@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manner_names_what_is_unusual() {
+    fn only_non_default_options_are_displayed() {
         let manner = |level, in_session, receipt| Manner { level, in_session, receipt }.to_string();
         assert_eq!(manner(Level::Strict, false, ReceiptDetail::Short), "strict");
         assert_eq!(manner(Level::Sequential, true, ReceiptDetail::Short), "sequential in sessions");

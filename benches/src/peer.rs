@@ -22,8 +22,8 @@ pub(crate) use etcd::Etcd;
 pub(crate) use redis::Redis;
 
 /// The timeout for a peer to start serving.
-const START_WITHIN: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many bytes from the end of a log an error includes.
 const LOG_BYTES: usize = 2_000;
 
@@ -75,7 +75,7 @@ impl Peer {
             processes.push(Process::spawn(command, &dir.join(format!("{}.log", at + 1)))?);
         }
         let mut running = Running { peer: self, processes, address: String::new() };
-        let deadline = Instant::now() + START_WITHIN;
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let serving = match self {
                 Self::Etcd => etcd::leader(&addresses).await,
@@ -86,7 +86,7 @@ impl Peer {
                 return Ok(running);
             }
             running.check(Instant::now() >= deadline)?;
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -124,7 +124,7 @@ impl Running {
                 match ended {
                     Some(status) => bail!("{name} exited ({status}). End of its log:\n{end}"),
                     None => {
-                        bail!("{name} did not start within {START_WITHIN:?}. End of a log:\n{end}")
+                        bail!("{name} did not start within {START_TIMEOUT:?}. End of a log:\n{end}")
                     }
                 }
             }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_known_by_the_names_of_their_programs() {
+    fn peers_are_recognized_by_binary_name() {
         assert_eq!(Peer::of(Path::new("/usr/bin/etcd")), Some(Peer::Etcd));
         assert_eq!(Peer::of(Path::new("redis-server")), Some(Peer::Redis));
         assert_eq!(Peer::of(Path::new("target/release/latitude")), None);

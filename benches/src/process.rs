@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_found_behind_a_name_with_parentheses() {
+    fn cpu_time_is_parsed_after_a_name_with_parentheses() {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194304 100 0 0 0 250 50 3 4 20 0 9 0 100 1 2";
         assert_eq!(cpu_ticks(stat), Some(300));
         assert_eq!(cpu_ticks("7 (a) S 1"), None);
     }
 
     #[test]
-    fn resident_memory_is_told_in_bytes() {
+    fn resident_memory_is_reported_in_bytes() {
         assert_eq!(resident("VmPeak:\t  99 kB\nVmRSS:\t    12 kB\n"), Some(12 << 10));
         assert_eq!(resident("Name:\tzombie\n"), None);
     }

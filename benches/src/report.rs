@@ -86,7 +86,7 @@ pub(crate) struct IdleRow {
     /// The number of ranges created for the measurement.
     pub(crate) ranges: u32,
     /// The total number of ranges in the cluster.
-    pub(crate) ranges_led: usize,
+    pub(crate) total_ranges: usize,
     pub(crate) seconds: f64,
     /// In percent of one core.
     pub(crate) cpu_percent: Vec<f64>,
@@ -94,7 +94,7 @@ pub(crate) struct IdleRow {
     /// Bytes sent to other nodes.
     pub(crate) sent_per_second: Vec<f64>,
     /// The time from killing a node until every range had a leader again.
-    pub(crate) led_again: Option<Duration>,
+    pub(crate) failover: Option<Duration>,
 }
 
 impl Report {
@@ -215,25 +215,19 @@ impl Report {
         if self.idle.is_empty() {
             return None;
         }
-        let header = [
-            "IDLE RANGES",
-            "TOTAL",
-            "CPU % OF A CORE",
-            "RSS MiB",
-            "SENT KiB/s",
-            "FAILOVER s",
-        ];
+        let header =
+            ["IDLE RANGES", "TOTAL", "CPU % OF A CORE", "RSS MiB", "SENT KiB/s", "FAILOVER s"];
         let rows = self.idle.iter().map(|row| {
             let resident: Vec<f64> =
                 row.resident.iter().map(|bytes| *bytes as f64 / 1_048_576.0).collect();
             let sent: Vec<f64> = row.sent_per_second.iter().map(|bytes| bytes / 1024.0).collect();
             vec![
                 row.ranges.to_string(),
-                row.ranges_led.to_string(),
+                row.total_ranges.to_string(),
                 list(&row.cpu_percent, 1),
                 list(&resident, 0),
                 list(&sent, 1),
-                list(row.led_again.map(|after| after.as_secs_f64()).as_slice(), 1),
+                list(row.failover.map(|after| after.as_secs_f64()).as_slice(), 1),
             ]
         });
         Some(table(&header, rows))
@@ -317,12 +311,12 @@ impl IdleRow {
         json!({
             "kind": "idle",
             "idle_ranges": self.ranges,
-            "ranges": self.ranges_led,
+            "ranges": self.total_ranges,
             "seconds": self.seconds,
             "cpu_percent_by_node": self.cpu_percent,
             "resident_bytes_by_node": self.resident,
             "sent_bytes_per_second_by_node": self.sent_per_second,
-            "led_after_kill_seconds": self.led_again.map(|after| after.as_secs_f64()),
+            "led_after_kill_seconds": self.failover.map(|after| after.as_secs_f64()),
         })
     }
 }
@@ -402,18 +396,18 @@ mod tests {
             wide_area: Vec::new(),
             idle: vec![IdleRow {
                 ranges: 64,
-                ranges_led: 66,
+                total_ranges: 66,
                 seconds: 20.0,
                 cpu_percent: vec![1.25, 2.0],
                 resident: vec![100 << 20, 1 << 20],
                 sent_per_second: vec![2048.0, 0.0],
-                led_again: None,
+                failover: None,
             }],
         }
     }
 
     #[test]
-    fn rounds_of_a_case_make_one_median_in_the_order_of_the_run() {
+    fn each_case_has_one_median_in_run_order() {
         let medians = report().medians();
         let found: Vec<_> = medians
             .iter()
@@ -427,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_shows_medians_errors_and_nodes_at_rest() {
+    fn a_table_shows_medians_errors_and_idle_nodes() {
         let text = report().render(Style::Table);
         for part in [
             "sequential in sessions",
@@ -442,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_fit_a_terminal_and_only_cases_with_reads_have_figures_of_reads() {
+    fn tables_fit_a_terminal_and_only_cases_with_reads_show_read_latency() {
         let mut report = report();
         assert!(!report.render(Style::Table).contains("READ P50"));
         report.rounds[1].read_latency_us = Some([250.0, 750.0]);

@@ -24,7 +24,7 @@ use crate::workload::Workload;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Receives progress messages.
-pub(crate) type Say<'a> = &'a mut dyn FnMut(&str);
+pub(crate) type Progress<'a> = &'a mut dyn FnMut(&str);
 
 /// The measurements of a run, and their target.
 #[derive(Clone, Debug)]
@@ -103,28 +103,28 @@ pub struct Idle {
     pub window: Duration,
 }
 
-/// Runs the measurements. `say` receives progress messages.
+/// Runs the measurements. `progress` receives progress messages.
 ///
 /// # Errors
 /// If a cluster does not start or reply. Operations that fail under load are only counted.
-pub async fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Report> {
+pub async fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Report> {
     let mut report = Report::default();
     if let Some(load) = &options.load {
-        report.rounds = Box::pin(run_load(&options.target, load, say)).await?;
+        report.rounds = Box::pin(run_load(&options.target, load, progress)).await?;
     }
     if let Some(idle) = &options.idle {
         let Target::Own(own) = &options.target else {
             bail!("--idle-ranges needs a temporary cluster: remove --to");
         };
         for ranges in &idle.ranges {
-            report.idle.push(Box::pin(idle::measure(own, idle, *ranges, say)).await?);
+            report.idle.push(Box::pin(idle::measure(own, idle, *ranges, progress)).await?);
         }
     }
     if let Some(wide) = &options.wide_area {
         let Target::Own(own) = &options.target else {
             bail!("--wide-area needs a temporary cluster: remove --to");
         };
-        report.wide_area = Box::pin(wide_area::measure(own, wide, 0, say)).await?;
+        report.wide_area = Box::pin(wide_area::measure(own, wide, 0, progress)).await?;
     }
     Ok(report)
 }
@@ -135,12 +135,12 @@ pub(crate) struct Side {
     pub(crate) services: Vec<Service>,
 }
 
-async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Round>> {
+async fn run_load(target: &Target, load: &Load, progress: Progress<'_>) -> Result<Vec<Round>> {
     ensure!(load.keys > 0, "--keys must be at least 1");
     ensure!(load.connections > 0, "--connections must be at least 1");
     let subjects = match target {
         Target::Running(addresses, client) => vec![Subject::running(addresses, client)],
-        Target::Own(own) => start_all(own, say).await?,
+        Target::Own(own) => start_all(own, progress).await?,
     };
     let peer = subjects.iter().find(|subject| subject.peer().is_some());
     if let (Some(peer), true) = (peer, load.workloads.contains(&Workload::Mixed)) {
@@ -152,7 +152,7 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
     let mut sides = Vec::new();
     for subject in subjects {
         let services = connect(&subject, load).await?;
-        say(&format!("writing {} keys", load.keys));
+        progress(&format!("writing {} keys", load.keys));
         preload(&common, &services, load.seed).await?;
         sides.push(Side { subject, services });
     }
@@ -175,7 +175,7 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
                         distribution,
                         clients: *clients,
                     };
-                    say(&format!("round {round} of {}: {case}", load.rounds));
+                    progress(&format!("round {round} of {}: {case}", load.rounds));
                     let seed = load.seed ^ u64::from(round) << 48;
                     let measured = measure(side, &common, load, case, chooser, seed).await?;
                     rounds.push(Round { round, ..measured });
@@ -189,17 +189,17 @@ async fn run_load(target: &Target, load: &Load, say: Say<'_>) -> Result<Vec<Roun
     Ok(rounds)
 }
 
-async fn start_all(own: &Own, say: Say<'_>) -> Result<Vec<Subject>> {
+async fn start_all(own: &Own, progress: Progress<'_>) -> Result<Vec<Subject>> {
     let mut subjects = Vec::new();
     for (at, binary) in own.binaries.iter().enumerate() {
         let label = if own.binaries.len() > 1 { format!("#{}", at + 1) } else { String::new() };
         let dir = own.dir.as_ref();
         if let Some(peer) = Peer::of(binary) {
-            say(&format!("starting {}", binary.display()));
+            progress(&format!("starting {}", binary.display()));
             subjects.push(Subject::start_peer(peer, binary, dir, own.nodes).await?);
             continue;
         }
-        say(&format!("starting {} nodes of {}", own.nodes, binary.display()));
+        progress(&format!("starting {} nodes of {}", own.nodes, binary.display()));
         let wirings: &[_] = match own.with_tls {
             true => &[("plain", Wiring::Direct), ("TLS", Wiring::Encrypted)],
             false => &[("", Wiring::Direct)],

@@ -7,9 +7,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Part of the response that a node with TLS gives to plain HTTP.
-const SPEAKS_TLS: &str = "This node speaks TLS";
+const TLS_NOTICE: &str = "This node speaks TLS";
 
 /// A node's counters since it started.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -31,14 +31,14 @@ impl Counts {
     /// # Errors
     /// If the request fails, or the response lacks Latitude's metrics.
     pub(crate) async fn of(address: &str) -> Result<Option<Self>> {
-        timeout(PATIENCE, ask(address))
+        timeout(TIMEOUT, fetch(address))
             .await
             .map_err(|_| anyhow!("the request timed out"))
-            .and_then(|answer| answer)
-            .and_then(|answer| match answer.contains(SPEAKS_TLS) {
+            .and_then(|response| response)
+            .and_then(|response| match response.contains(TLS_NOTICE) {
                 true => Ok(None),
                 false => {
-                    parse(&answer).map(Some).context("the response lacks Latitude's metrics")
+                    parse(&response).map(Some).context("the response lacks Latitude's metrics")
                 }
             })
             .with_context(|| format!("http://{address}/metrics"))
@@ -57,18 +57,18 @@ impl Counts {
 }
 
 /// Fetches `/metrics`. This needs no HTTP library: with HTTP/1.0 the body ends when the connection closes.
-async fn ask(address: &str) -> Result<String> {
+async fn fetch(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let status = answer.lines().next().unwrap_or_default();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let status = response.lines().next().unwrap_or_default();
     ensure!(
-        status.split(' ').nth(1) == Some("200") || answer.contains(SPEAKS_TLS),
+        status.split(' ').nth(1) == Some("200") || response.contains(TLS_NOTICE),
         "unexpected HTTP status {status:?}"
     );
-    Ok(answer)
+    Ok(response)
 }
 
 fn parse(text: &str) -> Option<Counts> {
@@ -125,10 +125,11 @@ impl Buckets {
 /// # Errors
 /// If the request fails, or the response lacks this metric.
 pub(crate) async fn folded(address: &str) -> Result<Buckets> {
-    let answer = timeout(PATIENCE, ask(address)).await.map_err(|_| anyhow!("the request timed out"));
-    let answer = answer.and_then(|answer| answer);
-    let answer = answer.with_context(|| format!("http://{address}/metrics"))?;
-    let buckets = Buckets::parse(&answer, "latitude_local_write_folded_seconds");
+    let response =
+        timeout(TIMEOUT, fetch(address)).await.map_err(|_| anyhow!("the request timed out"));
+    let response = response.and_then(|response| response);
+    let response = response.with_context(|| format!("http://{address}/metrics"))?;
+    let buckets = Buckets::parse(&response, "latitude_local_write_folded_seconds");
     ensure!(!buckets.0.is_empty(), "the node at {address} does not report the fold delay metric");
     Ok(buckets)
 }
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_found_by_their_whole_name() {
+    fn counters_are_matched_by_full_name() {
         let text = "HTTP/1.0 200 OK\r\n\r\n# TYPE latitude_store_syncs gauge\n\
                     latitude_store_syncs 5\nlatitude_store_sync_completions 9\n\
                     latitude_entry_operations_sum 12.0\nlatitude_entry_operations_count 3\n\

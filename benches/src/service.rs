@@ -12,31 +12,31 @@ use crate::workload::Step;
 
 /// Why an operation failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct Failure {
     /// A short name, which is the same for all failures of this kind.
     pub(crate) reason: &'static str,
     pub(crate) message: String,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.reason, self.message)
     }
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self { reason: error.reason.name(), message: error.message }
     }
 }
 
-impl From<Status> for Refusal {
+impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         Self { reason: status.code().description(), message: status.message().to_string() }
     }
 }
 
-impl From<io::Error> for Refusal {
+impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self { reason: "CONNECTION_BROKEN", message: error.to_string() }
     }
@@ -56,30 +56,30 @@ impl Service {
         match self {
             Self::Latitude(keyspace) => Self::Latitude(manner.client(keyspace)),
             Self::Peer(PeerClient::Redis(redis), _) => {
-                Self::Peer(PeerClient::Redis(redis.another()), manner)
+                Self::Peer(PeerClient::Redis(redis.new_client()), manner)
             }
             Self::Peer(client, _) => Self::Peer(client.clone(), manner),
         }
     }
 
     /// Runs the operation. Returns the role of the replica that served it, if the receipt has it.
-    pub(crate) async fn take(
+    pub(crate) async fn execute(
         &self,
         step: Step,
         key: &[u8],
         value: Bytes,
-    ) -> Result<Option<Role>, Refusal> {
+    ) -> Result<Option<Role>, Failure> {
         match self {
-            Self::Latitude(keyspace) => Ok(ask(keyspace, step, key, value).await?),
+            Self::Latitude(keyspace) => Ok(send(keyspace, step, key, value).await?),
             Self::Peer(client, manner) => {
-                ask_peer(client, step, key, value, manner.level == Level::Strict).await?;
+                send_to_peer(client, step, key, value, manner.level == Level::Strict).await?;
                 Ok(None)
             }
         }
     }
 }
 
-async fn ask(
+async fn send(
     keyspace: &Keyspace,
     step: Step,
     key: &[u8],
@@ -100,13 +100,13 @@ async fn ask(
     Ok(receipt.and_then(|receipt| receipt.role))
 }
 
-async fn ask_peer(
+async fn send_to_peer(
     client: &PeerClient,
     step: Step,
     key: &[u8],
     value: Bytes,
     strict: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let found = match (client, step) {
         (PeerClient::Etcd(etcd), Step::Get) => etcd.get(key, !strict).await?.is_some(),
         (PeerClient::Redis(redis), Step::Get) => redis.get(key).await?.is_some(),
@@ -114,13 +114,13 @@ async fn ask_peer(
         (PeerClient::Redis(redis), Step::Put) => return Ok(redis.put(key, &value).await?),
         (_, Step::Delete | Step::CompareAndSet) => {
             let message = "peers support only puts and gets".to_string();
-            return Err(Refusal { reason: "NOT_ASKED", message });
+            return Err(Failure { reason: "NOT_ASKED", message });
         }
     };
     if !found {
         // Every key was preloaded. A miss costs less than a hit, and would distort the results.
         let message = "a preloaded key is missing".to_string();
-        return Err(Refusal { reason: "KEY_MISSING", message });
+        return Err(Failure { reason: "KEY_MISSING", message });
     }
     Ok(())
 }

@@ -23,9 +23,9 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Subject, Wiring};
-use crate::idle::await_quiet;
+use crate::idle::await_stable_leaders;
 use crate::keys::Keys;
-use crate::run::{Own, Say};
+use crate::run::{Own, Progress};
 use crate::scrape::{self, Buckets};
 
 const KEYSPACE: &str = "wide";
@@ -38,14 +38,14 @@ const KEYS: u32 = 500;
 /// Writes per second in each region while the fold delay is measured.
 const FOLDS_PER_SECOND: u32 = 50;
 /// How long the fold delay is measured.
-const FOLDS_FOR: Duration = Duration::from_secs(20);
+const FOLD_DURATION: Duration = Duration::from_secs(20);
 /// The number of strict reads, each right after a causal write of its session.
 const STRICT_READS: usize = 60;
 /// The number of measured sessions per region, and of operations per session.
 const SESSIONS: u32 = 10;
 const SESSION_OPERATIONS: u32 = 40;
 /// The pause between two operations of such a session.
-const THINKS: Duration = Duration::from_millis(100);
+const THINK_TIME: Duration = Duration::from_millis(100);
 
 /// The options of the wide-area measurement.
 #[derive(Clone, Debug)]
@@ -77,26 +77,26 @@ pub(crate) async fn measure(
     own: &Own,
     wide: &WideArea,
     seed: u64,
-    say: Say<'_>,
+    progress: Progress<'_>,
 ) -> Result<Vec<WideAreaRow>> {
     let binary = own.binaries.first().context("no binary was given")?;
     let start = |wiring| Subject::start(binary, String::new(), own.dir.as_ref(), 3, wiring);
     let together = start(Wiring::Counted).await?;
-    say("side by side: waiting for stable leaders");
+    progress("side by side: waiting for stable leaders");
     let clients = prepare(&together).await?;
     let mut side_by_side = Vec::new();
     for client in &clients {
-        say(&format!("side by side: {}", client.region));
+        progress(&format!("side by side: {}", client.region));
         side_by_side.push(near(client, wide, seed).await?);
     }
     drop((clients, together));
 
     let apart = start(Wiring::Published).await?;
-    say("far apart: waiting for stable leaders");
+    progress("far apart: waiting for stable leaders");
     let clients = prepare(&apart).await?;
     let mut rows = Vec::new();
     for (client, side_by_side) in clients.iter().zip(side_by_side) {
-        say(&format!("far apart: {}", client.region));
+        progress(&format!("far apart: {}", client.region));
         let far = near(client, wide, seed).await?;
         let near = side_by_side.into_iter().zip(far);
         rows.push(WideAreaRow {
@@ -108,15 +108,15 @@ pub(crate) async fn measure(
             token: [0; 2],
         });
     }
-    say("far apart: measuring the fold delay");
+    progress("far apart: measuring the fold delay");
     for (row, folded) in rows.iter_mut().zip(folded(&clients).await?) {
         row.folded = folded;
     }
     for (row, client) in rows.iter_mut().zip(&clients) {
-        say(&format!("far apart: sessions in {}", client.region));
+        progress(&format!("far apart: sessions in {}", client.region));
         row.strict = strict(client).await?;
     }
-    say("far apart: tokens");
+    progress("far apart: tokens");
     let of_sessions = clients.iter().enumerate().map(|(at, client)| {
         let clients = &clients;
         async move { tokens(client, clients, seed ^ at as u64).await }
@@ -128,7 +128,7 @@ pub(crate) async fn measure(
 }
 
 /// A client in a region.
-struct Near {
+struct RegionClient {
     region: String,
     /// The address of the region's node, for scraping metrics.
     node: String,
@@ -136,19 +136,19 @@ struct Near {
     keys: Arc<Keys>,
 }
 
-impl Near {
+impl RegionClient {
     /// Returns the key with this index.
     fn key(&self, index: u32) -> Bytes {
         Bytes::copy_from_slice(self.keys.get(u64::from(index % KEYS)))
     }
 }
 
-async fn prepare(subject: &Subject) -> Result<Vec<Near>> {
+async fn prepare(subject: &Subject) -> Result<Vec<RegionClient>> {
     let admin = Client::builder().seeds(&subject.addresses).timeout(CREATE_TIMEOUT).build();
     let request =
         CreateKeyspaceRequest { name: KEYSPACE.into(), ranges: RANGES, ..Default::default() };
     admin.admin().create_keyspace(request).await.map_err(|error| anyhow!("{error}"))?;
-    await_quiet(&admin).await?;
+    await_stable_leaders(&admin).await?;
     let keys = Arc::new(Keys::new(u64::from(KEYS)));
     let nodes = subject.regions.iter().zip(&subject.addresses);
     let clients = nodes.map(|(region, node)| {
@@ -156,7 +156,12 @@ async fn prepare(subject: &Subject) -> Result<Vec<Near>> {
         let client = Client::builder().seeds(&seeds).region(region).timeout(TIMEOUT).build();
         let keyspace =
             client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Short).without_session();
-        Near { region: region.clone(), node: node.clone(), keyspace, keys: Arc::clone(&keys) }
+        RegionClient {
+            region: region.clone(),
+            node: node.clone(),
+            keyspace,
+            keys: Arc::clone(&keys),
+        }
     });
     let clients: Vec<_> = clients.collect();
     for client in &clients {
@@ -173,7 +178,11 @@ async fn prepare(subject: &Subject) -> Result<Vec<Near>> {
 }
 
 /// Runs one operation after another. Returns p50 and p99 of each kind, in milliseconds.
-async fn near(client: &Near, wide: &WideArea, seed: u64) -> Result<Vec<(String, [f64; 2])>> {
+async fn near(
+    client: &RegionClient,
+    wide: &WideArea,
+    seed: u64,
+) -> Result<Vec<(String, [f64; 2])>> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut rows = Vec::new();
     for (name, level, writes) in [
@@ -185,12 +194,12 @@ async fn near(client: &Near, wide: &WideArea, seed: u64) -> Result<Vec<(String, 
         let mut took = histogram();
         for _ in 0..wide.operations {
             let key = client.key(rng.random_range(0..KEYS));
-            let asked = Instant::now();
+            let started = Instant::now();
             let by = match writes {
                 true => keyspace.put(key, "near").await.map(|answer| answer.receipt),
                 false => keyspace.get(key).await.map(|answer| answer.receipt),
             };
-            took.saturating_record(asked.elapsed().as_micros() as u64);
+            took.saturating_record(started.elapsed().as_micros() as u64);
             let by = by.map_err(|error| anyhow!("{name}: {error}"))?;
             let by = by.map(|receipt| receipt.region).unwrap_or_default();
             ensure!(by == client.region, "a {name} from {} was served in {by:?}", client.region);
@@ -201,7 +210,7 @@ async fn near(client: &Near, wide: &WideArea, seed: u64) -> Result<Vec<(String, 
 }
 
 /// Writes steadily in every region at once, and measures the time until the writes of each region are folded.
-async fn folded(clients: &[Near]) -> Result<Vec<[f64; 2]>> {
+async fn folded(clients: &[RegionClient]) -> Result<Vec<[f64; 2]>> {
     let counted = || async {
         let buckets = clients.iter().map(|client| scrape::folded(&client.node));
         futures::future::try_join_all(buckets).await
@@ -211,7 +220,7 @@ async fn folded(clients: &[Near]) -> Result<Vec<[f64; 2]>> {
     let writers = clients.iter().map(|client| async move {
         let keyspace = client.keyspace.clone().with_level(Level::Causal);
         let mut count = 0;
-        while begun.elapsed() < FOLDS_FOR {
+        while begun.elapsed() < FOLD_DURATION {
             let put = keyspace.put(client.key(count), "to be folded").await;
             put.map_err(|error| anyhow!("{error}"))?;
             count += 1;
@@ -236,7 +245,7 @@ async fn folded(clients: &[Near]) -> Result<Vec<[f64; 2]>> {
 }
 
 /// p50 of a strict get in a session without writes, and of one right after the session's own causal put.
-async fn strict(client: &Near) -> Result<[f64; 2]> {
+async fn strict(client: &RegionClient) -> Result<[f64; 2]> {
     let (mut alone, mut after) = (histogram(), histogram());
     let mut all_seen = true;
     for at in 0..STRICT_READS {
@@ -248,13 +257,13 @@ async fn strict(client: &Near) -> Result<[f64; 2]> {
                 let near = session.clone().with_level(Level::Causal);
                 near.put(key.clone(), value.clone()).await.map_err(|error| anyhow!("{error}"))?;
             }
-            let asked = Instant::now();
+            let started = Instant::now();
             let got = session.with_level(Level::Strict).get(key.clone()).await;
-            took.saturating_record(asked.elapsed().as_micros() as u64);
+            took.saturating_record(started.elapsed().as_micros() as u64);
             let got = got.map_err(|error| anyhow!("{error}"))?.value;
             all_seen &= !writes || got.is_some_and(|got| got.bytes == value.as_bytes());
         }
-        sleep(THINKS).await;
+        sleep(THINK_TIME).await;
     }
     ensure!(all_seen, "a session did not see its own write");
     Ok([ms(&alone, 0.5), ms(&after, 0.5)])
@@ -262,7 +271,7 @@ async fn strict(client: &Near) -> Result<[f64; 2]> {
 
 /// Runs sessions that read and write at all levels, and send a third of their operations to a random region.
 /// Returns the median and maximum token length.
-async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
+async fn tokens(home: &RegionClient, all: &[RegionClient], seed: u64) -> Result<[u64; 2]> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut lengths = BTreeMap::<u64, u64>::new();
     for _ in 0..SESSIONS {
@@ -280,7 +289,7 @@ async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
             done.map_err(|error| anyhow!("{level}: {error}"))?;
             let token = session.token().context("the session has no token after an operation")?;
             *lengths.entry(token.len() as u64).or_default() += 1;
-            sleep(THINKS).await;
+            sleep(THINK_TIME).await;
         }
     }
     let half = lengths.values().sum::<u64>() / 2;
@@ -294,8 +303,7 @@ async fn tokens(home: &Near, all: &[Near], seed: u64) -> Result<[u64; 2]> {
 }
 
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 600_000_000, 3)
-        .expect("the bounds and the precision are valid")
+    Histogram::new_with_bounds(1, 600_000_000, 3).expect("the bounds and the precision are valid")
 }
 
 fn ms(took: &Histogram<u64>, quantile: f64) -> f64 {

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workloads_mix_their_operations_as_they_say() {
+    fn workloads_draw_their_documented_operation_mix() {
         const DRAWS: usize = 100_000;
         for (workload, reads, writes) in [
             (Workload::Put, 0.0, 1.0),

@@ -145,7 +145,7 @@ impl ValueEnum for Nemesis {
 impl Args {
     /// Picks a random seed if none is given. With `--draw`, also derives the workloads, faults and node count
     /// from it.
-    pub(crate) fn settled(mut self) -> Self {
+    pub(crate) fn apply_seed(mut self) -> Self {
         let seed = *self
             .seed
             .get_or_insert_with(|| u64::from(rand::make_rng::<SmallRng>().random::<u32>()));
@@ -162,10 +162,10 @@ impl Args {
 
     /// Returns the selected faults, without duplicates.
     pub(crate) fn faults(&self) -> Vec<Fault> {
-        let is_asked = |fault: &Fault| {
+        let is_selected = |fault: &Fault| {
             self.nemesis.contains(&Nemesis::All) || self.nemesis.contains(&Nemesis::One(*fault))
         };
-        Fault::ALL.into_iter().filter(is_asked).collect()
+        Fault::ALL.into_iter().filter(is_selected).collect()
     }
 }
 
@@ -196,7 +196,7 @@ mod tests {
     fn a_seed_draws_the_same_run_again() {
         let drawn = |seed: &str| {
             let args = ["latitude-jepsen", "--draw", "--seed", seed];
-            let args = Args::try_parse_from(args).unwrap().settled();
+            let args = Args::try_parse_from(args).unwrap().apply_seed();
             (args.workload.clone(), args.faults(), args.nodes)
         };
         assert_eq!(drawn("7"), drawn("7"));

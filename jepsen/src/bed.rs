@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use latitude_client::Client;
 use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, Hosts, RoundTrips, US};
 
-use crate::replies::Replies;
+use crate::lossy_net::LossyNet;
 use crate::target::Target;
 
 /// The regions, in the order in which nodes are assigned to them.
@@ -25,7 +25,7 @@ const DISK_MEGABYTES: u64 = 4_096;
 
 /// The configuration of the cluster to start.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct ClusterSpec {
     /// The `latitude` binary under test.
     pub binary: PathBuf,
     /// The binary of an older release, with which all nodes start.
@@ -54,13 +54,13 @@ pub struct Bed {
     pub cluster: Cluster,
     target: Target,
     regions: Vec<&'static str>,
-    /// As in [`Shape`].
+    /// As in [`ClusterSpec`].
     pub skips_syncs: bool,
     upgrade: Option<Upgrade>,
     /// The file that the last `flip` or `truncate` has damaged.
     pub(crate) damaged: Option<PathBuf>,
     /// The network of the clients that use the SDK.
-    pub(crate) replies: Replies,
+    pub(crate) lossy_net: LossyNet,
     /// Whether the kernel can drop a share of the packets.
     pub(crate) can_lose: bool,
 }
@@ -76,34 +76,34 @@ impl Bed {
     ///
     /// # Errors
     /// If the cluster does not start.
-    pub async fn start(shape: Shape) -> Result<Self> {
-        let regions = REGIONS[..shape.regions.clamp(1, REGIONS.len())].to_vec();
-        let of_nodes: Vec<&str> = regions.iter().copied().cycle().take(shape.nodes).collect();
-        let (binary, upgrade) = match shape.old {
+    pub async fn start(spec: ClusterSpec) -> Result<Self> {
+        let regions = REGIONS[..spec.regions.clamp(1, REGIONS.len())].to_vec();
+        let of_nodes: Vec<&str> = regions.iter().copied().cycle().take(spec.nodes).collect();
+        let (binary, upgrade) = match spec.old {
             Some(old) => {
-                fs::create_dir_all(&shape.dir)?;
-                let upgrade = Upgrade { link: shape.dir.join("latitude"), to: shape.binary };
+                fs::create_dir_all(&spec.dir)?;
+                let upgrade = Upgrade { link: spec.dir.join("latitude"), to: spec.binary };
                 symlink(fs::canonicalize(old)?, &upgrade.link)?;
                 (upgrade.link.clone(), Some(upgrade))
             }
-            None => (shape.binary, None),
+            None => (spec.binary, None),
         };
-        let builder = ClusterBuilder::new(binary, shape.dir)
+        let builder = ClusterBuilder::new(binary, spec.dir)
             .nodes_in(&of_nodes)
-            .flags(shape.flags)
+            .flags(spec.flags)
             .wan(RoundTrips::published());
-        let builder = match &shape.hosts {
+        let builder = match &spec.hosts {
             Some(hosts) => builder.on_hosts(hosts),
             None => builder,
         };
-        let builder = if shape.has_disks { builder.disks(DISK_MEGABYTES) } else { builder };
-        let builder = match shape.preload {
+        let builder = if spec.has_disks { builder.disks(DISK_MEGABYTES) } else { builder };
+        let builder = match spec.preload {
             Some(library) => builder.preload(library),
             None => builder,
         };
         let cluster = builder.start().await?;
-        let replies = Replies::default();
-        let target = target(&cluster, &regions, &replies);
+        let lossy_net = LossyNet::default();
+        let target = target(&cluster, &regions, &lossy_net);
         let can_lose = match cluster.hosts() {
             Some(hosts) => hosts.can_lose(cluster.node(0).name()).await,
             None => false,
@@ -112,10 +112,10 @@ impl Bed {
             cluster,
             target,
             regions,
-            skips_syncs: shape.skips_syncs,
+            skips_syncs: spec.skips_syncs,
             upgrade,
             damaged: None,
-            replies,
+            lossy_net,
             can_lose,
         })
     }
@@ -212,11 +212,11 @@ impl Bed {
     }
 }
 
-fn target(cluster: &Cluster, regions: &[&str], replies: &Replies) -> Target {
+fn target(cluster: &Cluster, regions: &[&str], lossy_net: &LossyNet) -> Target {
     let client = |region: &&str| {
         let seeds = cluster.client_addresses(region);
         let seeds = seeds.into_iter().map(|address| address.to_string());
-        let builder = Client::builder().net(Arc::new(replies.clone()));
+        let builder = Client::builder().net(Arc::new(lossy_net.clone()));
         ((*region).to_owned(), builder.seeds(seeds).region(*region).build())
     };
     let nodes = cluster.nodes().iter();

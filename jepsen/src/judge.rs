@@ -33,7 +33,7 @@ use crate::bank;
 use crate::load::Workload;
 
 /// The level assumed for an operation that records none.
-const UNNAMED: latitude_checker::Level = latitude_checker::Level::Strict;
+const DEFAULT_LEVEL: latitude_checker::Level = latitude_checker::Level::Strict;
 
 /// The minimum number of local writes that strict and sequential replies must observe.
 const SHOWN_MIN: usize = 100;
@@ -94,22 +94,24 @@ pub fn judge(history: &History, workload: Workload) -> Vec<Check> {
     let operations = history.operations();
     let mut checks = match workload {
         Workload::Register | Workload::Append | Workload::LongFork => {
-            return of_the_log(operations);
+            return check_log_operations(operations);
         }
-        Workload::Bank => return [vec![total(&operations)], of_the_log(operations)].concat(),
+        Workload::Bank => {
+            return [vec![total(&operations)], check_log_operations(operations)].concat();
+        }
         Workload::Deletes | Workload::Durability => vec![
-            promised("sessions", sessions::check_operations(&operations, UNNAMED)),
-            promised("durability", durability::check_operations(&operations, UNNAMED)),
+            to_check("sessions", sessions::check_operations(&operations, DEFAULT_LEVEL)),
+            to_check("durability", durability::check_operations(&operations, DEFAULT_LEVEL)),
         ],
-        Workload::Mixed | Workload::Causal => of_registers(&operations, workload),
+        Workload::Mixed | Workload::Causal => check_registers(&operations, workload),
         Workload::Counter | Workload::Bounded => {
-            vec![promised("counters", counter::check_operations(&operations, UNNAMED))]
+            vec![to_check("counters", counter::check_operations(&operations, DEFAULT_LEVEL))]
         }
         Workload::Set | Workload::Map | Workload::Flag | Workload::Siblings => {
-            vec![promised("elements", set::check_operations(&operations, UNNAMED))]
+            vec![to_check("elements", set::check_operations(&operations, DEFAULT_LEVEL))]
         }
     };
-    checks.push(promised("convergence", convergence::check_operations(&operations)));
+    checks.push(to_check("convergence", convergence::check_operations(&operations)));
     checks
 }
 
@@ -127,9 +129,9 @@ fn total(operations: &[Operation]) -> Check {
 }
 
 /// Checks a history of log operations only.
-fn of_the_log(operations: Vec<Operation>) -> Vec<Check> {
+fn check_log_operations(operations: Vec<Operation>) -> Vec<Check> {
     let strict: Vec<_> = operations.iter().filter(|op| !is_sequential_read(op)).cloned().collect();
-    let finding = match in_one_order(operations.into_iter().map(as_register).collect()) {
+    let finding = match check_total_order(operations.into_iter().map(as_register).collect()) {
         Ok(Report {
             verdict: sequential::Verdict::Sequential,
             method: Some(Method::Versions),
@@ -177,15 +179,15 @@ fn linearizable(strict: &[Operation]) -> Check {
 }
 
 /// Checks local-level operations on registers, together with any log operations on the same keys.
-fn of_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
+fn check_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
     let report = causal::check_operations(operations, causal::Budget::default());
     let is_ok = report.verdict == causal::Verdict::Causal;
     let is_unknown = matches!(report.verdict, causal::Verdict::Unknown(_));
     let text = format!("{}\n{}", report.verdict, report.counts);
     let mut checks = vec![
         Check { name: "causal", finding: Finding::unless(is_ok, is_unknown, text) },
-        promised("sessions", sessions::check_operations(operations, UNNAMED)),
-        promised("durability", durability::check_operations(operations, UNNAMED)),
+        to_check("sessions", sessions::check_operations(operations, DEFAULT_LEVEL)),
+        to_check("durability", durability::check_operations(operations, DEFAULT_LEVEL)),
     ];
     if workload == Workload::Mixed {
         let shown = mixed::shown(operations);
@@ -202,7 +204,7 @@ fn of_registers(operations: &[Operation], workload: Workload) -> Vec<Check> {
     checks
 }
 
-fn promised(name: &'static str, report: promise::Report) -> Check {
+fn to_check(name: &'static str, report: promise::Report) -> Check {
     let promise::Report { verdict, counts } = report;
     let is_unknown = matches!(verdict, promise::Verdict::Unknown(_));
     let text = format!("{verdict}\n{counts}");
@@ -215,7 +217,7 @@ fn is_sequential_read(operation: &Operation) -> bool {
 }
 
 /// Checks whether all operations fit into one total order.
-fn in_one_order(mut operations: Vec<Operation>) -> Result<Report> {
+fn check_total_order(mut operations: Vec<Operation>) -> Result<Report> {
     // Do not search if the versions cannot decide: with this many operations a search would not finish.
     let budget = Budget { configurations: 1 };
     let report = sequential::check_operations(&operations, budget);
@@ -255,11 +257,11 @@ mod tests {
 
     /// Records a successful operation that overlaps no other.
     fn ok(recorder: &Recorder<std::io::Sink>, process: u64, op: MicroOp, version: Option<u64>) {
-        let asked = match &op {
+        let request = match &op {
             MicroOp::Read { key, .. } => read(key, Value::Absent),
             other => other.clone(),
         };
-        recorder.invoke(process, 0, vec![asked], Extras::default()).unwrap();
+        recorder.invoke(process, 0, vec![request], Extras::default()).unwrap();
         let extras = Extras { version: version.map(Version::from), ..Extras::default() };
         recorder.ok(process, 0, vec![op], extras).unwrap();
     }
@@ -279,7 +281,7 @@ mod tests {
     }
 
     fn verdict(recorder: &Recorder<std::io::Sink>) -> sequential::Verdict {
-        in_one_order(recorder.history().operations()).unwrap().verdict
+        check_total_order(recorder.history().operations()).unwrap().verdict
     }
 
     fn broken(recorder: &Recorder<std::io::Sink>, workload: Workload) -> Vec<&'static str> {
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequential_read_of_a_list_may_be_old_and_never_goes_back() {
+    fn a_sequential_read_of_a_list_may_be_stale_but_never_goes_back() {
         let recorder = Recorder::new(std::io::sink());
         let list = |elements: &[i64]| read("k", Value::List(elements.to_vec()));
         for (value, version) in [(1, 1), (2, 2)] {
@@ -347,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_an_unknown_delete_is_left_out_and_no_other() {
+    fn only_keys_with_an_unknown_delete_are_skipped() {
         let recorder = deleted_and_back();
         assert_eq!(verdict(&recorder), sequential::Verdict::Sequential);
         // On another key, a reader goes back in time: it sees the second value, then the first.

@@ -13,12 +13,12 @@
 //! that produced it. Versions are comparable across keys: first by time, then log writes above local writes,
 //! then by writer.
 
-mod door;
 mod keys;
 mod node;
 mod probe;
 mod process;
 mod sdk;
+mod transport;
 mod values;
 mod workload;
 
@@ -39,11 +39,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::raw::Raw;
 use crate::target::Target;
-use door::{Door, Seen, read};
 use keys::Keys;
 pub use probe::unserved;
-use process::{Role, Way};
-use workload::Habit;
+use process::{OperationOptions, Role};
+use transport::{Seen, Transport, read};
+use workload::Behaviour;
 pub use workload::Workload;
 
 /// The number of ranges in a load's keyspace.
@@ -80,14 +80,14 @@ struct Shared {
     /// Reads that a replica served from its closed timestamp, without contacting the leader.
     by_closed_time: AtomicU64,
     /// Writes whose retry returned the result of an earlier attempt.
-    repeated: AtomicU64,
+    deduplicated: AtomicU64,
     /// Local writes that were acknowledged during the fault, by region.
     taken_during: BTreeMap<String, AtomicU64>,
     stop: AtomicBool,
     /// Operations that continued a session by its token.
     handed_on: AtomicU64,
     /// Released sessions, as process and token. Other processes resume them.
-    left: Mutex<Vec<(u64, String)>>,
+    released: Mutex<Vec<(u64, String)>>,
 }
 
 /// Recorded load on a cluster.
@@ -139,11 +139,11 @@ impl Load {
             phase: AtomicUsize::new(0),
             ok: Default::default(),
             by_closed_time: AtomicU64::new(0),
-            repeated: AtomicU64::new(0),
+            deduplicated: AtomicU64::new(0),
             taken_during: target.regions().map(taken).collect(),
             stop: AtomicBool::new(false),
             handed_on: AtomicU64::new(0),
-            left: Mutex::default(),
+            released: Mutex::default(),
         });
         let pause = extent
             .rate
@@ -151,9 +151,9 @@ impl Load {
         let mut processes = JoinSet::new();
         for (at, region) in target.regions().cycle().take(extent.clients).enumerate() {
             let role = Role {
-                door: Door::Sdk(recorded(target.client(region), workload)),
-                place: region.to_owned(),
-                habit: workload.habit(at),
+                transport: Transport::Sdk(recorded(target.client(region), workload)),
+                location: region.to_owned(),
+                behaviour: workload.behaviour(at),
                 level: None,
                 only_reads: false,
                 pause,
@@ -174,9 +174,9 @@ impl Load {
             let raw = Raw::to(address)?;
             for &level in workload.levels() {
                 let role = Role {
-                    door: Door::Node(raw.clone(), WATCH_TIMEOUT),
-                    place: name.clone(),
-                    habit: Habit::Stays,
+                    transport: Transport::Node(raw.clone(), WATCH_TIMEOUT),
+                    location: name.clone(),
+                    behaviour: Behaviour::Local,
                     level: Some(level),
                     only_reads: false,
                     pause,
@@ -196,9 +196,9 @@ impl Load {
         let raw = Raw::to(address)?;
         for at in 0..readers {
             let role = Role {
-                door: Door::Node(raw.clone(), QUEUED_TIMEOUT),
-                place: address.to_string(),
-                habit: Habit::Roams,
+                transport: Transport::Node(raw.clone(), QUEUED_TIMEOUT),
+                location: address.to_string(),
+                behaviour: Behaviour::Roaming,
                 level: None,
                 only_reads: true,
                 pause: Duration::ZERO,
@@ -247,8 +247,8 @@ impl Load {
     }
 
     /// The number of writes whose retry returned the result of an earlier attempt.
-    pub fn repeated(&self) -> u64 {
-        self.shared.repeated.load(Ordering::SeqCst)
+    pub fn deduplicated(&self) -> u64 {
+        self.shared.deduplicated.load(Ordering::SeqCst)
     }
 
     /// The number of local writes that were acknowledged in a region during the fault.
@@ -259,15 +259,15 @@ impl Load {
     /// Waits until `count` returns at least `least`.
     ///
     /// # Errors
-    /// If a process fails, or the count is not reached within `most`.
+    /// If a process fails, or the count is not reached within `time_limit`.
     pub async fn until(
         &mut self,
         what: &str,
         least: u64,
-        most: Duration,
+        time_limit: Duration,
         count: impl Fn(&Self) -> u64,
     ) -> Result<()> {
-        let deadline = Instant::now() + most;
+        let deadline = Instant::now() + time_limit;
         while count(self) < least {
             self.ensure_running()?;
             ensure!(Instant::now() < deadline, "only {} of {least} {what}", count(self));
@@ -298,40 +298,45 @@ impl Load {
     ///
     /// # Errors
     /// If a process got a reply that no correct database gives, or the history cannot be written.
-    pub async fn finish(mut self, target: &Target, most: Duration) -> Result<Finished> {
+    pub async fn finish(mut self, target: &Target, time_limit: Duration) -> Result<Finished> {
         self.stop();
         while let Some(ended) = self.processes.join_next().await {
             ended??;
         }
-        let complete = self.read_back(target, most).await;
+        let complete = self.read_back(target, time_limit).await;
         let shared = Arc::into_inner(self.shared).context("a process of the load still runs")?;
         Ok(Finished { history: shared.recorder.finish()?.0, complete })
     }
 
-    async fn read_back(&self, target: &Target, most: Duration) -> Result<()> {
+    async fn read_back(&self, target: &Target, time_limit: Duration) -> Result<()> {
         let workload = self.shared.workload;
         let levels = match workload.is_log() {
             true => &[Level::Strict][..],
             false => &[Level::Strict, Level::Causal, Level::Eventual],
         };
         if !workload.is_log() {
-            target.replicas_equal(workload.name(), most).await?;
+            target.replicas_equal(workload.name(), time_limit).await?;
         }
         let keys = self.shared.keys.all();
         for region in target.regions() {
-            let keyspace = recorded(target.client(region), workload).with_timeout(most);
-            let door = Door::Sdk(keyspace);
+            let keyspace = recorded(target.client(region), workload).with_timeout(time_limit);
+            let transport = Transport::Sdk(keyspace);
             for &level in levels {
                 let mut readers = JoinSet::new();
                 for keys in keys.chunks(keys.len().div_ceil(FINAL_READERS)) {
-                    let (shared, door) = (Arc::clone(&self.shared), door.clone());
-                    let (keys, place) = (keys.to_vec(), region.to_owned());
+                    let (shared, transport) = (Arc::clone(&self.shared), transport.clone());
+                    let (keys, location) = (keys.to_vec(), region.to_owned());
                     readers.spawn(async move {
-                        let way = Way { door: &door, place: &place, level, is_final: true };
+                        let options = OperationOptions {
+                            transport: &transport,
+                            location: &location,
+                            level,
+                            is_final: true,
+                        };
                         let mut caller = shared.new_caller();
                         for key in keys {
                             let read = read(&key, Value::Absent);
-                            shared.run(way, &mut caller, read, &mut Seen::default()).await?;
+                            shared.run(options, &mut caller, read, &mut Seen::default()).await?;
                         }
                         anyhow::Ok(())
                     });

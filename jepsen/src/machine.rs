@@ -27,12 +27,18 @@ impl Machine {
         let has_disks = has_hosts
             && Disk::probe(dir.path())
                 .await
-                .inspect_err(|why| println!("Dedicated disks for the stores are unavailable: {why:#}"))
+                .inspect_err(|why| {
+                    println!("Dedicated disks for the stores are unavailable: {why:#}")
+                })
                 .is_ok();
         let preload = match needs_library {
             true => library(dir.path(), program)
                 .await
-                .inspect_err(|why| println!("The preload library for sync and clock faults is unavailable: {why:#}"))
+                .inspect_err(|why| {
+                    println!(
+                        "The preload library for sync and clock faults is unavailable: {why:#}"
+                    )
+                })
                 .ok(),
             false => None,
         };

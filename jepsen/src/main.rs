@@ -14,10 +14,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use latitude_checker::History;
-use latitude_jepsen::bed::{Bed, Shape};
+use latitude_jepsen::bed::{Bed, ClusterSpec};
 use latitude_jepsen::judge::{Finding, judge, worst};
 use latitude_jepsen::nemesis::Fault;
-use latitude_jepsen::run::{Judged, Plan, Ran, run};
+use latitude_jepsen::run::{Plan, RunResult, WorkloadResult, run};
 use latitude_jepsen::{Kept, Target, edn, report};
 use latitude_testbed::enter_own_network;
 
@@ -26,12 +26,12 @@ use crate::machine::Machine;
 use crate::verdict::{conclude, merged};
 
 fn main() -> ExitCode {
-    let args = Args::parse().settled();
+    let args = Args::parse().apply_seed();
     let needs_hosts = args.to.is_empty() && args.judge.is_none() && !args.loopback;
     // This must come first, because it re-executes the program inside a new network namespace.
     let has_hosts = needs_hosts
         && enter_own_network()
-            .inspect_err(|obstacle| println!("All nodes are on loopback: {obstacle:#}"))
+            .inspect_err(|why| println!("All nodes are on loopback: {why:#}"))
             .is_ok();
     match start(&args, has_hosts) {
         Ok(Finding::Holds) => ExitCode::SUCCESS,
@@ -102,9 +102,9 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
         None => Target::find(&args.to).await.context("cannot reach the cluster")?,
     };
     if let Some(bed) = &bed {
-        plan.faults.retain(|fault| match fault.obstacle(bed) {
-            Some(obstacle) => {
-                println!("skipped: {}: {obstacle}", fault.name());
+        plan.faults.retain(|fault| match fault.skip_reason(bed) {
+            Some(skip_reason) => {
+                println!("skipped: {}: {skip_reason}", fault.name());
                 false
             }
             None => true,
@@ -118,15 +118,15 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
             names(plan.faults.iter().map(|fault| fault.name()).collect())
         );
     }
-    let Ran { judged, recovered } =
+    let RunResult { results, recovered } =
         run(&target, bed.as_mut(), &plan, &mut |line| println!("{line}")).await?;
     let panics = bed.as_ref().map_or(Ok(Vec::new()), Bed::panics)?;
     drop(bed);
 
-    let events = merged(&judged);
+    let events = merged(&results);
     let figures = report::figures(&events);
     println!("\n{figures}");
-    let verdict = conclude(&judged, &figures, &panics, recovered, args.served_within);
+    let verdict = conclude(&results, &figures, &panics, recovered, args.served_within);
     let reason = verdict.text();
     println!("{reason}");
     if let Some(file) = &args.report {
@@ -135,7 +135,7 @@ async fn execute(args: &Args, has_hosts: bool) -> Result<Finding> {
             report::Run { command: &command.join(" "), verdict: verdict.word(), reason: &reason };
         fs::write(file, report::render(&run, &events)).with_context(|| cannot_write(file))?;
     }
-    write_histories(args, &judged)?;
+    write_histories(args, &results)?;
     if let Some(kept) = kept.filter(|_| verdict.worst == Finding::Holds) {
         kept.discard();
     }
@@ -158,9 +158,12 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
     let needs_library = args.skip_syncs || args.faults().into_iter().any(Fault::needs_library);
     let Machine { hosts, has_disks, preload } =
         Machine::find(&binary, has_hosts, needs_library).await?;
-    let has_means = has_disks && preload.is_some();
-    ensure!(has_means || !args.skip_syncs, "--skip-syncs needs dedicated disks and the preload library; one of them is unavailable");
-    let shape = Shape {
+    let is_supported = has_disks && preload.is_some();
+    ensure!(
+        is_supported || !args.skip_syncs,
+        "--skip-syncs needs dedicated disks and the preload library; one of them is unavailable"
+    );
+    let spec = ClusterSpec {
         binary,
         old: args.old.clone(),
         dir: dir.join("cluster"),
@@ -172,13 +175,14 @@ async fn start_cluster(args: &Args, dir: &Path, has_hosts: bool) -> Result<Bed> 
         skips_syncs: args.skip_syncs,
         flags: args.start_flag.clone(),
     };
-    Bed::start(shape).await
+    Bed::start(spec).await
 }
 
 /// Returns the path of the binary under test.
 fn binary(args: &Args) -> Result<PathBuf> {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("latitude"));
-    let path = args.latitude.clone().or_else(beside).context("cannot find the path of this program")?;
+    let path =
+        args.latitude.clone().or_else(beside).context("cannot find the path of this program")?;
     ensure!(
         path.is_file(),
         "there is no program {}: build it with `cargo build --release -p latitude-server`, or pass its path with --latitude",
@@ -188,8 +192,8 @@ fn binary(args: &Args) -> Result<PathBuf> {
 }
 
 /// Writes the histories to the paths given by `--history` and `--edn`.
-fn write_histories(args: &Args, judged: &[Judged]) -> Result<()> {
-    let place = |file: &Path, workload: &str| match judged.len() {
+fn write_histories(args: &Args, results: &[WorkloadResult]) -> Result<()> {
+    let place = |file: &Path, workload: &str| match results.len() {
         1 => file.to_owned(),
         _ => {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
@@ -197,7 +201,7 @@ fn write_histories(args: &Args, judged: &[Judged]) -> Result<()> {
             file.with_file_name(format!("{stem}-{workload}{}", end.unwrap_or_default()))
         }
     };
-    for of in judged {
+    for of in results {
         if let Some(file) = &args.history {
             let file = place(file, of.workload.name());
             fs::copy(&of.file, &file).with_context(|| cannot_write(&file))?;

@@ -138,7 +138,7 @@ impl Fault {
     }
 
     /// Returns the reason why this fault cannot be injected into this cluster, if there is one.
-    pub fn obstacle(self, bed: &Bed) -> Option<&'static str> {
+    pub fn skip_reason(self, bed: &Bed) -> Option<&'static str> {
         let node = bed.cluster.node(0);
         match self {
             Self::Power | Self::Full if node.disk().is_none() => {
@@ -181,7 +181,7 @@ impl Fault {
             Self::Ring => network::ring(bed, random).await,
             Self::Lossy => network::lose_packets(bed, random).await,
             Self::LostReplies => {
-                bed.replies.lose_every(Some(network::REPLIES_PER_LOSS));
+                bed.lossy_net.lose_every(Some(network::REPLIES_PER_LOSS));
                 Ok(all(bed))
             }
             Self::Join => members::join(bed, random).await,
@@ -209,7 +209,7 @@ impl Fault {
     ///
     /// # Errors
     /// If the cluster rejects a request.
-    pub async fn last(
+    pub async fn sustain(
         self,
         bed: &Bed,
         nodes: &[String],
@@ -222,7 +222,7 @@ impl Fault {
             Self::Rolling => processes::restart_each(bed, Duration::ZERO).await,
             // Run a mixed-version cluster for a while.
             Self::Upgrade => processes::restart_each(bed, time / nodes.len() as u32).await,
-            Self::OldCopy => copies::put_back(bed, nodes, time).await,
+            Self::OldCopy => copies::restore(bed, nodes, time).await,
             _ => {
                 tokio::time::sleep(time).await;
                 Ok(())
@@ -243,18 +243,18 @@ impl Fault {
             Self::Partition | Self::LongPartition | Self::Bridge | Self::Ring | Self::OneWay => {
                 bed.heal().await
             }
-            Self::Lossy => network::keep_packets(bed, nodes).await,
+            Self::Lossy => network::stop_losing_packets(bed, nodes).await,
             Self::LostReplies => {
-                bed.replies.lose_every(None);
+                bed.lossy_net.lose_every(None);
                 Ok(())
             }
             Self::Join => members::remove_joined(bed).await,
             Self::Decommission => members::join_again(bed, nodes).await,
-            Self::Slow => network::quicken(bed, nodes).await,
-            Self::Drift | Self::Jump => defects::set_right(bed, nodes),
+            Self::Slow => network::restore_speed(bed, nodes).await,
+            Self::Drift | Self::Jump => defects::reset_clocks(bed, nodes),
             Self::Full => stores::free(bed, nodes).await,
             Self::Sync => defects::replace_disks(bed, nodes).await,
-            Self::SlowDisk => defects::quicken_syncs(bed, nodes),
+            Self::SlowDisk => defects::restore_sync_speed(bed, nodes),
             Self::Flip | Self::Truncate => stores::repair(bed, nodes).await,
             Self::OldCopy => copies::replace_refused(bed, nodes).await,
             Self::Leaders | Self::Move | Self::Rolling | Self::Upgrade | Self::Wipe => Ok(()),

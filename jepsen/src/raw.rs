@@ -27,8 +27,8 @@ impl Raw {
     /// # Errors
     /// If the address is invalid.
     pub fn to(address: impl Display) -> Result<Self> {
-        let patience = std::time::Duration::from_secs(5);
-        Ok(Self { channel: net::channel(Arc::new(Tcp), &address.to_string(), patience)? })
+        let timeout = std::time::Duration::from_secs(5);
+        Ok(Self { channel: net::channel(Arc::new(Tcp), &address.to_string(), timeout)? })
     }
 
     /// The channel, for other calls.

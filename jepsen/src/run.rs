@@ -25,13 +25,13 @@ use crate::nemesis::Fault;
 use crate::target::Target;
 
 /// The timeout for recovery after a fault: nodes must become live, and replicas equal.
-const HEALED_MAX: Duration = Duration::from_secs(300);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A recovery that takes longer than this gets its own line in the output.
-const HEALED_SOON: Duration = Duration::from_secs(10);
+const SLOW_RECOVERY: Duration = Duration::from_secs(10);
 
 /// The timeout of one split request.
-const SPLIT_MAX: Duration = Duration::from_secs(2);
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a run.
 #[derive(Clone, Debug)]
@@ -63,18 +63,18 @@ pub struct Plan {
 }
 
 /// The timeout for the final reads if the cluster did not recover. The history is then left incomplete.
-const BROKEN_MAX: Duration = Duration::from_secs(10);
+const FAILED_RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a run.
-pub struct Ran {
+pub struct RunResult {
     /// By workload.
-    pub judged: Vec<Judged>,
+    pub results: Vec<WorkloadResult>,
     /// Whether the cluster recovered from every fault.
     pub recovered: Finding,
 }
 
 /// The result of a workload.
-pub struct Judged {
+pub struct WorkloadResult {
     /// The workload.
     pub workload: Workload,
     /// Its history. `None` if it could not be completed.
@@ -85,7 +85,7 @@ pub struct Judged {
     pub checks: Vec<Check>,
 }
 
-/// Runs a plan on a cluster. `say` receives progress messages. Without a `bed`, no faults are injected.
+/// Runs a plan on a cluster. `progress` receives progress messages. Without a `bed`, no faults are injected.
 ///
 /// # Errors
 /// If a keyspace cannot be created, or a fault cannot be injected or undone.
@@ -93,8 +93,8 @@ pub async fn run(
     target: &Target,
     mut bed: Option<&mut Bed>,
     plan: &Plan,
-    say: &mut dyn FnMut(String),
-) -> Result<Ran> {
+    progress: &mut dyn FnMut(String),
+) -> Result<RunResult> {
     for &workload in &plan.workloads {
         create_keyspace(target.any(), workload).await?;
     }
@@ -114,7 +114,7 @@ pub async fn run(
     let faults = async {
         match bed.as_deref_mut() {
             Some(bed) if !plan.faults.is_empty() => {
-                disturb(bed, plan, &mut loads, until, started, say).await
+                inject_faults(bed, plan, &mut loads, until, started, progress).await
             }
             _ => {
                 sleep_until(until).await;
@@ -128,7 +128,7 @@ pub async fn run(
         never = split_ranges(target, plan, &mut splits) => match never {},
     };
     if plan.split_every.is_some() {
-        say(format!("{:>4} s  {splits} ranges were split", started.elapsed().as_secs()));
+        progress(format!("{:>4} s  {splits} ranges were split", started.elapsed().as_secs()));
     }
     if let Some(bed) = bed
         && !matches!(recovered, Finding::Broken(_))
@@ -136,14 +136,15 @@ pub async fn run(
     {
         recovered = Finding::Broken(stopped);
     }
-    say(format!("{:>4} s  load finished; reading all keys back", started.elapsed().as_secs()));
+    progress(format!("{:>4} s  load finished; reading all keys back", started.elapsed().as_secs()));
     loads.iter().for_each(Load::stop);
-    let mut judged = Vec::new();
-    let most = if matches!(recovered, Finding::Broken(_)) { BROKEN_MAX } else { HEALED_MAX };
+    let mut results = Vec::new();
+    let time_limit =
+        if matches!(recovered, Finding::Broken(_)) { FAILED_RUN_TIMEOUT } else { RECOVERY_TIMEOUT };
     for load in loads {
-        judged.push(end(load, target, most).await);
+        results.push(end(load, target, time_limit).await);
     }
-    Ok(Ran { judged, recovered })
+    Ok(RunResult { results, recovered })
 }
 
 /// Splits the workloads' ranges at random keys, and counts the splits that were confirmed.
@@ -154,20 +155,20 @@ async fn split_ranges(target: &Target, plan: &Plan, count: &mut u32) -> Infallib
         let key = [random.random_range(b'0'..=b'z'), random.random_range(b'0'..=b'9')];
         // A split may fail, because the range has no leader or is moving.
         let split =
-            timeout(SPLIT_MAX, target.any().admin().split_range(workload.name(), key)).await;
+            timeout(SPLIT_TIMEOUT, target.any().admin().split_range(workload.name(), key)).await;
         *count += u32::from(matches!(split, Ok(Ok(split)) if split.created));
     }
     std::future::pending().await
 }
 
 /// Injects one fault after another, until the time runs out or the cluster fails to recover.
-async fn disturb(
+async fn inject_faults(
     bed: &mut Bed,
     plan: &Plan,
     loads: &mut [Load],
     until: Instant,
     started: Instant,
-    say: &mut dyn FnMut(String),
+    progress: &mut dyn FnMut(String),
 ) -> Result<Finding> {
     let mut random = SmallRng::seed_from_u64(plan.seed);
     let (mut left, mut made): (Vec<Fault>, Vec<Fault>) = (Vec::new(), Vec::new());
@@ -186,7 +187,7 @@ async fn disturb(
         if left.is_empty() {
             left.clone_from(&plan.faults);
             // Check again which faults are possible: an upgrade can happen only once.
-            left.retain(|fault| fault.obstacle(bed).is_none() && fits(fault));
+            left.retain(|fault| fault.skip_reason(bed).is_none() && fits(fault));
             left.shuffle(&mut random);
         }
         let Some(fault) = left.pop() else { break };
@@ -194,17 +195,20 @@ async fn disturb(
         let name = fault.name();
         let nodes =
             fault.begin(bed, &mut random).await.with_context(|| format!("cannot inject {name}"))?;
-        say(format!("{}  {name}: {}", now(), nodes.join(", ")));
+        progress(format!("{}  {name}: {}", now(), nodes.join(", ")));
         note(loads, &name, "start", &nodes)?;
-        let repeated: u64 = loads.iter().map(Load::repeated).sum();
+        let deduplicated: u64 = loads.iter().map(Load::deduplicated).sum();
         let ended = async {
-            fault.last(bed, &nodes, fault.time(plan.fault_time), &mut random).await?;
+            fault.sustain(bed, &nodes, fault.time(plan.fault_time), &mut random).await?;
             fault.end(bed, &nodes).await?;
             note(loads, &name, "end", &nodes)?;
             let end = Instant::now();
             if fault == Fault::LostReplies {
-                let count = loads.iter().map(Load::repeated).sum::<u64>() - repeated;
-                say(format!("{}  {name}: {count} retries found their write already applied", now()));
+                let count = loads.iter().map(Load::deduplicated).sum::<u64>() - deduplicated;
+                progress(format!(
+                    "{}  {name}: {count} retries found their write already applied",
+                    now()
+                ));
             }
             let widest = plan.workloads.iter().max_by_key(|workload| workload.levels().len());
             if let Some(&workload) = widest.filter(|_| fault.is_partition()) {
@@ -213,20 +217,20 @@ async fn disturb(
                 let missing = Vec::from_iter(missing).join(", ");
                 let after = format!("{}  {name}: {:.1?} after it ended", now(), end.elapsed());
                 if missing.is_empty() {
-                    say(format!("{after}, every node has served every range"));
+                    progress(format!("{after}, every node has served every range"));
                 } else {
                     let line = format!("{after}, not served: {missing}");
-                    say(line.clone());
+                    progress(line.clone());
                     late.push(line);
                 }
             }
-            bed.cluster.live_within(HEALED_MAX).await?;
+            bed.cluster.live_within(RECOVERY_TIMEOUT).await?;
             loads.iter_mut().try_for_each(Load::ensure_running)?;
             anyhow::Ok(end.elapsed())
         };
         match ended.await {
-            Ok(healed) if healed > HEALED_SOON => {
-                say(format!("{}  {name}: the cluster has recovered", now()));
+            Ok(healed) if healed > SLOW_RECOVERY => {
+                progress(format!("{}  {name}: the cluster has recovered", now()));
             }
             Ok(_) => {}
             Err(error) => return Ok(Finding::Broken(format!("after {name}: {error:#}"))),
@@ -237,7 +241,7 @@ async fn disturb(
     let missing = plan.faults.iter().filter(|fault| !made.contains(fault));
     let missing: Vec<String> = missing.map(|fault| fault.name()).collect();
     if !missing.is_empty() {
-        say(format!("{}  not injected, because time ran out: {}", now(), missing.join(", ")));
+        progress(format!("{}  not injected, because time ran out: {}", now(), missing.join(", ")));
     }
     sleep_until(until).await;
     Ok(if late.is_empty() { recovered } else { Finding::Broken(late.join("\n")) })
@@ -261,26 +265,24 @@ async fn create_keyspace(client: &Client, workload: Workload) -> Result<()> {
         Err(error) if error.reason == Reason::KeyspaceExists => bail!(
             "the keyspace {workload} already exists, perhaps from an earlier run: `latitude admin keyspace drop {workload}` removes it"
         ),
-        Err(error) => {
-            Err(error).with_context(|| format!("cannot create the keyspace {workload}"))
-        }
+        Err(error) => Err(error).with_context(|| format!("cannot create the keyspace {workload}")),
     }
 }
 
 /// Completes a history and checks it. Diverged replicas and unreadable keys count as violations too.
-async fn end(load: Load, target: &Target, most: Duration) -> Judged {
+async fn end(load: Load, target: &Target, time_limit: Duration) -> WorkloadResult {
     let (workload, file) = (load.workload(), load.history().to_owned());
     let broken = |name, error| vec![Check { name, finding: Finding::Broken(format!("{error:#}")) }];
-    match load.finish(target, most).await {
+    match load.finish(target, time_limit).await {
         Ok(Finished { history, complete }) => {
             let checks = match complete {
                 Ok(()) => judge(&history, workload),
                 Err(error) => broken("complete at the end", error),
             };
-            Judged { workload, history: Some(history), file, checks }
+            WorkloadResult { workload, history: Some(history), file, checks }
         }
         Err(error) => {
-            Judged { workload, history: None, file, checks: broken("valid replies", error) }
+            WorkloadResult { workload, history: None, file, checks: broken("valid replies", error) }
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 /// The time between two attempts.
 const POLL: Duration = Duration::from_millis(50);
 /// The time allowed for an in-flight local write to be acknowledged and replicated to other nodes.
-const PASSED_ON_WITHIN: Duration = Duration::from_secs(1);
+const REPLICATION_DELAY: Duration = Duration::from_secs(1);
 
 /// A client in each region, and the address of each node.
 #[derive(Clone)]
@@ -20,15 +20,15 @@ pub struct Target {
     clients: Vec<(String, Client)>,
     /// The name and address of each node.
     nodes: Vec<(String, String)>,
-    /// The number of live [`Held`] guards.
-    holds: Arc<AtomicUsize>,
+    /// The number of live [`LocalWritePause`] guards.
+    pauses: Arc<AtomicUsize>,
 }
 
 /// A guard that pauses the local writes of all loads until it is dropped.
 #[must_use]
-pub struct Held(Arc<AtomicUsize>);
+pub struct LocalWritePause(Arc<AtomicUsize>);
 
-impl Drop for Held {
+impl Drop for LocalWritePause {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -38,7 +38,7 @@ impl Target {
     /// Creates a target from a client per region. Panics if there is no client.
     pub fn new(clients: Vec<(String, Client)>, nodes: Vec<(String, String)>) -> Self {
         assert!(!clients.is_empty(), "a target needs at least one client");
-        Self { clients, nodes, holds: Arc::default() }
+        Self { clients, nodes, pauses: Arc::default() }
     }
 
     /// Discovers the nodes and regions of a running cluster.
@@ -81,24 +81,24 @@ impl Target {
 
     /// Pauses local writes, and waits for the acknowledged ones to reach other nodes. A local write is
     /// acknowledged once it is on one disk, so without this pause it could be lost with that disk.
-    pub async fn hold_local_writes(&self) -> Held {
-        self.holds.fetch_add(1, Ordering::SeqCst);
-        let held = Held(Arc::clone(&self.holds));
-        sleep(PASSED_ON_WITHIN).await;
-        held
+    pub async fn pause_local_writes(&self) -> LocalWritePause {
+        self.pauses.fetch_add(1, Ordering::SeqCst);
+        let pause = LocalWritePause(Arc::clone(&self.pauses));
+        sleep(REPLICATION_DELAY).await;
+        pause
     }
 
     /// Whether loads may send local writes now.
-    pub(crate) fn takes_local_writes(&self) -> bool {
-        self.holds.load(Ordering::SeqCst) == 0
+    pub(crate) fn allows_local_writes(&self) -> bool {
+        self.pauses.load(Ordering::SeqCst) == 0
     }
 
     /// Waits until all local writes of a keyspace are in the log, and all replicas have applied it and are equal.
     ///
     /// # Errors
-    /// If that does not happen within `most`, or replicas differ.
-    pub async fn replicas_equal(&self, keyspace: &str, most: Duration) -> Result<()> {
-        eventually("every local write is in the log", most, async || {
+    /// If that does not happen within `time_limit`, or replicas differ.
+    pub async fn replicas_equal(&self, keyspace: &str, time_limit: Duration) -> Result<()> {
+        eventually("every local write is in the log", time_limit, async || {
             for (name, address) in &self.nodes {
                 let held = self.any().deltas_at(address, keyspace).await?;
                 ensure!(held.deltas.is_empty(), "{name} holds {:?}", held.deltas);
@@ -110,8 +110,8 @@ impl Target {
         for range in admin.ranges(keyspace).await? {
             let range = RangeId(range.range_id);
             // An audit is incomplete while a replica moves, so retry it.
-            let audit = eventually("all replicas are compared", most, async || {
-                let audit = admin.audit(range, Some(most)).await?;
+            let audit = eventually("all replicas are compared", time_limit, async || {
+                let audit = admin.audit(range, Some(time_limit)).await?;
                 ensure!(audit.verdict() != wire::AuditVerdict::Incomplete, "{audit:?}");
                 Ok(audit)
             });
@@ -125,17 +125,19 @@ impl Target {
 /// Retries `attempt` until it succeeds.
 ///
 /// # Errors
-/// The last failure, if it does not succeed within `most`.
+/// The last failure, if it does not succeed within `time_limit`.
 pub async fn eventually<T>(
     what: &str,
-    most: Duration,
+    time_limit: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + most;
+    let deadline = Instant::now() + time_limit;
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(error) if Instant::now() >= deadline => bail!("timed out waiting until {what}: {error:#}"),
+            Err(error) if Instant::now() >= deadline => {
+                bail!("timed out waiting until {what}: {error:#}")
+            }
             Err(_) => sleep(POLL).await,
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use latitude_checker::history::{Body, Event};
 use latitude_jepsen::judge::{Check, Finding, worst};
 use latitude_jepsen::report::{self, Figures, Recovery};
-use latitude_jepsen::run::Judged;
+use latitude_jepsen::run::WorkloadResult;
 
 /// With fewer successful operations before or after a fault, a run is inconclusive.
 const OK_MIN: u64 = 20;
@@ -21,14 +21,14 @@ pub(crate) struct Verdict {
 
 /// Combines the checks of all workloads and the figures into a verdict.
 pub(crate) fn conclude(
-    judged: &[Judged],
+    results: &[WorkloadResult],
     figures: &Figures,
     panics: &[String],
     recovered: Finding,
     served_within: Duration,
 ) -> Verdict {
-    let of = |of: &Judged| (of.workload.name().to_owned(), of.checks.clone());
-    let mut checks: Vec<_> = judged.iter().map(of).collect();
+    let of = |of: &WorkloadResult| (of.workload.name().to_owned(), of.checks.clone());
+    let mut checks: Vec<_> = results.iter().map(of).collect();
     let panicked = match panics {
         [] => Finding::Holds,
         lines => Finding::Broken(lines.join("\n")),
@@ -118,10 +118,10 @@ impl Verdict {
 
 /// Merges the events of all histories by time. Every history records the faults, so only the first copy is
 /// kept.
-pub(crate) fn merged(judged: &[Judged]) -> Vec<Event> {
+pub(crate) fn merged(results: &[WorkloadResult]) -> Vec<Event> {
     let mut numbers: BTreeMap<(usize, u64), u64> = BTreeMap::new();
     let mut events = Vec::new();
-    for (at, history) in judged.iter().filter_map(|of| of.history.as_ref()).enumerate() {
+    for (at, history) in results.iter().filter_map(|of| of.history.as_ref()).enumerate() {
         for event in history.events() {
             let mut event = event.clone();
             match &mut event.body {

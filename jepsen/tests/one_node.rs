@@ -27,7 +27,7 @@ async fn start(dir: &Path) -> Result<Option<(Cluster, Client)>> {
 }
 
 #[tokio::test]
-async fn the_probe_names_what_a_node_refuses_and_nothing_once_it_serves() -> Result<()> {
+async fn the_probe_reports_failing_requests_and_none_once_the_node_serves() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let Some((cluster, client)) = start(dir.path()).await? else { return Ok(()) };
     let nodes = vec![("n1".to_owned(), cluster.node(0).address().to_string())];
@@ -81,7 +81,7 @@ async fn loses_silently(writes_marker: bool) -> Result<Option<bool>> {
 }
 
 #[tokio::test]
-async fn a_log_that_is_cut_is_noticed_unless_the_marker_is_not_written() -> Result<()> {
+async fn a_truncated_journal_is_detected_only_with_the_sync_marker() -> Result<()> {
     assert_ne!(loses_silently(true).await?, Some(true), "an acknowledged write is gone");
     assert_ne!(loses_silently(false).await?, Some(false), "the injected bug was not found");
     Ok(())

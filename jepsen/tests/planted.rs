@@ -7,19 +7,19 @@ const RUN: &str = "--workload set --nemesis power --skip-syncs --nodes 3 --rate 
                    --time 16 --quiet-time 4 --fault-time 3";
 
 #[test]
-fn syncs_that_do_nothing_are_noticed_after_a_power_failure() {
+fn skipped_syncs_are_detected_after_a_power_failure() {
     let dir = tempfile::tempdir().unwrap();
     let mut harness = Command::new(env!("CARGO_BIN_EXE_latitude-jepsen"));
     harness.args(RUN.split_whitespace()).arg("--dir").arg(dir.path().join("run"));
     let output = harness.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
+    let stdout = String::from_utf8_lossy(&output.stdout);
     let error = String::from_utf8_lossy(&output.stderr);
     if error.contains("--skip-syncs needs") || error.contains("there is no program") {
-        println!("skipped: {said}{error}");
+        println!("skipped: {stdout}{error}");
         return;
     }
-    assert_eq!(output.status.code(), Some(1), "{said}{error}");
+    assert_eq!(output.status.code(), Some(1), "{stdout}{error}");
     // Expect a lost add, a lost remove, or a store that is too damaged for its node to start.
     let lost = ["an added element is missing", "a removed element is back", "after power:"];
-    assert!(lost.iter().any(|loss| said.contains(loss)), "{said}{error}");
+    assert!(lost.iter().any(|loss| stdout.contains(loss)), "{stdout}{error}");
 }

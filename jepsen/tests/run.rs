@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 #[test]
-fn a_run_with_a_killed_node_is_valid_and_leaves_a_report_and_a_history_that_is_valid_too() {
+fn a_run_with_a_killed_node_passes_and_writes_a_report_and_a_valid_history() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (report, history, edn) = (path("run.html"), path("run.jsonl"), path("run.edn"));

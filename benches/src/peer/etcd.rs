@@ -86,17 +86,21 @@ impl Etcd {
 
     pub(crate) async fn put(&self, key: &[u8], value: Bytes) -> Result<(), Status> {
         let request = PutRequest { key: Bytes::copy_from_slice(key), value };
-        self.ask("/etcdserverpb.KV/Put", request).await.map(|PutReply {}| ())
+        self.call("/etcdserverpb.KV/Put", request).await.map(|PutReply {}| ())
     }
 
-    /// Reads a key. The read is linearizable unless `any` is set.
-    pub(crate) async fn get(&self, key: &[u8], any: bool) -> Result<Option<Bytes>, Status> {
-        let request = RangeRequest { key: Bytes::copy_from_slice(key), serializable: any };
-        let reply: RangeReply = self.ask("/etcdserverpb.KV/Range", request).await?;
+    /// Reads a key. The read is linearizable unless `serializable` is set.
+    pub(crate) async fn get(
+        &self,
+        key: &[u8],
+        serializable: bool,
+    ) -> Result<Option<Bytes>, Status> {
+        let request = RangeRequest { key: Bytes::copy_from_slice(key), serializable };
+        let reply: RangeReply = self.call("/etcdserverpb.KV/Range", request).await?;
         Ok(reply.rows.into_iter().next().map(|row| row.value))
     }
 
-    async fn ask<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
+    async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -113,7 +117,7 @@ impl Etcd {
 pub(super) async fn leader(addresses: &[String]) -> Option<String> {
     for address in addresses {
         let client = Etcd::connect(address).ok()?;
-        let status = client.ask("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
+        let status = client.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await;
         let status: StatusReply = status.ok()?;
         if status.leader != 0 && status.header.is_some_and(|header| header.member == status.leader)
         {

@@ -34,25 +34,25 @@ impl Redis {
     }
 
     /// Creates another client of the same server.
-    pub(crate) fn another(&self) -> Self {
+    pub(crate) fn new_client(&self) -> Self {
         Self::new(&self.address)
     }
 
     pub(crate) async fn put(&self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        match self.ask(&[b"SET", key, value]).await? {
+        match self.call(&[b"SET", key, value]).await? {
             Reply::Done => Ok(()),
             other => Err(unexpected(&other)),
         }
     }
 
     pub(crate) async fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        match self.ask(&[b"GET", key]).await? {
+        match self.call(&[b"GET", key]).await? {
             Reply::Value(value) => Ok(value),
             other => Err(unexpected(&other)),
         }
     }
 
-    async fn ask(&self, words: &[&[u8]]) -> io::Result<Reply> {
+    async fn call(&self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut slot = self.stream.lock().await;
         // Take the stream out until the reply is complete: after a partial reply it cannot be reused.
         let mut stream = match slot.take() {
@@ -126,12 +126,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_sent_with_their_lengths() {
+    fn command_arguments_are_length_prefixed() {
         assert_eq!(command(&[b"GET", b"a\r\nb"]), b"*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\n");
     }
 
     #[tokio::test]
-    async fn answers_are_read_one_after_another() {
+    async fn consecutive_replies_are_parsed() {
         let mut bytes: &[u8] = b"+OK\r\n$4\r\na\r\nb\r\n$-1\r\n$0\r\n\r\n-ERR no\r\n$9\r\nshort";
         let value = |value: &[u8]| Reply::Value(Some(value.to_vec()));
         for expected in [

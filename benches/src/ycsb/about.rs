@@ -2,7 +2,7 @@
 
 use serde_json::{Value as Json, json};
 
-use super::latitude::Shape;
+use super::latitude::RecordType;
 use super::records::{FIELD_BYTES, FIELDS};
 
 /// When and how a run was started.
@@ -21,17 +21,19 @@ pub(crate) struct About {
     /// The version that a node of the measured cluster reports.
     pub(crate) version: String,
     pub(crate) records: u64,
-    pub(crate) shape: Shape,
+    pub(crate) record_type: RecordType,
 }
 
 impl About {
     /// Names and values, for text and HTML.
     pub(crate) fn fields(&self) -> [(&'static str, String); 5] {
-        let updates = match self.shape {
-            Shape::Register => {
-                format!("write all {FIELDS} fields (for YCSB's default of one field, use --record map)")
+        let updates = match self.record_type {
+            RecordType::Register => {
+                format!(
+                    "write all {FIELDS} fields (for YCSB's default of one field, use --record map)"
+                )
             }
-            Shape::Map => "write one field".to_string(),
+            RecordType::Map => "write one field".to_string(),
         };
         [
             ("date", self.invocation.date.clone()),
@@ -51,7 +53,7 @@ impl About {
             "version": self.version,
             "command": self.invocation.command,
             "records": self.records,
-            "updates_write_all_fields": self.shape == Shape::Register,
+            "updates_write_all_fields": self.record_type == RecordType::Register,
         })
     }
 }
@@ -65,6 +67,11 @@ pub(super) mod tests {
             date: "2024-02-29T12:34:56.789Z".to_string(),
             command: "latitude bench ycsb --report '<b>'".to_string(),
         };
-        About { invocation, version: "1.2.3".to_string(), records: 500, shape: Shape::Register }
+        About {
+            invocation,
+            version: "1.2.3".to_string(),
+            records: 500,
+            record_type: RecordType::Register,
+        }
     }
 }

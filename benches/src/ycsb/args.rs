@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 
 use super::core::Core;
-use super::latitude::Shape;
+use super::latitude::RecordType;
 use super::levels::Levels;
 use super::run::{Options, Phases};
 use latitude_client::Builder;
@@ -77,8 +77,8 @@ pub struct YcsbArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=1_000_000_000))]
     pub records: u64,
     /// Store each record as a register (an update writes all fields) or as a map (an update writes one)
-    #[arg(long, value_name = "TYPE", default_value = "register", value_parser = shape())]
-    pub record: Shape,
+    #[arg(long, value_name = "TYPE", default_value = "register", value_parser = record_type())]
+    pub record: RecordType,
     /// Phase to run. Use `run` to reuse the records that an earlier run loaded
     #[arg(long, value_name = "PHASE", default_value = "both", value_parser = phases())]
     pub phase: Phases,
@@ -146,7 +146,7 @@ impl YcsbArgs {
             connections: self.connections,
             in_session: self.session,
             records: self.records,
-            shape: self.record,
+            record_type: self.record,
             phases: self.phase,
             keyspace: self.keyspace,
             ranges: self.ranges,
@@ -176,8 +176,8 @@ fn core() -> impl TypedValueParser<Value = Core> {
     named(&Core::ALL, Core::name)
 }
 
-fn shape() -> impl TypedValueParser<Value = Shape> {
-    named(&Shape::ALL, Shape::name)
+fn record_type() -> impl TypedValueParser<Value = RecordType> {
+    named(&RecordType::ALL, RecordType::name)
 }
 
 fn phases() -> impl TypedValueParser<Value = Phases> {
@@ -206,7 +206,11 @@ fn address(text: &str) -> Result<String, String> {
     let fits = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0)
     });
-    if fits { Ok(text.to_string()) } else { Err("expected HOST:PORT, such as 127.0.0.1:7400".into()) }
+    if fits {
+        Ok(text.to_string())
+    } else {
+        Err("expected HOST:PORT, such as 127.0.0.1:7400".into())
+    }
 }
 
 #[cfg(test)]
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_limited_by_time_unless_it_is_by_operations() {
+    fn the_default_time_limit_applies_only_without_an_operation_limit() {
         let limits = |line| parse(line).map(|options| (options.time, options.operations)).unwrap();
         assert_eq!(limits("ycsb"), (Some(TIME), None));
         assert_eq!(limits("ycsb --operations 7"), (None, Some(7)));
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_and_workloads_can_be_several() {
+    fn several_levels_and_workloads_are_accepted() {
         let options = parse("ycsb --workload a,f --level strict=10,causal=90 -l eventual").unwrap();
         let levels: Vec<_> = options.levels.iter().map(ToString::to_string).collect();
         assert_eq!(levels, ["strict=10,causal=90", "eventual"]);
@@ -244,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_the_name_of_its_flag() {
+    fn an_invalid_value_is_rejected_with_the_flag_name() {
         for line in [
             "--time 0",
             "--time 3x",

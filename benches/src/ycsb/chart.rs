@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_and_equal_values_still_make_an_axis() {
+    fn an_axis_is_valid_for_no_values_and_for_equal_values() {
         for scale in [
             Scale::linear(std::iter::empty()),
             Scale::powers(std::iter::empty()),

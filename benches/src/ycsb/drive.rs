@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 
 use super::core::{Kind, Mix};
 use super::levels::Levels;
-use super::pace::Lane;
+use super::pace::RequestQueue;
 use super::popularity::Chooser;
 use super::records::{FIELDS, Records, key_of};
 use super::store::{Request, Store};
 use super::tally::{Class, Tally};
 
 /// The maximum number of records in a scan, as in workload E.
-const SCAN_MOST: usize = 100;
+const SCAN_MAX: usize = 100;
 /// A client's pause after an error, so that it does not spin if requests fail at once.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The number of attempts to write each record in the load phase.
@@ -38,18 +38,18 @@ pub(crate) struct Shared {
     pub(crate) begin: Instant,
     pub(crate) end: Instant,
     /// The number of operations that remain to be measured.
-    pub(crate) left: AtomicU64,
+    pub(crate) remaining: AtomicU64,
     pub(crate) over: AtomicBool,
     /// One per region; empty in a closed loop.
-    pub(crate) lanes: Vec<Arc<Lane>>,
+    pub(crate) queues: Vec<Arc<RequestQueue>>,
 }
 
 impl Shared {
     /// Claims one of the remaining operations. Stops the run if none remains.
     fn count_one(&self) -> bool {
-        let took = self
-            .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let took = self.remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
+            remaining.checked_sub(1)
+        });
         if took.is_err() {
             self.stop();
         }
@@ -59,12 +59,12 @@ impl Shared {
     /// Stops all clients from starting another operation.
     pub(crate) fn stop(&self) {
         self.over.store(true, Ordering::Relaxed);
-        self.lanes.iter().for_each(|lane| lane.close());
+        self.queues.iter().for_each(|queue| queue.close());
     }
 }
 
 /// Sends requests until the run ends.
-pub(crate) async fn ask<S: Store>(
+pub(crate) async fn run_client<S: Store>(
     shared: Arc<Shared>,
     store: Arc<S>,
     region: usize,
@@ -73,8 +73,8 @@ pub(crate) async fn ask<S: Store>(
 ) {
     let mut rng = SmallRng::seed_from_u64(seed);
     loop {
-        let due = match shared.lanes.get(region) {
-            Some(lane) => match lane.next().await {
+        let due = match shared.queues.get(region) {
+            Some(queue) => match queue.next().await {
                 Some(due) => due,
                 None => return,
             },
@@ -100,10 +100,10 @@ pub(crate) async fn ask<S: Store>(
             shared.records.end_insert(record);
         }
         if counts {
-            let result = result.map_err(|refusal| refusal.reason);
+            let result = result.map_err(|failure| failure.reason);
             shared.tally.record(Class { kind, level, region }, result, took);
         }
-        if failed && shared.lanes.is_empty() {
+        if failed && shared.queues.is_empty() {
             sleep(PAUSE_AFTER_ERROR).await;
         }
     }
@@ -126,7 +126,7 @@ fn request(
         key: key_of(record),
         contents,
         field: rng.random_range(0..FIELDS),
-        count: rng.random_range(1..=SCAN_MOST),
+        count: rng.random_range(1..=SCAN_MAX),
     }
 }
 
@@ -149,9 +149,9 @@ pub(crate) async fn load<S: Store>(
             for record in (first..count).step_by(step) {
                 let insert = request(&records, Kind::Insert, Level::Strict, record, &mut rng);
                 let mut attempt = 1;
-                while let Err(refusal) = store.perform(insert.clone()).await {
+                while let Err(failure) = store.perform(insert.clone()).await {
                     if attempt == LOAD_ATTEMPTS {
-                        bail!("cannot load the records: {refusal}");
+                        bail!("cannot load the records: {failure}");
                     }
                     attempt += 1;
                     sleep(PAUSE_AFTER_ERROR).await;
@@ -170,21 +170,21 @@ pub(crate) async fn load<S: Store>(
 #[cfg(test)]
 mod tests {
     use super::super::core::Core;
-    use super::super::store::Got;
+    use super::super::store::Response;
     use super::super::tally::Count;
     use super::*;
-    use crate::service::Refusal;
+    use crate::service::Failure;
 
     /// A database that replies immediately.
     struct AtOnce;
 
     impl Store for AtOnce {
-        async fn perform(&self, _: Request) -> Result<Got, Refusal> {
-            Ok(Got::Done)
+        async fn perform(&self, _: Request) -> Result<Response, Failure> {
+            Ok(Response::Done)
         }
     }
 
-    fn shared(begin: Instant, left: u64, lanes: Vec<Arc<Lane>>) -> Arc<Shared> {
+    fn shared(begin: Instant, remaining: u64, queues: Vec<Arc<RequestQueue>>) -> Arc<Shared> {
         let records = Records::new(10);
         Arc::new(Shared {
             mix: Core::A.mix(),
@@ -193,23 +193,23 @@ mod tests {
             tally: Tally::default(),
             begin,
             end: begin + Duration::from_secs(3_600),
-            left: AtomicU64::new(left),
+            remaining: AtomicU64::new(remaining),
             over: AtomicBool::new(false),
-            lanes,
+            queues,
         })
     }
 
     async fn latencies(shared: &Arc<Shared>) -> Count {
         let chooser = Chooser::new(shared.mix.popularity, 10, 0);
-        ask(Arc::clone(shared), Arc::new(AtOnce), 0, chooser, 1).await;
-        Count::sum(shared.tally.cut().values())
+        run_client(Arc::clone(shared), Arc::new(AtOnce), 0, chooser, 1).await;
+        Count::sum(shared.tally.take_interval().values())
     }
 
     #[tokio::test]
-    async fn a_late_request_has_waited_since_it_was_due() {
+    async fn latency_is_measured_from_the_due_time() {
         // The cluster stalled a minute ago, and now replies immediately.
         let begin = Instant::now() - Duration::from_secs(60);
-        let open = shared(begin, 50, vec![Lane::start(begin, 1.0)]);
+        let open = shared(begin, 50, vec![RequestQueue::start(begin, 1.0)]);
         let waited = latencies(&open).await.latencies;
         assert_eq!(waited.len(), 50);
         assert!(waited.max() >= 59_900_000_000, "the first was due a minute ago: {}", waited.max());

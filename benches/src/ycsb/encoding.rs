@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_is_written_as_other_libraries_read_it() {
+    fn the_encoding_matches_other_libraries() {
         let mut histogram = Histogram::new_with_bounds(1_000, 1_000_000_000, 3).unwrap();
         histogram.record(2_000_000).unwrap();
         // HdrHistogram for Python decodes this text to the same single value.
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_as_java_reads_them() {
+    fn numbers_are_encoded_as_zigzag_leb128() {
         let written = |number| {
             let mut bytes = Vec::new();
             leb128(number, &mut bytes);

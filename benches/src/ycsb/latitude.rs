@@ -8,8 +8,8 @@ use latitude_client::{Builder, Client, Keyspace, Level, Operation, Reason, Scan,
 
 use super::core::Kind;
 use super::records::{FIELD_BYTES, FIELDS};
-use super::store::{Got, Request, Store};
-use crate::service::Refusal;
+use super::store::{Request, Response, Store};
+use crate::service::Failure;
 
 /// The request timeout: longer than any request takes under benchmark load.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,14 +20,14 @@ const FIELD_NAMES: [&str; FIELDS] = [
 
 /// How a record of ten fields is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Shape {
+pub enum RecordType {
     /// In a register, as one value of 1,000 bytes. An update writes all of them.
     Register,
     /// In a map with ten fields of 100 bytes. An update writes one field, an insert ten.
     Map,
 }
 
-impl Shape {
+impl RecordType {
     /// All record types.
     pub const ALL: [Self; 2] = [Self::Register, Self::Map];
 
@@ -45,17 +45,17 @@ impl Shape {
 pub(crate) struct Latitude {
     /// By level, in the order of [`Level::ALL`].
     by_level: [Keyspace; 4],
-    shape: Shape,
+    record_type: RecordType,
 }
 
 impl Latitude {
     /// Creates a client that shares the connection of `keyspace`, but never its session.
-    pub(crate) fn new(keyspace: &Keyspace, shape: Shape, in_session: bool) -> Self {
+    pub(crate) fn new(keyspace: &Keyspace, record_type: RecordType, in_session: bool) -> Self {
         let keyspace = match in_session {
             true => keyspace.clone().with_session(Session::new()),
             false => keyspace.clone().without_session(),
         };
-        Self { by_level: Level::ALL.map(|level| keyspace.clone().with_level(level)), shape }
+        Self { by_level: Level::ALL.map(|level| keyspace.clone().with_level(level)), record_type }
     }
 
     fn at(&self, level: Level) -> &Keyspace {
@@ -63,20 +63,20 @@ impl Latitude {
         &self.by_level[index.expect("Level::ALL has every level")]
     }
 
-    async fn read(&self, request: &Request) -> latitude_client::Result<Got> {
+    async fn read(&self, request: &Request) -> latitude_client::Result<Response> {
         let keyspace = self.at(request.level);
-        let found = match self.shape {
-            Shape::Register => keyspace.get(request.key).await?.value.is_some(),
-            Shape::Map => !keyspace.fields(request.key).await?.value.is_empty(),
+        let found = match self.record_type {
+            RecordType::Register => keyspace.get(request.key).await?.value.is_some(),
+            RecordType::Map => !keyspace.fields(request.key).await?.value.is_empty(),
         };
-        Ok(if found { Got::Done } else { Got::Absent })
+        Ok(if found { Response::Done } else { Response::Absent })
     }
 
     async fn update(&self, request: Request) -> latitude_client::Result<()> {
         let (keyspace, key) = (self.at(request.level), request.key);
-        match self.shape {
-            Shape::Register => keyspace.put(key, request.contents).await.map(drop),
-            Shape::Map => {
+        match self.record_type {
+            RecordType::Register => keyspace.put(key, request.contents).await.map(drop),
+            RecordType::Map => {
                 let begin = request.field * FIELD_BYTES;
                 let value = request.contents.slice(begin..begin + FIELD_BYTES);
                 keyspace.map_put(key, FIELD_NAMES[request.field], value).await.map(drop)
@@ -85,7 +85,7 @@ impl Latitude {
     }
 
     async fn insert(&self, request: Request) -> latitude_client::Result<()> {
-        if self.shape == Shape::Register {
+        if self.record_type == RecordType::Register {
             return self.update(request).await;
         }
         let put = |(at, name): (usize, &&str)| {
@@ -97,7 +97,7 @@ impl Latitude {
         done.into_iter().try_for_each(|one| one.map(drop))
     }
 
-    async fn ask(&self, request: Request) -> latitude_client::Result<Got> {
+    async fn send(&self, request: Request) -> latitude_client::Result<Response> {
         match request.kind {
             Kind::Read => return self.read(&request).await,
             Kind::Update => self.update(request).await?,
@@ -113,13 +113,13 @@ impl Latitude {
                 return Ok(got);
             }
         }
-        Ok(Got::Done)
+        Ok(Response::Done)
     }
 }
 
 impl Store for Latitude {
-    async fn perform(&self, request: Request) -> Result<Got, Refusal> {
-        Ok(self.ask(request).await?)
+    async fn perform(&self, request: Request) -> Result<Response, Failure> {
+        Ok(self.send(request).await?)
     }
 }
 
@@ -132,10 +132,15 @@ pub(crate) fn connect(client: Builder, addresses: &[String], region: &str) -> Cl
 ///
 /// # Errors
 /// If it cannot be created, or exists with another type.
-pub(crate) async fn prepare(client: &Client, name: &str, shape: Shape, ranges: u32) -> Result<()> {
-    let wanted = match shape {
-        Shape::Register => ValueType::Register,
-        Shape::Map => ValueType::Map,
+pub(crate) async fn prepare(
+    client: &Client,
+    name: &str,
+    record_type: RecordType,
+    ranges: u32,
+) -> Result<()> {
+    let wanted = match record_type {
+        RecordType::Register => ValueType::Register,
+        RecordType::Map => ValueType::Map,
     };
     let request = CreateKeyspaceRequest {
         name: name.to_string(),
@@ -156,7 +161,7 @@ pub(crate) async fn prepare(client: &Client, name: &str, shape: Shape, ranges: u
     ensure!(
         same,
         "the keyspace {name} exists, but its type is not {}: choose another with --keyspace",
-        shape.name()
+        record_type.name()
     );
     Ok(())
 }

@@ -82,14 +82,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_parses_back() {
+    fn display_and_parse_round_trip() {
         for text in ["causal", "strict=10,causal=90", "eventual=1,sequential=1,strict=3"] {
             assert_eq!(text.parse::<Levels>().unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn levels_that_make_no_sense_are_refused_with_a_way_out() {
+    fn invalid_levels_are_rejected_with_a_hint() {
         for (text, hint) in [
             ("weak", "strict, sequential, causal, eventual"),
             ("strict,causal", "strict=10,causal=90"),

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_have_no_commas_and_name_what_differs() {
+    fn tags_have_no_commas_and_include_the_region_only_if_there_are_several() {
         let class = Class { kind: Kind::Read, level: Level::Causal, region: 1 };
         let regions = ["eu", "us"].map(str::to_string);
         assert_eq!(tag(None, class, &regions[..1]), "read.causal");

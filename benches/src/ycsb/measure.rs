@@ -9,10 +9,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::core::Mix;
-use super::drive::{Shared, ask};
+use super::drive::{Shared, run_client};
 use super::levels::Levels;
 use super::outcome::{Cost, Moment, Outcome, Row};
-use super::pace::Lane;
+use super::pace::RequestQueue;
 use super::popularity::Chooser;
 use super::records::Records;
 use super::store::Store;
@@ -46,7 +46,7 @@ pub(crate) struct Load {
 
 /// An interval that has ended.
 #[derive(Debug)]
-pub(crate) struct Ended<'a> {
+pub(crate) struct FinishedInterval<'a> {
     pub(crate) from: Instant,
     pub(crate) length: Duration,
     pub(crate) interval: &'a Interval,
@@ -54,7 +54,7 @@ pub(crate) struct Ended<'a> {
 }
 
 /// Called at the end of each interval.
-pub(crate) type Each<'a> = &'a mut dyn FnMut(&Ended<'_>) -> Result<()>;
+pub(crate) type OnInterval<'a> = &'a mut dyn FnMut(&FinishedInterval<'_>) -> Result<()>;
 
 /// Cumulative CPU times at one instant.
 #[derive(Clone, Copy)]
@@ -96,21 +96,21 @@ impl Reading {
 /// node processes whose CPU time is measured.
 ///
 /// # Errors
-/// If a node has exited, or `each` fails. Failed operations are only counted.
+/// If a node has exited, or `on_interval` fails. Failed operations are only counted.
 pub(crate) async fn measure<S: Store>(
     load: &Load,
     clients: Vec<(usize, S)>,
     regions: &[String],
     records: &Arc<Records>,
     pids: Option<&[u32]>,
-    each: Each<'_>,
+    on_interval: OnInterval<'_>,
 ) -> Result<Outcome> {
     let start = Instant::now();
     let begin = start + load.warm_up;
     let end = begin + load.time.unwrap_or(FOREVER);
-    let lanes = load.rate.map_or_else(Vec::new, |rate| {
-        let per_lane = f64::from(rate) / regions.len() as f64;
-        regions.iter().map(|_| Lane::start(start, per_lane)).collect()
+    let queues = load.rate.map_or_else(Vec::new, |rate| {
+        let per_queue = f64::from(rate) / regions.len() as f64;
+        regions.iter().map(|_| RequestQueue::start(start, per_queue)).collect()
     });
     let shared = Arc::new(Shared {
         mix: load.mix.clone(),
@@ -119,18 +119,18 @@ pub(crate) async fn measure<S: Store>(
         tally: Tally::default(),
         begin,
         end,
-        left: AtomicU64::new(load.operations.unwrap_or(u64::MAX)),
+        remaining: AtomicU64::new(load.operations.unwrap_or(u64::MAX)),
         over: AtomicBool::new(false),
-        lanes,
+        queues,
     });
     let count = clients.len();
     let chooser = Chooser::new(load.mix.popularity, records.count(), expected(load, records));
     let mut running = JoinSet::new();
     for (number, (region, store)) in (0_u64..).zip(clients) {
         let seed = load.seed ^ (number << 32);
-        running.spawn(ask(Arc::clone(&shared), Arc::new(store), region, chooser, seed));
+        running.spawn(run_client(Arc::clone(&shared), Arc::new(store), region, chooser, seed));
     }
-    let watched = watch(&shared, load, &mut running, pids, each).await;
+    let watched = watch(&shared, load, &mut running, pids, on_interval).await;
     // Stop after an error too: a pacer thread exits only when its queue is closed.
     shared.stop();
     let watched = watched?;
@@ -142,8 +142,8 @@ pub(crate) async fn measure<S: Store>(
         Row::of(Some((class.kind, class.level, region)), count, seconds)
     });
     // A run that ended at its operation limit has no unsent requests.
-    let late = |lane: &Arc<Lane>| if watched.ended < end { 0 } else { lane.unsent(end) };
-    let unsent = shared.lanes.iter().map(late).sum();
+    let late = |queue: &Arc<RequestQueue>| if watched.ended < end { 0 } else { queue.unsent(end) };
+    let unsent = shared.queues.iter().map(late).sum();
     Ok(Outcome {
         mix: load.mix.clone(),
         levels: load.levels.clone(),
@@ -182,7 +182,7 @@ async fn watch(
     load: &Load,
     running: &mut JoinSet<()>,
     pids: Option<&[u32]>,
-    each: Each<'_>,
+    on_interval: OnInterval<'_>,
 ) -> Result<Watched> {
     let length = (load.time.unwrap_or_default() / INTERVALS).max(Duration::from_secs(1));
     let (mut total, mut moments) = (Interval::new(), Vec::new());
@@ -203,10 +203,15 @@ async fn watch(
             shared.stop();
             all(running).await?;
         }
-        let interval = shared.tally.cut();
+        let interval = shared.tally.take_interval();
         let length = to - from;
         let moment = Moment::of(&interval, from - shared.begin, length);
-        each(&Ended { from, length, interval: &interval, moment: moment.clone() })?;
+        on_interval(&FinishedInterval {
+            from,
+            length,
+            interval: &interval,
+            moment: moment.clone(),
+        })?;
         moments.push(moment);
         for (class, count) in &interval {
             total.entry(*class).or_insert_with(Count::new).add(count);

@@ -82,7 +82,7 @@ impl Row {
         let [p50, p95, p99, p999] = [0.5, 0.95, 0.99, 0.999].map(|share| percentile(count, share));
         let max = count.latencies.max() as f64 / NS_PER_MS;
         let answers = count.latencies.len() as f64;
-        let told = CURVE.into_iter().filter(|share| (1.0 - share) * answers >= 1.0);
+        let quantiles = CURVE.into_iter().filter(|share| (1.0 - share) * answers >= 1.0);
         Self {
             class,
             count: count.latencies.len(),
@@ -91,7 +91,7 @@ impl Row {
             per_second: count.latencies.len() as f64 / seconds,
             mean_ms: count.latencies.mean() / NS_PER_MS,
             latency_ms: [p50, p95, p99, p999, max],
-            curve: told.map(|share| (share, percentile(count, share))).collect(),
+            curve: quantiles.map(|share| (share, percentile(count, share))).collect(),
         }
     }
 
@@ -133,7 +133,7 @@ impl Outcome {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::super::core::Core;
-    use super::super::store::Got;
+    use super::super::store::Response;
     use super::super::tally::Class;
     use super::*;
 
@@ -142,8 +142,8 @@ pub(crate) mod tests {
         let class = |kind| Class { kind, level: Level::Causal, region: 0 };
         let mut interval = Interval::new();
         for (kind, result) in [
-            (Kind::Read, Ok(Got::Done)),
-            (Kind::Update, Ok(Got::Done)),
+            (Kind::Read, Ok(Response::Done)),
+            (Kind::Update, Ok(Response::Done)),
             (Kind::Update, Err("NO_QUORUM")),
         ] {
             let count = interval.entry(class(kind)).or_insert_with(Count::new);
@@ -168,7 +168,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_moment_without_answers_has_no_latency() {
+    fn an_interval_without_successes_has_no_latency() {
         let outcome = outcome();
         let [busy, silent] = &outcome.moments[..] else { panic!("there are two moments") };
         assert_eq!((busy.per_second, busy.errors), (2.0, 1));
@@ -176,9 +176,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_curve_ends_where_there_are_too_few_answers() {
+    fn a_curve_omits_quantiles_with_too_few_samples() {
         let mut count = Count::new();
-        (0..1000).for_each(|_| count.record(Ok(Got::Done), Duration::from_millis(1)));
+        (0..1000).for_each(|_| count.record(Ok(Response::Done), Duration::from_millis(1)));
         let row = Row::of(None, &count, 1.0);
         assert_eq!(row.curve.last().map(|(share, _)| *share), Some(0.999));
     }

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The pacer checks at least this often whether its queue is closed.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Evenly spaced due times.
 #[derive(Clone, Copy, Debug)]
@@ -43,33 +43,33 @@ impl Schedule {
 
 /// A queue of requests that become due at a fixed rate. Clients take them one at a time.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct RequestQueue {
     schedule: Schedule,
     due: Semaphore,
     taken: AtomicU64,
 }
 
-impl Lane {
+impl RequestQueue {
     /// Creates a queue and starts its pacer thread, which exits when the queue is closed.
     pub(crate) fn start(start: Instant, per_second: f64) -> Arc<Self> {
         let schedule = Schedule { start, per_second };
-        let lane = Arc::new(Self { schedule, due: Semaphore::new(0), taken: AtomicU64::new(0) });
-        let paced = Arc::clone(&lane);
+        let queue = Arc::new(Self { schedule, due: Semaphore::new(0), taken: AtomicU64::new(0) });
+        let paced = Arc::clone(&queue);
         #[expect(
             clippy::disallowed_methods,
             reason = "tokio's timer has a resolution of one millisecond, which is longer than a request takes"
         )]
         std::thread::spawn(move || {
-            let mut handed = 0;
+            let mut released = 0;
             while !paced.due.is_closed() {
                 let count = paced.schedule.count(Instant::now());
-                paced.due.add_permits((count - handed) as usize);
-                handed = count;
+                paced.due.add_permits((count - released) as usize);
+                released = count;
                 let next = paced.schedule.due(count).saturating_duration_since(Instant::now());
-                std::thread::sleep(next.min(LOOK));
+                std::thread::sleep(next.min(POLL_INTERVAL));
             }
         });
-        lane
+        queue
     }
 
     /// Waits until the next request is due and takes it. Returns its due time, which may be long ago if all
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_due_at_even_distances() {
+    fn requests_are_due_at_even_intervals() {
         let start = Instant::now();
         let schedule = Schedule { start, per_second: 400.0 };
         assert_eq!(schedule.due(0), start);
@@ -118,16 +118,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_client_is_told_when_its_request_was_due() {
+    async fn a_late_client_gets_the_original_due_time() {
         // Start far enough in the past that all requests are late.
         let start = Instant::now() - Duration::from_secs(10);
-        let lane = Lane::start(start, 10.0);
+        let queue = RequestQueue::start(start, 10.0);
         for number in 0..100 {
             let due = start + Duration::from_millis(100 * number);
-            assert_eq!(lane.next().await, Some(due));
+            assert_eq!(queue.next().await, Some(due));
         }
-        assert_eq!(lane.unsent(start + Duration::from_millis(10_050)), 1);
-        lane.close();
-        assert_eq!(lane.next().await, None);
+        assert_eq!(queue.unsent(start + Duration::from_millis(10_050)), 1);
+        queue.close();
+        assert_eq!(queue.next().await, None);
     }
 }

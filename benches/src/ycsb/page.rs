@@ -133,12 +133,7 @@ fn percentiles(outcome: &Outcome) -> Markup {
     let lines: Vec<Line> = lines.collect();
     let scales = (Scale::Nines(NINES), Scale::powers(values(&lines)));
     let describe = |share: f64, ms: f64| format!("{:.5} % within {ms:.2} ms", share * 100.0);
-    figure(
-        "Latency in milliseconds, by percentile",
-        &lines,
-        scales,
-        describe,
-    )
+    figure("Latency in milliseconds, by percentile", &lines, scales, describe)
 }
 
 fn time(moments: &[Moment]) -> Scale {
@@ -203,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_valid_and_needs_nothing_else() {
+    fn a_page_is_well_formed_self_contained_and_escapes_names() {
         let mut strange = outcome();
         strange.mix.name = "<b>&\"".to_string();
         if let Some((.., region)) = &mut strange.rows[0].class {
@@ -216,8 +211,8 @@ mod tests {
         }
         assert!(html.contains("<title>read, &lt;/svg&gt;: "), "a tooltip has the region as text");
         check(&html);
-        for stray in ["http", "src=", "@import", "url(", "<script", "<b>", "NaN", "inf"] {
-            assert!(!html.contains(stray), "{stray} is in the page");
+        for unexpected in ["http", "src=", "@import", "url(", "<script", "<b>", "NaN", "inf"] {
+            assert!(!html.contains(unexpected), "{unexpected} is in the page");
         }
         assert_eq!(html.matches("<svg").count(), 6);
     }

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn popular_records_stay_so_while_others_are_inserted() {
+    fn popular_records_stay_popular_during_inserts() {
         let chooser = Chooser::new(Popularity::Zipfian, RECORDS, RECORDS);
         let most = |records| {
             let shares = shares(chooser, records);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_record_is_read_most_also_after_inserts() {
+    fn the_latest_record_is_read_most_even_after_inserts() {
         for (loaded, present) in [(RECORDS, RECORDS), (RECORDS / 2, RECORDS)] {
             let shares = shares(Chooser::new(Popularity::Latest, loaded, 0), present);
             let zeta = weights(0, present);
@@ -218,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn uniform_requests_go_to_all_records_alike() {
+    fn uniform_requests_are_spread_evenly() {
         let shares = shares(Chooser::new(Popularity::Uniform, 10, 0), 10);
         assert_eq!(shares.len(), 10);
         assert!(shares.values().all(|share| (share - 0.1).abs() < 0.005), "{shares:?}");
     }
 
     #[test]
-    fn one_record_is_enough() {
+    fn every_distribution_works_with_one_record() {
         for popularity in Popularity::ALL {
             let mut rng = SmallRng::seed_from_u64(1);
             let mut chooser = Chooser::new(popularity, 1, 0);

@@ -12,16 +12,16 @@ use tokio::time::{Instant, interval_at};
 use super::about::{About, Invocation};
 use super::core::Core;
 use super::drive::load;
-use super::latitude::{Latitude, Shape, connect, prepare};
+use super::latitude::{Latitude, RecordType, connect, prepare};
 use super::levels::Levels;
 use super::log::{Log, tag};
-use super::measure::{Ended, Load, measure};
+use super::measure::{FinishedInterval, Load, measure};
 use super::outcome::{Moment, Outcome};
 use super::page::Page;
 use super::records::Records;
 use crate::cluster::{Subject, Wiring};
-use crate::idle::await_quiet;
-use crate::run::{Say, Target};
+use crate::idle::await_stable_leaders;
+use crate::run::{Progress, Target};
 
 /// The number of clients in the load phase.
 const LOADERS: usize = 64;
@@ -44,7 +44,7 @@ pub struct Options {
     pub(crate) connections: u32,
     pub(crate) in_session: bool,
     pub(crate) records: u64,
-    pub(crate) shape: Shape,
+    pub(crate) record_type: RecordType,
     pub(crate) phases: Phases,
     pub(crate) keyspace: String,
     pub(crate) ranges: u32,
@@ -90,40 +90,48 @@ pub struct Report {
 }
 
 /// A region with the connections of its clients.
-struct Place {
+struct RegionConnections {
     region: String,
     keyspaces: Vec<Keyspace>,
 }
 
-/// Runs the phases. `say` receives progress messages.
+/// Runs the phases. `progress` receives progress messages.
 ///
 /// # Errors
 /// If the cluster does not start or reply, or a file cannot be written. Failed operations are only counted.
 pub async fn run(
     options: &Options,
     invocation: Invocation,
-    say: &mut dyn FnMut(&str),
+    progress: &mut dyn FnMut(&str),
 ) -> Result<Report> {
     // Create the files first, so that an unwritable path fails now and not after an hour's run.
     let mut log = options.histogram.as_deref().map(Log::create).transpose()?;
     let page = options.page.as_deref().map(Page::create).transpose()?;
-    let subject = start(options, say).await?;
+    let subject = start(options, progress).await?;
     let regions = regions(options, &subject)?;
-    let places = places(options, &subject, &regions, say).await?;
+    let places = places(options, &subject, &regions, progress).await?;
 
     let records = Arc::new(Records::new(options.records));
     if options.phases != Phases::Run {
-        load_all(options, &places, &records, say).await?;
+        load_all(options, &places, &records, progress).await?;
     }
     let version = places[0].keyspaces[0].client().cluster().await?.version;
-    let about = About { invocation, version, records: options.records, shape: options.shape };
+    let about =
+        About { invocation, version, records: options.records, record_type: options.record_type };
     let mut report = Report { about, outcomes: Vec::new() };
     if options.phases != Phases::Load {
         for load in loads(options) {
             for clients in &options.clients {
                 let clients = *clients as usize;
-                let outcome =
-                    run_one(options, &subject, &places, &records, (&load, clients), &mut log, say);
+                let outcome = run_one(
+                    options,
+                    &subject,
+                    &places,
+                    &records,
+                    (&load, clients),
+                    &mut log,
+                    progress,
+                );
                 report.outcomes.push(Box::pin(outcome).await?);
             }
         }
@@ -134,12 +142,12 @@ pub async fn run(
     Ok(report)
 }
 
-async fn start(options: &Options, say: Say<'_>) -> Result<Subject> {
+async fn start(options: &Options, progress: Progress<'_>) -> Result<Subject> {
     match &options.target {
         Target::Running(addresses, client) => Ok(Subject::running(addresses, client)),
         Target::Own(own) => {
             let binary = own.binaries.first().context("no binary was given")?;
-            say(&format!("starting {} nodes of {}", own.nodes, binary.display()));
+            progress(&format!("starting {} nodes of {}", own.nodes, binary.display()));
             let wiring = if options.wide_area { Wiring::Published } else { Wiring::Direct };
             Subject::start(binary, String::new(), own.dir.as_ref(), own.nodes, wiring).await
         }
@@ -153,11 +161,15 @@ fn regions(options: &Options, subject: &Subject) -> Result<Vec<String>> {
     if options.regions.is_empty() {
         return Ok(vec![known.first().cloned().unwrap_or_default()]);
     }
-    let stray = options.regions.iter().find(|region| !known.is_empty() && !known.contains(region));
-    if let Some(stray) = stray {
+    let unexpected =
+        options.regions.iter().find(|region| !known.is_empty() && !known.contains(region));
+    if let Some(unexpected) = unexpected {
         let mut known = known.clone();
         known.dedup();
-        return Err(anyhow!("--from: no node is in {stray:?}; the regions are {}", known.join(", ")));
+        return Err(anyhow!(
+            "--from: no node is in {unexpected:?}; the regions are {}",
+            known.join(", ")
+        ));
     }
     Ok(options.regions.clone())
 }
@@ -166,15 +178,15 @@ async fn places(
     options: &Options,
     subject: &Subject,
     regions: &[String],
-    say: Say<'_>,
-) -> Result<Vec<Place>> {
+    progress: Progress<'_>,
+) -> Result<Vec<RegionConnections>> {
     let connect =
         |region: &String| connect(subject.client(), &subject.addresses_from(region), region);
     let first: Client = connect(&regions[0]);
-    prepare(&first, &options.keyspace, options.shape, options.ranges).await?;
-    say("waiting for stable leaders");
-    await_quiet(&first).await?;
-    let place = |region: &String| Place {
+    prepare(&first, &options.keyspace, options.record_type, options.ranges).await?;
+    progress("waiting for stable leaders");
+    await_stable_leaders(&first).await?;
+    let place = |region: &String| RegionConnections {
         region: region.clone(),
         keyspaces: (0..options.connections)
             .map(|_| connect(region).keyspace(&options.keyspace))
@@ -185,26 +197,27 @@ async fn places(
 
 async fn load_all(
     options: &Options,
-    places: &[Place],
+    places: &[RegionConnections],
     records: &Arc<Records>,
-    say: Say<'_>,
+    progress: Progress<'_>,
 ) -> Result<()> {
     let count = options.records;
-    say(&format!("load phase: writing {count} records"));
+    progress(&format!("load phase: writing {count} records"));
     let connections = places.iter().flat_map(|place| &place.keyspaces).cycle();
-    let clients = connections.take(LOADERS).map(|one| Latitude::new(one, options.shape, false));
+    let clients =
+        connections.take(LOADERS).map(|one| Latitude::new(one, options.record_type, false));
     let loaded = Arc::new(AtomicU64::new(0));
     let begun = Instant::now();
     let mut loading = Box::pin(load(clients.collect(), records, &loaded, options.seed));
-    let mut look = interval_at(begun + LOADING_LINES_EVERY, LOADING_LINES_EVERY);
+    let mut ticker = interval_at(begun + LOADING_LINES_EVERY, LOADING_LINES_EVERY);
     loop {
         tokio::select! {
             done = &mut loading => break done?,
-            _ = look.tick() => say(&format!("{} of {count} records written", loaded.load(Ordering::Relaxed))),
+            _ = ticker.tick() => progress(&format!("{} of {count} records written", loaded.load(Ordering::Relaxed))),
         }
     }
     let seconds = begun.elapsed().as_secs_f64().max(f64::EPSILON);
-    say(&format!("load phase: {:.0} inserts/s", count as f64 / seconds));
+    progress(&format!("load phase: {:.0} inserts/s", count as f64 / seconds));
     Ok(())
 }
 
@@ -226,29 +239,29 @@ fn loads(options: &Options) -> impl Iterator<Item = Load> {
 async fn run_one(
     options: &Options,
     subject: &Subject,
-    places: &[Place],
+    places: &[RegionConnections],
     records: &Arc<Records>,
     (load, clients): (&Load, usize),
     log: &mut Option<Log>,
-    say: Say<'_>,
+    progress: Progress<'_>,
 ) -> Result<Outcome> {
     let title = format!("workload {}, {clients} clients, {}", load.mix.name, load.levels);
-    say(&format!("run phase: {title}"));
+    progress(&format!("run phase: {title}"));
     // Assign clients round-robin to regions, and within a region to connections.
     let stores = (0..clients).map(|client| {
         let (region, nth) = (client % places.len(), client / places.len());
         let keyspaces = &places[region].keyspaces;
         let keyspace = &keyspaces[nth % keyspaces.len()];
-        (region, Latitude::new(keyspace, options.shape, options.in_session))
+        (region, Latitude::new(keyspace, options.record_type, options.in_session))
     });
     let regions: Vec<String> = places.iter().map(|place| place.region.clone()).collect();
     let several = options.workloads.len() * options.levels.len() * options.clients.len() > 1;
     let prefix = several.then(|| format!("{}-{}-{clients}", load.mix.name, load.levels));
     let pids = subject.pids().await?;
-    let mut told = Telling::new(load.time);
-    let mut each = |ended: &Ended<'_>| {
-        if let Some(line) = told.line(&ended.moment) {
-            say(&line);
+    let mut lines = ProgressLines::new(load.time);
+    let mut on_interval = |ended: &FinishedInterval<'_>| {
+        if let Some(line) = lines.line(&ended.moment) {
+            progress(&line);
         }
         let Some(log) = log else { return Ok(()) };
         for (class, count) in ended.interval {
@@ -257,17 +270,17 @@ async fn run_one(
         }
         log.flush()
     };
-    measure(load, stores.collect(), &regions, records, pids.as_deref(), &mut each).await
+    measure(load, stores.collect(), &regions, records, pids.as_deref(), &mut on_interval).await
 }
 
 /// Produces the progress lines of a run phase.
-struct Telling {
+struct ProgressLines {
     every: f64,
     next: f64,
     errors: u64,
 }
 
-impl Telling {
+impl ProgressLines {
     fn new(time: Option<Duration>) -> Self {
         let every = time.unwrap_or_default().as_secs_f64() / f64::from(LINES);
         Self { every, next: 0.0, errors: 0 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_client::Level;
 
 use super::core::Kind;
-use crate::service::Refusal;
+use crate::service::Failure;
 
 /// A request for a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Request {
 
 /// The result of a successful request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Got {
+pub(crate) enum Response {
     /// The operation completed.
     Done,
     /// The record to read does not exist.
@@ -37,5 +37,5 @@ pub(crate) enum Got {
 /// A client of a database. The generator has one for each client that it simulates.
 pub(crate) trait Store: Send + Sync + 'static {
     /// Executes a request.
-    fn perform(&self, request: Request) -> impl Future<Output = Result<Got, Refusal>> + Send;
+    fn perform(&self, request: Request) -> impl Future<Output = Result<Response, Failure>> + Send;
 }

@@ -8,12 +8,12 @@ use hdrhistogram::Histogram;
 use latitude_client::Level;
 
 use super::core::Kind;
-use super::store::Got;
+use super::store::Response;
 
 /// The histogram covers one microsecond to ten minutes with three significant digits. It records nanoseconds,
 /// because the tools for histogram logs expect that unit.
-const LEAST: u64 = 1_000;
-const MOST: u64 = 600_000_000_000;
+const LATENCY_MIN_NS: u64 = 1_000;
+const LATENCY_MAX_NS: u64 = 600_000_000_000;
 const DIGITS: u8 = 3;
 
 /// Operations that are reported together.
@@ -38,17 +38,17 @@ pub(crate) struct Count {
 
 impl Count {
     pub(crate) fn new() -> Self {
-        let latencies = Histogram::new_with_bounds(LEAST, MOST, DIGITS)
+        let latencies = Histogram::new_with_bounds(LATENCY_MIN_NS, LATENCY_MAX_NS, DIGITS)
             .expect("the bounds and the precision are valid");
         Self { latencies, absent: 0, errors: BTreeMap::new() }
     }
 
-    pub(crate) fn record(&mut self, result: Result<Got, &'static str>, took: Duration) {
+    pub(crate) fn record(&mut self, result: Result<Response, &'static str>, took: Duration) {
         match result {
             Ok(got) => {
-                let took = u64::try_from(took.as_nanos()).unwrap_or(MOST);
+                let took = u64::try_from(took.as_nanos()).unwrap_or(LATENCY_MAX_NS);
                 self.latencies.saturating_record(took.max(1));
-                self.absent += u64::from(got == Got::Absent);
+                self.absent += u64::from(got == Response::Absent);
             }
             Err(reason) => *self.errors.entry(reason).or_default() += 1,
         }
@@ -82,13 +82,18 @@ pub(crate) type Interval = BTreeMap<Class, Count>;
 pub(crate) struct Tally(Mutex<Interval>);
 
 impl Tally {
-    pub(crate) fn record(&self, class: Class, result: Result<Got, &'static str>, took: Duration) {
+    pub(crate) fn record(
+        &self,
+        class: Class,
+        result: Result<Response, &'static str>,
+        took: Duration,
+    ) {
         let mut interval = self.0.lock().expect("the lock is not poisoned");
         interval.entry(class).or_insert_with(Count::new).record(result, took);
     }
 
     /// Returns the counts of the current interval, and starts the next one.
-    pub(crate) fn cut(&self) -> Interval {
+    pub(crate) fn take_interval(&self) -> Interval {
         std::mem::take(&mut self.0.lock().expect("the lock is not poisoned"))
     }
 }
@@ -98,16 +103,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interval_has_what_was_counted_since_the_last_one() {
+    fn an_interval_has_only_the_counts_since_the_previous_one() {
         let tally = Tally::default();
         let class = Class { kind: Kind::Read, level: Level::Causal, region: 0 };
-        tally.record(class, Ok(Got::Done), Duration::from_millis(2));
-        tally.record(class, Ok(Got::Absent), Duration::from_millis(1));
+        tally.record(class, Ok(Response::Done), Duration::from_millis(2));
+        tally.record(class, Ok(Response::Absent), Duration::from_millis(1));
         tally.record(class, Err("NO_QUORUM"), Duration::from_secs(30));
-        let first = tally.cut();
+        let first = tally.take_interval();
         tally.record(class, Err("NO_QUORUM"), Duration::from_secs(30));
-        let second = tally.cut();
-        assert!(tally.cut().is_empty());
+        let second = tally.take_interval();
+        assert!(tally.take_interval().is_empty());
 
         let (first, second) = (&first[&class], &second[&class]);
         assert_eq!((first.latencies.len(), first.absent, first.failed()), (2, 1, 1));

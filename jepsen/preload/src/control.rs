@@ -50,7 +50,8 @@ extern "C" fn initialize() {
         Some(control) => take(control),
         None => {
             // Abort, because a process that ran without its faults would pass every test.
-            let message = c"latitude-preload: LATITUDE_PRELOAD is not the path of a valid control file\n";
+            let message =
+                c"latitude-preload: LATITUDE_PRELOAD is not the path of a valid control file\n";
             // SAFETY: the pointer and the length are those of the message.
             unsafe { libc::write(2, message.as_ptr().cast(), message.count_bytes()) };
             std::process::abort();
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_of_the_file_is_seen_and_a_short_file_is_refused() {
+    fn file_changes_are_visible_and_a_short_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("control");
         let name = CString::new(path.clone().into_os_string().into_vec()).unwrap();

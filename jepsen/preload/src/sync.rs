@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_fails_is_skipped_or_takes_long_as_the_control_file_says() {
+    fn the_control_file_makes_a_sync_fail_or_skips_or_delays_it() {
         let file = tempfile::tempfile().unwrap();
         with_control(|control| {
             file.sync_all().unwrap();

@@ -45,7 +45,8 @@ pub fn strict(history: &History) -> History {
         }
         events.push(event);
     }
-    History::new(events).expect("only whole operations were omitted, and the new process ids are unused")
+    History::new(events)
+        .expect("only whole operations were omitted, and the new process ids are unused")
 }
 
 fn process_of(event: &Event) -> Option<u64> {

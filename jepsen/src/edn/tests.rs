@@ -54,7 +54,7 @@ fn elle_reads_conditional_writes_as_reads_and_writes() {
 }
 
 #[test]
-fn elle_is_not_told_of_deletes_nor_of_reads_that_found_nothing_after_them() {
+fn the_elle_export_omits_deletes_and_empty_reads_of_deleted_keys() {
     let history = history(
         r#"
         "type":"invoke","process":0,"f":"txn","value":[["d","k",null]]
@@ -109,7 +109,7 @@ fn knossos_gets_one_register_and_checks_that_it_was_empty() {
 }
 
 #[test]
-fn of_several_levels_the_writes_and_the_strict_reads_are_strict() {
+fn the_strict_part_has_all_writes_and_only_strict_reads() {
     let history = history(
         r#"
         "type":"invoke","process":0,"f":"txn","value":[["r","k",null]],"level":"causal"

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(super) const LETTERS: &[u8] = b"059BGLQVaeimrw";
 
 /// The keys of a load. When a key is full, a new key replaces it in the same slot.
-pub(super) struct Keys(Vec<Place>);
+pub(super) struct Keys(Vec<Slot>);
 
-struct Place {
+struct Slot {
     name: String,
     /// The number of keys that this slot has already filled.
     full: AtomicUsize,
@@ -17,8 +17,8 @@ struct Place {
 impl Keys {
     pub(super) fn new(count: usize) -> Self {
         let name = |at: usize| format!("{}{at}", LETTERS[at % LETTERS.len()] as char);
-        let place = |at| Place { name: name(at), full: AtomicUsize::new(0) };
-        Self((0..count).map(place).collect())
+        let slot = |at| Slot { name: name(at), full: AtomicUsize::new(0) };
+        Self((0..count).map(slot).collect())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -32,25 +32,25 @@ impl Keys {
 
     /// Replaces a full key, unless another process already has.
     pub(super) fn replace(&self, at: usize, key: &str) {
-        let place = &self.0[at];
-        let full = place.full.load(Ordering::SeqCst);
-        if place.key(full) == key {
+        let slot = &self.0[at];
+        let full = slot.full.load(Ordering::SeqCst);
+        if slot.key(full) == key {
             // If this fails, another process has replaced it.
-            _ = place.full.compare_exchange(full, full + 1, Ordering::SeqCst, Ordering::SeqCst);
+            _ = slot.full.compare_exchange(full, full + 1, Ordering::SeqCst, Ordering::SeqCst);
         }
     }
 
     /// Returns all keys, including replaced ones.
     pub(super) fn all(&self) -> Vec<String> {
-        let keys = |place: &Place| {
-            let full = place.full.load(Ordering::SeqCst);
-            (0..=full).map(|full| place.key(full)).collect::<Vec<_>>()
+        let keys = |slot: &Slot| {
+            let full = slot.full.load(Ordering::SeqCst);
+            (0..=full).map(|full| slot.key(full)).collect::<Vec<_>>()
         };
         self.0.iter().flat_map(keys).collect()
     }
 }
 
-impl Place {
+impl Slot {
     fn key(&self, full: usize) -> String {
         match full {
             0 => self.name.clone(),

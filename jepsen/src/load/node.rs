@@ -15,8 +15,8 @@ use latitude_rpc::pb::v1::reply::Result as Answer;
 use latitude_rpc::pb::v1::typed_value::Value as Typed;
 use latitude_rpc::{FromWire, ToWire};
 
-use super::door::{Ended, Seen, read, version};
 use super::sdk::{appended, field_of, flag_of, register_of};
+use super::transport::{Completion, Seen, read, version};
 use super::values::{bytes_of, value_of};
 use super::workload::Workload;
 use crate::raw::{self, Raw};
@@ -39,16 +39,16 @@ pub(super) fn command(
 }
 
 /// Sends a request, and copies the session token from the reply, as a client without the SDK must.
-pub(super) async fn ask(
+pub(super) async fn execute(
     workload: Workload,
     node: &Raw,
     command: v1::Command,
     session: &mut Session,
     micro_op: &MicroOp,
-) -> Result<Ended> {
+) -> Result<Completion> {
     let reply = match node.execute(command).await {
         Ok(reply) => reply,
-        Err(error) => return Ok(Ended::Failed(error)),
+        Err(error) => return Ok(Completion::Failed(error)),
     };
     ensure!(!reply.token.is_empty(), "the reply to {micro_op} has no token");
     *session = Session::from_token(&BASE64.encode(&reply.token))?;
@@ -111,7 +111,7 @@ fn operation(workload: Workload, micro_op: &MicroOp, seen: &Seen) -> Result<Oper
     })
 }
 
-fn ended(workload: Workload, micro_op: &MicroOp, answer: Answer) -> Result<Ended> {
+fn ended(workload: Workload, micro_op: &MicroOp, answer: Answer) -> Result<Completion> {
     let is_applied = match &answer {
         Answer::CompareAndSet(swapped) => swapped.applied,
         Answer::CounterAdd(added) => added.applied,
@@ -137,8 +137,8 @@ fn ended(workload: Workload, micro_op: &MicroOp, answer: Answer) -> Result<Ended
     };
     let version = version_of(found)?;
     Ok(match is_applied {
-        true => Ended::Ok { done, version, context, receipt: None },
-        false => Ended::Mismatch { version },
+        true => Completion::Ok { done, version, context, receipt: None },
+        false => Completion::Mismatch { version },
     })
 }
 

@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Workload;
-use super::door::{Door, Ended, Seen, read};
 use super::keys::LETTERS;
+use super::transport::{Completion, Seen, Transport, read};
 use crate::raw::Raw;
 use crate::target::Target;
 
 /// The timeout of one attempt.
-const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -37,14 +37,15 @@ pub async fn unserved(
     let deadline = Instant::now() + within;
     let mut probes = JoinSet::new();
     for (name, address) in target.nodes() {
-        let door = Door::Node(Raw::to(address)?, ATTEMPT_MAX);
+        let transport = Transport::Node(Raw::to(address)?, ATTEMPT_TIMEOUT);
         for &level in workload.levels() {
             for (kind, op) in LETTERS.iter().flat_map(|first| operations(workload, *first, tag)) {
-                let (door, what) = (door.clone(), format!("{} {kind} at {name}", level.name()));
+                let (transport, what) =
+                    (transport.clone(), format!("{} {kind} at {name}", level.name()));
                 let served = async move {
                     let (mut session, seen) = (Session::new(), Seen::default());
-                    while let Ended::Failed(_) =
-                        door.ask(workload, level, &mut session, &op, &seen).await?
+                    while let Completion::Failed(_) =
+                        transport.execute(workload, level, &mut session, &op, &seen).await?
                     {
                         sleep(PAUSE).await;
                     }

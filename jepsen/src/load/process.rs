@@ -11,12 +11,12 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::door::{Door, Ended, Seen, read};
-use super::workload::Habit;
+use super::transport::{Completion, Seen, Transport, read};
+use super::workload::Behaviour;
 use super::{Phase, Shared};
 
 /// The average number of operations after which a process releases its session.
-const OPERATIONS_OF_A_SESSION: u32 = 40;
+const OPERATIONS_PER_SESSION: u32 = 40;
 
 /// The pause after an error over plain gRPC. A node that cannot serve fails at once, so the process would
 /// spin.
@@ -24,11 +24,11 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 
 /// The configuration of a process.
 pub(super) struct Role {
-    pub door: Door,
+    pub transport: Transport,
     /// The region or node to record in the history.
-    pub place: String,
-    pub habit: Habit,
-    /// A fixed level. If `None`, `habit` chooses the level.
+    pub location: String,
+    pub behaviour: Behaviour,
+    /// A fixed level. If `None`, `behaviour` chooses the level.
     pub level: Option<Level>,
     pub only_reads: bool,
     /// The minimum interval between the starts of two operations.
@@ -45,9 +45,9 @@ pub(super) struct Caller {
 
 /// The options of an operation.
 #[derive(Clone, Copy)]
-pub(super) struct Way<'a> {
-    pub door: &'a Door,
-    pub place: &'a str,
+pub(super) struct OperationOptions<'a> {
+    pub transport: &'a Transport,
+    pub location: &'a str,
     pub level: Level,
     pub is_final: bool,
 }
@@ -64,7 +64,7 @@ impl Shared {
 
     /// Runs one operation after another, chosen by the seed.
     pub(super) async fn process(self: Arc<Self>, role: Role, seed: u64) -> Result<()> {
-        let Role { door, place, habit, only_reads, pause, .. } = &role;
+        let Role { transport, location, behaviour, only_reads, pause, .. } = &role;
         let mut random = SmallRng::seed_from_u64(seed);
         let mut caller = self.new_caller();
         // Remember the last value of each key, so that some conditional writes succeed.
@@ -76,32 +76,32 @@ impl Shared {
             if *key != self.keys.at(at) {
                 (*key, *seen) = (self.keys.at(at), Seen::default());
             }
-            let level = role.level.unwrap_or_else(|| self.workload.level(*habit, &mut random));
-            let is_held = is_local(level) && !self.target.takes_local_writes();
-            let micro_op = match *only_reads || is_held {
+            let level = role.level.unwrap_or_else(|| self.workload.level(*behaviour, &mut random));
+            let is_paused = is_local(level) && !self.target.allows_local_writes();
+            let micro_op = match *only_reads || is_paused {
                 true => read(key, Value::Absent),
                 false => {
                     let number = self.value_next.fetch_add(1, Ordering::SeqCst);
                     self.workload.next(key, number, &seen.value, level, &mut random)
                 }
             };
-            let level = match (habit, &micro_op) {
-                (Habit::ReadsAlone, MicroOp::Read { .. }) => Level::Eventual,
+            let level = match (behaviour, &micro_op) {
+                (Behaviour::LocalEventualReads, MicroOp::Read { .. }) => Level::Eventual,
                 _ => level,
             };
-            let way = Way { door, place, level, is_final: false };
+            let options = OperationOptions { transport, location, level, is_final: false };
             let is_delete = matches!(micro_op, MicroOp::Delete { .. });
-            let is_answered = self.run(way, &mut caller, micro_op, seen).await?;
+            let is_answered = self.run(options, &mut caller, micro_op, seen).await?;
             if self.workload.fills(&seen.value, is_delete && is_answered, &mut random) {
                 self.keys.replace(at, key);
             }
-            if !is_answered && matches!(door, Door::Node(..)) {
+            if !is_answered && matches!(transport, Transport::Node(..)) {
                 sleep(PAUSE_AFTER_ERROR).await;
             }
-            let is_stuck = *habit == Habit::Stays && !is_answered;
-            let is_long = !only_reads && random.random_ratio(1, OPERATIONS_OF_A_SESSION);
+            let is_stuck = *behaviour == Behaviour::Local && !is_answered;
+            let is_long = !only_reads && random.random_ratio(1, OPERATIONS_PER_SESSION);
             if is_stuck || is_long {
-                self.change_session(&mut caller, *habit)?;
+                self.change_session(&mut caller, *behaviour)?;
             }
             if !pause.is_zero() {
                 sleep_until(began + *pause).await;
@@ -112,17 +112,17 @@ impl Shared {
 
     /// Releases the session, so that another process can resume it. A roaming process then resumes the oldest
     /// released session from its token.
-    fn change_session(&self, caller: &mut Caller, habit: Habit) -> Result<()> {
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+    fn change_session(&self, caller: &mut Caller, behaviour: Behaviour) -> Result<()> {
+        let mut released = self.released.lock().unwrap_or_else(PoisonError::into_inner);
         // A session without operations has no token to release.
         if caller.token_from.is_none()
             && let Some(token) = caller.session.token()
         {
-            left.push((caller.process, token));
+            released.push((caller.process, token));
         }
         *caller = self.new_caller();
-        if habit == Habit::Roams && left.len() > self.workload.clients() / 2 {
-            let (process, token) = left.remove(0);
+        if behaviour == Behaviour::Roaming && released.len() > self.workload.clients() / 2 {
+            let (process, token) = released.remove(0);
             caller.session = token.parse()?;
             caller.token_from = Some(process);
         }
@@ -133,16 +133,16 @@ impl Shared {
     /// the caller continues as a new process, with the session state of the last reply.
     pub(super) async fn run(
         &self,
-        way: Way<'_>,
+        options: OperationOptions<'_>,
         caller: &mut Caller,
         micro_op: MicroOp,
         seen: &mut Seen,
     ) -> Result<bool> {
         let extras = Extras {
-            node: Some(way.place.to_owned()),
-            level: Some(way.level.name().to_owned()),
+            node: Some(options.location.to_owned()),
+            level: Some(options.level.name().to_owned()),
             token_from: caller.token_from.take(),
-            is_final: way.is_final,
+            is_final: options.is_final,
             ..Extras::default()
         };
         self.handed_on.fetch_add(u64::from(extras.token_from.is_some()), Ordering::SeqCst);
@@ -150,25 +150,28 @@ impl Shared {
         let process = caller.process;
         self.recorder.invoke(process, self.nanos(), vec![micro_op.clone()], extras)?;
         let session = &mut caller.session;
-        let ended = way.door.ask(self.workload, way.level, session, &micro_op, seen).await?;
+        let ended = options
+            .transport
+            .execute(self.workload, options.level, session, &micro_op, seen)
+            .await?;
         let now = self.nanos();
         match ended {
-            Ended::Ok { done, version, context, receipt } => {
+            Completion::Ok { done, version, context, receipt } => {
                 *seen = Seen { value: after(&done, &seen.value), context };
-                self.note_taken(way, phase, &done);
+                self.count_local_write(options, phase, &done);
                 let proof = receipt.as_ref().and_then(|receipt| receipt.proof);
                 if proof == Some(Proof::ClosedTime) {
                     self.by_closed_time.fetch_add(1, Ordering::SeqCst);
                 }
                 if receipt.as_ref().and_then(|receipt| receipt.duplicate) == Some(Duplicate::Yes) {
-                    self.repeated.fetch_add(1, Ordering::SeqCst);
+                    self.deduplicated.fetch_add(1, Ordering::SeqCst);
                 }
                 let receipt = receipt.map(|receipt| receipt.to_string().into());
                 let extras = Extras { version, receipt, ..Extras::default() };
                 self.recorder.ok(process, now, vec![done], extras)?;
                 self.ok[phase].fetch_add(1, Ordering::SeqCst);
             }
-            Ended::Mismatch { version } => {
+            Completion::Mismatch { version } => {
                 *seen = Seen::default();
                 let extras = Extras { version, ..Extras::default() };
                 match micro_op {
@@ -179,10 +182,10 @@ impl Shared {
                     _ => self.recorder.mismatch(process, now, extras)?,
                 };
             }
-            Ended::Failed(error) => {
+            Completion::Failed(error) => {
                 let extras =
                     Extras { receipt: Some(error.to_string().into()), ..Extras::default() };
-                let is_final = way.is_final;
+                let is_final = options.is_final;
                 ensure!(!is_final, "a final read failed after the fault ended: {error}");
                 if error.may_have_applied() {
                     caller.process = self.recorder.info(process, now, extras)?;
@@ -196,10 +199,10 @@ impl Shared {
         Ok(true)
     }
 
-    fn note_taken(&self, way: Way<'_>, phase: usize, done: &MicroOp) {
+    fn count_local_write(&self, options: OperationOptions<'_>, phase: usize, done: &MicroOp) {
         let is_write = !matches!(done, MicroOp::Read { .. });
-        if is_local(way.level) && is_write && phase == Phase::During as usize {
-            let taken = self.taken_during.get(way.place);
+        if is_local(options.level) && is_write && phase == Phase::During as usize {
+            let taken = self.taken_during.get(options.location);
             taken.inspect(|taken| _ = taken.fetch_add(1, Ordering::SeqCst));
         }
     }

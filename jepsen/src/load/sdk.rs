@@ -5,18 +5,18 @@ use bytes::Bytes;
 use latitude_checker::history::{MicroOp, Value};
 use latitude_client::{AddOutcome, Added, Answer, CasOutcome, Expected, Keyspace, WriteTime, wire};
 
-use super::door::{Ended, Seen, read, version};
+use super::transport::{Completion, Seen, read, version};
 use super::values::{bytes_of, bytes_of_list, list_of, value_of};
 use super::workload::Workload;
 
 /// Runs an operation on a key of this workload.
-pub(super) async fn ask(
+pub(super) async fn execute(
     workload: Workload,
     keyspace: &Keyspace,
     micro_op: &MicroOp,
     seen: &Seen,
-) -> Result<Ended> {
-    let written = |answer: Answer<WriteTime>| Ended::Ok {
+) -> Result<Completion> {
+    let written = |answer: Answer<WriteTime>| Completion::Ok {
         done: micro_op.clone(),
         version: version(&answer.value),
         context: Bytes::new(),
@@ -25,7 +25,7 @@ pub(super) async fn ask(
     let compared = |answer: Answer<CasOutcome>| match answer.value {
         CasOutcome::Applied { version } => written(answer.map(|_| version)),
         CasOutcome::Mismatch { found } => {
-            Ended::Mismatch { version: found.as_ref().and_then(version) }
+            Completion::Mismatch { version: found.as_ref().and_then(version) }
         }
     };
     let is_map = workload == Workload::Map;
@@ -38,7 +38,7 @@ pub(super) async fn ask(
             let answer = keyspace.add_within(key, *amount, Some(*low), Some(*high)).await;
             answer.map(|answer| match answer.value {
                 AddOutcome::Applied(Added { version, .. }) => written(answer.map(|_| version)),
-                AddOutcome::OutOfBounds { .. } => Ended::Mismatch { version: None },
+                AddOutcome::OutOfBounds { .. } => Completion::Mismatch { version: None },
             })
         }
         MicroOp::Add { key, amount } if is_map => {
@@ -76,7 +76,7 @@ pub(super) async fn ask(
         }
         other => bail!("the load does not support {other}"),
     };
-    Ok(ended.unwrap_or_else(Ended::Failed))
+    Ok(ended.unwrap_or_else(Completion::Failed))
 }
 
 /// Returns the encoding of the list that was seen, if any, and of that list with `value` appended.
@@ -90,8 +90,8 @@ pub(super) fn appended(seen: &Value, value: i64) -> (Option<Bytes>, Bytes) {
     }
 }
 
-async fn found(workload: Workload, keyspace: &Keyspace, key: &str) -> Result<Ended> {
-    let ok = |value, version, receipt: Option<_>| Ended::Ok {
+async fn found(workload: Workload, keyspace: &Keyspace, key: &str) -> Result<Completion> {
+    let ok = |value, version, receipt: Option<_>| Completion::Ok {
         done: read(key, value),
         version,
         context: Bytes::new(),
@@ -126,7 +126,7 @@ async fn found(workload: Workload, keyspace: &Keyspace, key: &str) -> Result<End
                 let values = answer.value.values.iter().map(|one| value_of(&one.value));
                 let done = read(key, Value::List(values.collect::<Result<_>>()?));
                 let (context, receipt) = (answer.value.context, answer.receipt.map(Box::new));
-                Ok(Ended::Ok { done, version: None, context, receipt })
+                Ok(Completion::Ok { done, version: None, context, receipt })
             }
             Err(error) => Err(error),
         },
@@ -139,7 +139,7 @@ async fn found(workload: Workload, keyspace: &Keyspace, key: &str) -> Result<End
             Err(error) => Err(error),
         },
     };
-    Ok(ended.unwrap_or_else(Ended::Failed))
+    Ok(ended.unwrap_or_else(Completion::Failed))
 }
 
 /// The history records a disabled flag as absent.

@@ -44,22 +44,22 @@ pub enum Workload {
 
 /// The behaviour of a process: its levels, and the sessions that it continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Habit {
+pub(super) enum Behaviour {
     /// Uses all levels of the workload, and resumes sessions that other processes released in any region.
-    Roams,
+    Roaming,
     /// Uses only local levels and its own sessions. It abandons a session that is stuck: a value from the log
     /// may have dependencies that the region lacks, and a session that has read it waits for them (contract
     /// 1.1).
-    Stays,
-    /// Like [`Stays`](Self::Stays), but reads only at level eventual, which adds no dependencies. A
+    Local,
+    /// Like [`Local`](Self::Local), but reads only at level eventual, which adds no dependencies. A
     /// partitioned region can serve all its operations.
-    ReadsAlone,
+    LocalEventualReads,
 }
 
 /// The length at which a list, a set or a map is full.
 const LIST_MAX: usize = 50;
 /// The average number of operations on a flag before its key is replaced.
-const OPERATIONS_OF_A_FLAG: u32 = 60;
+const OPERATIONS_PER_FLAG: u32 = 60;
 
 /// The bounds of a counter in [`Workload::Bounded`].
 const BOUNDS: (i64, i64) = (0, 100);
@@ -137,20 +137,22 @@ impl Workload {
 
     /// The behaviour of a process. Processes are assigned to regions round-robin, so each region gets every
     /// behaviour.
-    pub(super) fn habit(self, process: usize) -> Habit {
+    pub(super) fn behaviour(self, process: usize) -> Behaviour {
         match (self, process % 12) {
-            _ if self.is_log() => Habit::Roams,
-            (Self::Causal, _) | (_, 3..9) => Habit::Roams,
-            (_, 0..3) => Habit::Stays,
-            (_, 9..) => Habit::ReadsAlone,
+            _ if self.is_log() => Behaviour::Roaming,
+            (Self::Causal, _) | (_, 3..9) => Behaviour::Roaming,
+            (_, 0..3) => Behaviour::Local,
+            (_, 9..) => Behaviour::LocalEventualReads,
         }
     }
 
     /// The level of the next operation.
-    pub(super) fn level(self, habit: Habit, random: &mut impl Rng) -> Level {
-        let levels = match habit {
-            Habit::Roams => self.levels(),
-            Habit::Stays | Habit::ReadsAlone => &[Level::Causal, Level::Causal, Level::Eventual],
+    pub(super) fn level(self, behaviour: Behaviour, random: &mut impl Rng) -> Level {
+        let levels = match behaviour {
+            Behaviour::Roaming => self.levels(),
+            Behaviour::Local | Behaviour::LocalEventualReads => {
+                &[Level::Causal, Level::Causal, Level::Eventual]
+            }
         };
         *levels.choose(random).unwrap_or(&Level::Strict)
     }
@@ -161,7 +163,7 @@ impl Workload {
             (Self::Deletes, _) => is_deleted,
             (Self::Durability, Value::Integer(_)) => true,
             // With fewer operations on a key, the checker can determine its final state more precisely.
-            (Self::Flag, _) => random.random_ratio(1, OPERATIONS_OF_A_FLAG),
+            (Self::Flag, _) => random.random_ratio(1, OPERATIONS_PER_FLAG),
             (_, Value::List(list)) => list.len() >= LIST_MAX,
             _ => false,
         }

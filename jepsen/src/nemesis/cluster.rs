@@ -13,10 +13,10 @@ use crate::bed::Bed;
 /// The time between two transfers.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(500);
 /// The timeout of one replica move.
-const MOVE_MAX: Duration = Duration::from_secs(30);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A random range, and the nodes that hold a replica of it.
-async fn any_range(bed: &Bed, random: &mut SmallRng) -> Result<wire::RangeStatus> {
+async fn random_range(bed: &Bed, random: &mut SmallRng) -> Result<wire::RangeStatus> {
     let ranges = bed.target().any().admin().ranges("").await?;
     ranges.choose(random).cloned().context("the cluster has no ranges")
 }
@@ -28,7 +28,7 @@ pub(super) async fn transfer_leaders(
 ) -> Result<()> {
     let (until, admin) = (Instant::now() + time, bed.target().any().admin());
     while Instant::now() < until {
-        let range = any_range(bed, random).await?;
+        let range = random_range(bed, random).await?;
         let others: Vec<u32> = range
             .replicas
             .iter()
@@ -47,7 +47,7 @@ pub(super) async fn transfer_leaders(
 pub(super) async fn move_replicas(bed: &Bed, time: Duration, random: &mut SmallRng) -> Result<()> {
     let (until, admin) = (Instant::now() + time, bed.target().any().admin());
     while Instant::now() < until {
-        let range = any_range(bed, random).await?;
+        let range = random_range(bed, random).await?;
         let holders: Vec<u32> = range.replicas.iter().map(|replica| replica.node).collect();
         let nodes = admin.nodes().await?;
         let free: Vec<u32> = nodes
@@ -58,7 +58,7 @@ pub(super) async fn move_replicas(bed: &Bed, time: Duration, random: &mut SmallR
         if let (Some(from), Some(to)) = (holders.choose(random), free.choose(random)) {
             // Ignore errors: the range may already be changing.
             let range = RangeId(range.range_id);
-            _ = admin.move_replica(range, NodeId(*from), NodeId(*to), MOVE_MAX).await;
+            _ = admin.move_replica(range, NodeId(*from), NodeId(*to), MOVE_TIMEOUT).await;
         }
         sleep(TRANSFER_PAUSE).await;
     }

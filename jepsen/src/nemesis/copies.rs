@@ -13,33 +13,33 @@ use latitude_testbed::Node;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
-use super::processes::{START_MAX, any, named};
+use super::processes::{START_TIMEOUT, node_by_name, random_node};
 use super::stores::{clear, replace};
 use crate::bed::Bed;
 
 /// Returns the path of a node's copy. It is outside the store, which may be the mount point of a disk.
-fn place(node: &Node) -> PathBuf {
+fn copy_path(node: &Node) -> PathBuf {
     node.store().with_extension("copy")
 }
 
 pub(super) async fn copy(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
-    node.terminate(START_MAX).await?;
-    copy_files(node.store(), &place(node))?;
-    node.restart(START_MAX).await?;
+    let node = random_node(bed, random);
+    node.terminate(START_TIMEOUT).await?;
+    copy_files(node.store(), &copy_path(node))?;
+    node.restart(START_TIMEOUT).await?;
     Ok(vec![node.name().to_owned()])
 }
 
 /// Waits for half of `time`, restores the copies, and waits for the other half.
-pub(super) async fn put_back(bed: &Bed, nodes: &[String], time: Duration) -> Result<()> {
+pub(super) async fn restore(bed: &Bed, nodes: &[String], time: Duration) -> Result<()> {
     sleep(time / 2).await;
     for name in nodes {
-        let node = named(bed, name)?;
-        let _held = bed.target().hold_local_writes().await;
+        let node = node_by_name(bed, name)?;
+        let _pause = bed.target().pause_local_writes().await;
         node.kill9().await?;
         clear(node.store())?;
-        copy_files(&place(node), node.store())?;
-        fs::remove_dir_all(place(node))?;
+        copy_files(&copy_path(node), node.store())?;
+        fs::remove_dir_all(copy_path(node))?;
         node.start().await?;
     }
     sleep(time / 2).await;
@@ -49,7 +49,7 @@ pub(super) async fn put_back(bed: &Bed, nodes: &[String], time: Duration) -> Res
 /// Gives an empty store to each node that the cluster rejects, as an operator would.
 pub(super) async fn replace_refused(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        let address = named(bed, name)?.address().to_string();
+        let address = node_by_name(bed, name)?.address().to_string();
         let serves = match bed.target().any().status_of(&address).await {
             Ok(status) => status.quarantine.is_empty(),
             Err(_) => false,

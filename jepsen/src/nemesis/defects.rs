@@ -7,13 +7,13 @@ use latitude_testbed::{Defects, Node, Syncs};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use super::processes::{SKEW_MS_MAX, any, named, restart};
+use super::processes::{SKEW_MS_MAX, node_by_name, random_node, restart};
 use crate::bed::Bed;
 
 /// The time that each sync of a slow disk takes.
 const SYNC_TIME: Duration = Duration::from_secs(2);
 /// The timeout for a node to exit after a failed sync.
-const NOTICED_WITHIN: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The range of clock drift, in parts per million.
 const DRIFT_PPM: std::ops::RangeInclusive<i64> = 10_000..=50_000;
 
@@ -27,7 +27,7 @@ pub(super) fn set_syncs(bed: &Bed, syncs: Syncs) -> Result<()> {
 }
 
 pub(super) fn fail_syncs(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     defects(node)?.set_syncs(Syncs::Fail)?;
     Ok(vec![node.name().to_owned()])
 }
@@ -36,8 +36,8 @@ pub(super) fn fail_syncs(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
 /// discarded.
 pub(super) async fn replace_disks(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        let node = named(bed, name)?;
-        node.ended(NOTICED_WITHIN).await.context("the node did not exit after a failed sync")?;
+        let node = node_by_name(bed, name)?;
+        node.ended(EXIT_TIMEOUT).await.context("the node did not exit after a failed sync")?;
         if node.disk().is_some() {
             let at = bed.cluster.nodes().iter().position(|other| other.name() == name);
             bed.cluster.lose_power(&[at.context("the node is not in the cluster")?]).await?;
@@ -48,33 +48,35 @@ pub(super) async fn replace_disks(bed: &Bed, nodes: &[String]) -> Result<()> {
 }
 
 pub(super) fn slow_syncs(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     defects(node)?.set_sync_time(SYNC_TIME)?;
     Ok(vec![node.name().to_owned()])
 }
 
 /// Ends [`slow_syncs`].
-pub(super) fn quicken_syncs(bed: &Bed, nodes: &[String]) -> Result<()> {
-    nodes.iter().try_for_each(|name| defects(named(bed, name)?)?.set_sync_time(Duration::ZERO))
+pub(super) fn restore_sync_speed(bed: &Bed, nodes: &[String]) -> Result<()> {
+    nodes
+        .iter()
+        .try_for_each(|name| defects(node_by_name(bed, name)?)?.set_sync_time(Duration::ZERO))
 }
 
 pub(super) fn drift(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     let ppm = random.random_range(DRIFT_PPM);
     defects(node)?.set_drift(if random.random_bool(0.5) { ppm } else { -ppm })?;
     Ok(vec![node.name().to_owned()])
 }
 
 pub(super) fn jump(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     defects(node)?.set_clock_offset(random.random_range(-SKEW_MS_MAX..=SKEW_MS_MAX))?;
     Ok(vec![node.name().to_owned()])
 }
 
 /// Ends [`drift`] and [`jump`]: the clock jumps back to the correct time.
-pub(super) fn set_right(bed: &Bed, nodes: &[String]) -> Result<()> {
+pub(super) fn reset_clocks(bed: &Bed, nodes: &[String]) -> Result<()> {
     nodes.iter().try_for_each(|name| {
-        let defects = defects(named(bed, name)?)?;
+        let defects = defects(node_by_name(bed, name)?)?;
         defects.set_clock_offset(0)?;
         defects.set_drift(0)
     })

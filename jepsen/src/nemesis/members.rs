@@ -8,16 +8,16 @@ use latitude_client::wire::{NodeState, NodeStatus};
 use latitude_testbed::Node;
 use rand::rngs::SmallRng;
 
-use super::processes::{START_MAX, any, named, restart};
+use super::processes::{START_TIMEOUT, node_by_name, random_node, restart};
 use super::stores::clear;
 use crate::bed::Bed;
 use crate::target::eventually;
 
 /// The timeout for moving all replicas off a node.
-const LEAVE_MAX: Duration = Duration::from_secs(600);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn join(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let region = any(bed, random).region().to_owned();
+    let region = random_node(bed, random).region().to_owned();
     let at = bed.cluster.add_node(&region).await?;
     Ok(vec![bed.cluster.node(at).name().to_owned()])
 }
@@ -25,7 +25,7 @@ pub(super) async fn join(bed: &mut Bed, random: &mut SmallRng) -> Result<Vec<Str
 /// Ends [`join`].
 pub(super) async fn remove_joined(bed: &mut Bed) -> Result<()> {
     let node = bed.cluster.node(bed.cluster.nodes().len() - 1);
-    ask_to_leave(bed, node).await?;
+    mark_leaving(bed, node).await?;
     stop_once_gone(bed, node).await?;
     // Check for panics now, because the final check does not read the log of a removed node.
     let panics = bed.panics()?;
@@ -34,23 +34,23 @@ pub(super) async fn remove_joined(bed: &mut Bed) -> Result<()> {
 }
 
 pub(super) async fn decommission(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
-    ask_to_leave(bed, node).await?;
+    let node = random_node(bed, random);
+    mark_leaving(bed, node).await?;
     Ok(vec![node.name().to_owned()])
 }
 
 /// Ends [`decommission`]. Local writes are not paused: a node must replicate all of its own before it leaves.
 pub(super) async fn join_again(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        let node = named(bed, name)?;
+        let node = node_by_name(bed, name)?;
         stop_once_gone(bed, node).await?;
         clear(node.store())?;
     }
     restart(bed, nodes).await
 }
 
-async fn ask_to_leave(bed: &Bed, node: &Node) -> Result<()> {
-    eventually("the node is marked as leaving", START_MAX, async || {
+async fn mark_leaving(bed: &Bed, node: &Node) -> Result<()> {
+    eventually("the node is marked as leaving", START_TIMEOUT, async || {
         let member = member(bed, node).await?.context("the node is not a member")?;
         bed.target().any().admin().set_node(NodeId(member.node), NodeState::Leaving).await?;
         Ok(())
@@ -59,7 +59,7 @@ async fn ask_to_leave(bed: &Bed, node: &Node) -> Result<()> {
 }
 
 async fn stop_once_gone(bed: &Bed, node: &Node) -> Result<()> {
-    eventually("the node has left", LEAVE_MAX, async || match member(bed, node).await? {
+    eventually("the node has left", LEAVE_TIMEOUT, async || match member(bed, node).await? {
         Some(member) => bail!("{} holds {} replicas", node.name(), member.replicas),
         None => Ok(()),
     })

@@ -8,7 +8,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use super::processes::any;
+use super::processes::random_node;
 use crate::bed::Bed;
 
 /// The bandwidth of a slow host, in kbit/s: enough for heartbeats, far too little for the load.
@@ -69,15 +69,23 @@ fn across_ring(count: usize) -> impl Iterator<Item = (usize, usize)> {
 }
 
 pub(super) async fn lose_packets(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let name = any(bed, random).name();
-    bed.cluster.hosts().context("the nodes have no network namespaces")?.lose(name, Some(LOST_PERCENT)).await?;
+    let name = random_node(bed, random).name();
+    bed.cluster
+        .hosts()
+        .context("the nodes have no network namespaces")?
+        .lose(name, Some(LOST_PERCENT))
+        .await?;
     Ok(vec![name.to_owned()])
 }
 
 /// Ends [`lose_packets`].
-pub(super) async fn keep_packets(bed: &Bed, nodes: &[String]) -> Result<()> {
+pub(super) async fn stop_losing_packets(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        bed.cluster.hosts().context("the nodes have no network namespaces")?.lose(name, None).await?;
+        bed.cluster
+            .hosts()
+            .context("the nodes have no network namespaces")?
+            .lose(name, None)
+            .await?;
     }
     Ok(())
 }
@@ -95,7 +103,7 @@ pub(super) async fn one_way(bed: &Bed, random: &mut SmallRng) -> Result<Vec<Stri
 }
 
 pub(super) async fn slow(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     if let Some(hosts) = bed.cluster.hosts() {
         hosts.limit(node.name(), Some(SLOW_KILOBITS)).await?;
     } else if let Some(wan) = bed.cluster.wan() {
@@ -107,7 +115,7 @@ pub(super) async fn slow(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>
 }
 
 /// Ends [`slow`].
-pub(super) async fn quicken(bed: &Bed, nodes: &[String]) -> Result<()> {
+pub(super) async fn restore_speed(bed: &Bed, nodes: &[String]) -> Result<()> {
     if let Some(hosts) = bed.cluster.hosts() {
         for name in nodes {
             hosts.limit(name, None).await?;

@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
 
-use super::processes::{START_MAX, any, named, restart};
+use super::processes::{START_TIMEOUT, node_by_name, random_node, restart};
 use super::{all, defects};
 use crate::bed::Bed;
 use crate::target::eventually;
@@ -23,21 +23,21 @@ use crate::target::eventually;
 const SKIPPED_FOR: Duration = Duration::from_secs(3);
 
 /// The timeout for rebuilding a node's quarantined replicas.
-const REBUILT_WITHIN: Duration = Duration::from_secs(300);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The maximum number of consecutive bytes to corrupt.
 const DAMAGED_MAX: u64 = 64;
 
 pub(super) async fn wipe(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let name = any(bed, random).name().to_owned();
+    let name = random_node(bed, random).name().to_owned();
     replace(bed, &name).await?;
     Ok(vec![name])
 }
 
 /// Starts a node with an empty store, as after its disk was replaced.
 pub(super) async fn replace(bed: &Bed, name: &str) -> Result<()> {
-    let node = named(bed, name)?;
-    let _held = bed.target().hold_local_writes().await;
+    let node = node_by_name(bed, name)?;
+    let _pause = bed.target().pause_local_writes().await;
     node.kill9().await?;
     clear(node.store())?;
     restart(bed, &[name.to_owned()]).await
@@ -62,10 +62,10 @@ pub(super) async fn repair(bed: &Bed, nodes: &[String]) -> Result<()> {
     let is_latent =
         bed.damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref()));
     for name in nodes {
-        let node = named(bed, name)?;
+        let node = node_by_name(bed, name)?;
         let address = node.address().to_string();
         let needs_new_store =
-            eventually("the damaged node has recovered", REBUILT_WITHIN, async || {
+            eventually("the damaged node has recovered", REBUILD_TIMEOUT, async || {
                 if node.pid().await.is_none() {
                     return Ok(true);
                 }
@@ -99,7 +99,7 @@ pub(super) async fn lose_power(bed: &Bed) -> Result<Vec<String>> {
 }
 
 pub(super) fn fill(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
-    let node = any(bed, random);
+    let node = random_node(bed, random);
     node.disk().context("the node has no dedicated disk")?.fill()?;
     Ok(vec![node.name().to_owned()])
 }
@@ -107,7 +107,7 @@ pub(super) fn fill(bed: &Bed, random: &mut SmallRng) -> Result<Vec<String>> {
 /// Ends [`fill`]. A node that stopped because of the full disk starts again.
 pub(super) async fn free(bed: &Bed, nodes: &[String]) -> Result<()> {
     for name in nodes {
-        let node = named(bed, name)?;
+        let node = node_by_name(bed, name)?;
         node.disk().context("the node has no dedicated disk")?.free()?;
         if node.pid().await.is_none() {
             restart(bed, std::slice::from_ref(name)).await?;
@@ -122,15 +122,15 @@ pub(super) async fn damage(
     random: &mut SmallRng,
     how: fn(&File, u64, &mut SmallRng) -> Result<()>,
 ) -> Result<Vec<String>> {
-    let node = any(bed, random);
-    let _held = bed.target().hold_local_writes().await;
+    let node = random_node(bed, random);
+    let _pause = bed.target().pause_local_writes().await;
     // After a crash, damage in the journal affects the whole store. After a clean stop it affects single rows.
     if random.random_bool(0.5) {
-        node.terminate(START_MAX).await?;
+        node.terminate(START_TIMEOUT).await?;
     } else {
         node.kill9().await?;
     }
-    let (path, len) = any_file(node.store(), random)?;
+    let (path, len) = random_file(node.store(), random)?;
     how(&OpenOptions::new().read(true).write(true).open(&path)?, len, random)?;
     node.start().await?;
     let name = node.name().to_owned();
@@ -156,7 +156,7 @@ pub(super) fn truncate(file: &File, len: u64, random: &mut SmallRng) -> Result<(
 
 /// Picks a random file, and returns it with its length. Each kind of file is equally likely. Files of one
 /// kind have names that differ only in their digits.
-fn any_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
+fn random_file(store: &Path, random: &mut SmallRng) -> Result<(PathBuf, u64)> {
     let mut kinds: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for file in files_in(store)? {
         let kind = file.0.to_string_lossy().replace(char::is_numeric, "");
@@ -194,7 +194,7 @@ mod tests {
         for name in (0..30).map(|at| format!("{at}.sst")).chain(["7.log".to_owned()]) {
             fs::write(dir.path().join(name), "data").unwrap();
         }
-        let drawn = (0..100).map(|_| any_file(dir.path(), &mut random).unwrap().0);
+        let drawn = (0..100).map(|_| random_file(dir.path(), &mut random).unwrap().0);
         assert!((30..70).contains(&drawn.filter(|path| path.ends_with("7.log")).count()));
     }
 }

@@ -16,7 +16,9 @@ use maud::{Markup, html};
 
 use super::buckets::{Bucket, Buckets};
 use super::figures::Figures;
-use super::plot::{LEFT, Logarithm, RIGHT, Time, WIDTH, hint, path, px, round_up, text, tick};
+use super::plot::{
+    LEFT, LogScale, RIGHT, TimeAxis, WIDTH, path, px, round_up, text, tick, tooltip,
+};
 use super::samples::Samples;
 use super::text::{level, rate};
 
@@ -33,7 +35,7 @@ const HEADING: f64 = 44.0;
 pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
     let samples = Samples::new(events);
     let buckets = Buckets::new(&samples);
-    let time = Time { length: samples.length };
+    let time = TimeAxis { length: samples.length };
     let (lanes, top) = lanes(figures, time);
     let mut chart = Chart { svg: Vec::new(), y: top, time, buckets };
     chart.throughput();
@@ -44,7 +46,7 @@ pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
     let label = "Faults, throughput, latency and failures over time";
     html! {
         svg viewBox=(format!("0 0 {WIDTH} {:.0}", bottom + 38.0)) role="img" aria-label=(label) {
-            @for (from, to) in figures.faults.iter().map(|faulty| time.span(&faulty.fault)) {
+            @for (from, to) in figures.faults.iter().map(|measured| time.span(&measured.fault)) {
                 rect.band x=(px(from)) y=(top) width=(px((to - from).max(1.5))) height=(px(bottom - top)) {}
             }
             @for (x, label) in ticks {
@@ -58,11 +60,11 @@ pub(super) fn draw(figures: &Figures, events: &[Event]) -> Markup {
 }
 
 /// Draws the faults and their labels, in stacked lanes where they would overlap. Also returns the bottom edge.
-fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
+fn lanes(figures: &Figures, time: TimeAxis) -> (Vec<Markup>, f64) {
     let mut svg = Vec::new();
     let mut taken: Vec<f64> = Vec::new();
-    for faulty in &figures.faults {
-        let fault = &faulty.fault;
+    for measured in &figures.faults {
+        let fault = &measured.fault;
         let label = fault.label();
         let (from, to) = time.span(fault);
         let needed = LETTER * label.chars().count() as f64 + 8.0;
@@ -86,7 +88,7 @@ fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
         svg.push(html! {
             g {
                 rect.fault x=(px(from)) y=(y) width=(px((to - from).max(3.0))) height=(LANE - 4.0) rx="2" {}
-                (hint(&label, fault.start, fault.end))
+                (tooltip(&label, fault.start, fault.end))
                 @if is_readable { (text(&format!("label {style}"), x, y + 13.0, &label)) }
             }
         });
@@ -96,8 +98,8 @@ fn lanes(figures: &Figures, time: Time) -> (Vec<Markup>, f64) {
         svg.push(text("tick end", LEFT - 7.0, bottom + 11.0, "notes"));
         for note in &figures.notes {
             let (x, y) = (time.x_of(note.at), bottom + 2.0);
-            let hint = hint(&note.text, note.at, None);
-            svg.push(html! { path.note d=(format!("M{x:.1} {y}l4 5-4 5-4-5z")) { (hint) } });
+            let tooltip = tooltip(&note.text, note.at, None);
+            svg.push(html! { path.note d=(format!("M{x:.1} {y}l4 5-4 5-4-5z")) { (tooltip) } });
         }
         bottom += LANE - 6.0;
     }
@@ -108,7 +110,7 @@ struct Chart {
     svg: Vec<Markup>,
     /// The bottom edge of the elements drawn so far.
     y: f64,
-    time: Time,
+    time: TimeAxis,
     buckets: Buckets,
 }
 
@@ -167,7 +169,7 @@ impl Chart {
         let measured = || levels.iter().flat_map(|(_, buckets)| buckets).filter(|of| of.ok > 0);
         let low = measured().map(|bucket| bucket.median).min().unwrap_or(0);
         let high = measured().map(|bucket| bucket.max).max().unwrap_or(0);
-        let scale = Logarithm::new(low, high);
+        let scale = LogScale::new(low, high);
         for (of, buckets) in &levels {
             let base = self.y + LATENCY;
             for (share, label) in scale.ticks() {

@@ -19,7 +19,7 @@ use super::samples::{Sample, Samples};
 use super::series::{Rate, Series};
 
 /// The shortest fault-free period, in nanoseconds, for which a rate is computed.
-const CALM_MIN: u64 = 500_000_000;
+const FAULT_FREE_MIN: u64 = 500_000_000;
 
 /// The figures of a run.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -114,7 +114,7 @@ impl Count {
 
 impl FaultFigures {
     /// Returns `, together with` and the overlapping faults; empty if there were none.
-    pub fn company(&self) -> String {
+    pub fn overlaps(&self) -> String {
         let names: Vec<_> = self.together_with.iter().map(String::as_str).collect();
         if names.is_empty() {
             String::new()
@@ -159,7 +159,7 @@ pub fn figures(events: &[Event]) -> Figures {
         }
     });
     let series: Vec<_> = series.collect();
-    let calm = calm(&faults, &samples);
+    let fault_free = fault_free(&faults, &samples);
     let measured = faults.iter().map(|fault| {
         let (start, end) = span(fault, samples.length);
         let others = faults.iter().filter(|other| {
@@ -167,7 +167,7 @@ pub fn figures(events: &[Event]) -> Figures {
             !std::ptr::eq(*other, fault) && from < end && start < to
         });
         let together_with = others.map(|other| other.name.clone()).collect();
-        let levels = measure((start, end), &series, &calm);
+        let levels = measure((start, end), &series, &fault_free);
         let recovery = fault.end.map_or(Recovery::Unknown, |_| recovery(&series, end));
         FaultFigures { fault: fault.clone(), together_with, levels, recovery }
     });
@@ -196,21 +196,21 @@ fn count(level: Option<Level>, node: &str, samples: &[&Sample<'_>]) -> Count {
 }
 
 /// Returns the fault-free periods of the load.
-fn calm(faults: &[Fault], samples: &Samples<'_>) -> Vec<(u64, u64)> {
+fn fault_free(faults: &[Fault], samples: &Samples<'_>) -> Vec<(u64, u64)> {
     let load = || samples.operations.iter().filter(|sample| !sample.is_final);
     let mut from = load().map(|sample| sample.start).min().unwrap_or(0);
     // Ignore operations without a reply: their end time is only the end of the history.
     let answered = load().filter(|sample| sample.outcome != Outcome::Pending);
     let to = answered.map(|sample| sample.end).max().unwrap_or(0);
-    let mut calm = Vec::new();
+    let mut fault_free = Vec::new();
     for fault in faults {
         let (start, end) = span(fault, samples.length);
-        calm.push((from, start.min(to)));
+        fault_free.push((from, start.min(to)));
         from = from.max(end);
     }
-    calm.push((from, to));
-    calm.retain(|(from, to)| to.saturating_sub(*from) >= CALM_MIN);
-    calm
+    fault_free.push((from, to));
+    fault_free.retain(|(from, to)| to.saturating_sub(*from) >= FAULT_FREE_MIN);
+    fault_free
 }
 
 fn span(fault: &Fault, length: u64) -> (u64, u64) {
@@ -218,12 +218,17 @@ fn span(fault: &Fault, length: u64) -> (u64, u64) {
     (nanos(fault.start), fault.end.map_or(length, nanos))
 }
 
-fn measure(span: (u64, u64), series: &[LevelSeries<'_>], calm: &[(u64, u64)]) -> Vec<LevelFigures> {
-    let before = calm.iter().rfind(|(_, to)| *to <= span.0).copied().unwrap_or_default();
-    let after = calm.iter().find(|(from, _)| *from >= span.1).copied().unwrap_or_default();
+fn measure(
+    span: (u64, u64),
+    series: &[LevelSeries<'_>],
+    fault_free: &[(u64, u64)],
+) -> Vec<LevelFigures> {
+    let before = fault_free.iter().rfind(|(_, to)| *to <= span.0).copied().unwrap_or_default();
+    let after = fault_free.iter().find(|(from, _)| *from >= span.1).copied().unwrap_or_default();
     let levels = series.iter().map(|LevelSeries { level, all, nodes }| {
         let usual = |series: &Series| {
-            let [before, after] = [before, after].map(|calm| series.rate(calm).per_second());
+            let [before, after] =
+                [before, after].map(|fault_free| series.rate(fault_free).per_second());
             before.unwrap_or_default().max(after.unwrap_or_default())
         };
         let node_gap = |(node, series): &(&str, Series)| {

@@ -16,11 +16,11 @@ const SECOND: u64 = 1_000_000_000;
 
 /// The time axis.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Time {
+pub(super) struct TimeAxis {
     pub(super) length: u64,
 }
 
-impl Time {
+impl TimeAxis {
     pub(super) fn x(self, nanos: u64) -> f64 {
         let share = nanos.min(self.length) as f64 / self.length.max(1) as f64;
         LEFT + (RIGHT - LEFT) * share
@@ -54,12 +54,12 @@ impl Time {
 
 /// A logarithmic axis of latencies. Its bounds are base-10 logarithms of nanoseconds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Logarithm {
+pub(super) struct LogScale {
     low: f64,
     high: f64,
 }
 
-impl Logarithm {
+impl LogScale {
     /// Covers latencies from `low` to `high` nanoseconds.
     pub(super) fn new(low: u64, high: u64) -> Self {
         let [low, high] = [low, high].map(|nanos| (nanos.max(1_000) as f64).log10());
@@ -121,6 +121,6 @@ pub(super) fn tick(y: f64, label: &str) -> Markup {
 }
 
 /// The tooltip of a shape.
-pub(super) fn hint(label: &str, from: Duration, to: Option<Duration>) -> Markup {
+pub(super) fn tooltip(label: &str, from: Duration, to: Option<Duration>) -> Markup {
     html! { title { (label) ": " (seconds(from)) @if let Some(to) = to { " to " (seconds(to)) } } }
 }

@@ -31,13 +31,13 @@ pub(super) struct Series {
     first: u64,
     last: u64,
     /// The time of the last invocation, including final reads.
-    asked: u64,
+    last_invoked: u64,
 }
 
 impl Series {
     /// `samples` need not be sorted by completion time.
     pub(super) fn new<'a>(samples: impl Iterator<Item = &'a Sample<'a>>) -> Self {
-        let mut series = Self { ok: Vec::new(), first: u64::MAX, last: 0, asked: 0 };
+        let mut series = Self { ok: Vec::new(), first: u64::MAX, last: 0, last_invoked: 0 };
         for sample in samples {
             if sample.outcome == Outcome::Ok {
                 series.ok.push(sample.end);
@@ -46,7 +46,7 @@ impl Series {
                 series.first = series.first.min(sample.start);
                 series.last = series.last.max(sample.end);
             }
-            series.asked = series.asked.max(sample.start);
+            series.last_invoked = series.last_invoked.max(sample.start);
         }
         series.ok.sort_unstable();
         series
@@ -82,7 +82,7 @@ impl Series {
         match self.ok.get(next) {
             _ if next == 0 => Ok(None),
             Some(ok) => Ok(Some(Duration::from_nanos(ok - time))),
-            None if self.asked >= time => Err(()),
+            None if self.last_invoked >= time => Err(()),
             None => Ok(None),
         }
     }

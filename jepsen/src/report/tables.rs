@@ -14,10 +14,10 @@ const LISTED_MAX: usize = 200;
 /// The overview: the effect of each kind of fault on each level.
 pub(super) fn effects(figures: &Figures) -> Markup {
     let mut kinds: Vec<(&str, Vec<&FaultFigures>)> = Vec::new();
-    for faulty in &figures.faults {
-        match kinds.iter_mut().find(|(name, _)| *name == faulty.fault.name) {
-            Some((_, same)) => same.push(faulty),
-            None => kinds.push((&faulty.fault.name, vec![faulty])),
+    for measured in &figures.faults {
+        match kinds.iter_mut().find(|(name, _)| *name == measured.fault.name) {
+            Some((_, same)) => same.push(measured),
+            None => kinds.push((&measured.fault.name, vec![measured])),
         }
     }
     if kinds.is_empty() {
@@ -41,10 +41,10 @@ pub(super) fn effects(figures: &Figures) -> Markup {
 
 /// The row for one kind of fault: its worst effect on each level.
 fn kind(name: &str, same: &[&FaultFigures], levels: usize) -> Markup {
-    let others: BTreeSet<_> = same.iter().flat_map(|faulty| &faulty.together_with).collect();
+    let others: BTreeSet<_> = same.iter().flat_map(|measured| &measured.together_with).collect();
     let others: Vec<_> = others.into_iter().map(String::as_str).collect();
     let worst = (0..levels).filter_map(|at| {
-        same.iter().filter_map(|faulty| faulty.levels.get(at)).map(|of| &of.effect).max()
+        same.iter().filter_map(|measured| measured.levels.get(at)).map(|of| &of.effect).max()
     });
     html! {
         tr {
@@ -84,15 +84,15 @@ pub(super) fn faults(figures: &Figures) -> Markup {
                     }
                     (header(&["before", "during", "after", "anywhere", "at the worst node"]))
                 }
-                @for faulty in figures.faults.iter().take(LISTED_MAX) {
-                    @let fault = &faulty.fault;
+                @for measured in figures.faults.iter().take(LISTED_MAX) {
+                    @let fault = &measured.fault;
                     @let end = fault.end.map_or_else(|| "the end of the run".to_owned(), seconds);
                     tbody {
                         tr.group { th colspan="6" {
                             (fault.label()) " "
-                            span { "from " (seconds(fault.start)) " to " (end) (faulty.company()) "; " (faulty.recovery) }
+                            span { "from " (seconds(fault.start)) " to " (end) (measured.overlaps()) "; " (measured.recovery) }
                         } }
-                        @for of in &faulty.levels { (row(of)) }
+                        @for of in &measured.levels { (row(of)) }
                     }
                 }
             } }

@@ -28,17 +28,17 @@ impl fmt::Display for Recovery {
 /// A table for each fault.
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for faulty in &self.faults {
-            let fault = &faulty.fault;
+        for measured in &self.faults {
+            let fault = &measured.fault;
             let end = fault.end.map_or_else(|| "the end".to_owned(), seconds);
-            let (start, company) = (seconds(fault.start), faulty.company());
-            writeln!(f, "{}, {start} to {end}{company}: {}", fault.label(), faulty.recovery)?;
+            let (start, overlaps) = (seconds(fault.start), measured.overlaps());
+            writeln!(f, "{}, {start} to {end}{overlaps}: {}", fault.label(), measured.recovery)?;
             writeln!(
                 f,
                 "  {:<11}{:>9}{:>9}{:>9}{:>13}  effect",
                 "ok/s", "before", "during", "after", "longest gap"
             )?;
-            for of in &faulty.levels {
+            for of in &measured.levels {
                 let [before, during, after] =
                     [of.before, of.during, of.after].map(|of| rate(of.per_second()));
                 let (name, gap) = (level(of.level), seconds(of.gap));

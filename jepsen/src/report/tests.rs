@@ -76,7 +76,7 @@ fn only_fault(figures: &Figures) -> &super::FaultFigures {
 }
 
 #[test]
-fn each_level_has_its_rates_and_its_longest_time_without_a_success() {
+fn each_level_has_its_rates_and_its_longest_gap() {
     let figures = figures(partitioned().events());
     let fault = only_fault(&figures);
     let [strict, causal] = &fault.levels[..] else { panic!("two levels") };
@@ -94,7 +94,7 @@ fn each_level_has_its_rates_and_its_longest_time_without_a_success() {
 }
 
 #[test]
-fn a_level_that_stops_at_one_node_has_not_stopped() {
+fn an_outage_at_one_node_is_not_a_full_outage() {
     let nemesis = [(4_000, "kill", start(&["n2"])), (8_000, "kill", end())];
     let history = history(12, &nemesis, |millis, _, node| {
         if node == "n2" && (4_000..8_000).contains(&millis) { Phase::Info } else { Phase::Ok }
@@ -109,7 +109,7 @@ fn a_level_that_stops_at_one_node_has_not_stopped() {
 }
 
 #[test]
-fn what_never_succeeds_again_is_named() {
+fn a_level_that_never_recovers_at_a_node_is_reported() {
     let nemesis = [(4_000, "kill", start(&["n2"])), (8_000, "kill", end())];
     let history = history(12, &nemesis, |millis, is_strict, node| {
         if is_strict && node == "n2" && millis >= 4_000 { Phase::Fail } else { Phase::Ok }
@@ -119,7 +119,7 @@ fn what_never_succeeds_again_is_named() {
 }
 
 #[test]
-fn a_fault_ends_with_the_next_end_of_its_name_and_other_lines_are_notes() {
+fn a_fault_ends_at_the_next_end_event_of_its_name_and_other_events_are_notes() {
     let nemesis = [
         (1_000, "kill", start(&["n1"])),
         (2_000, "pause", start(&["n2", "n3"])),
@@ -133,14 +133,14 @@ fn a_fault_ends_with_the_next_end_of_its_name_and_other_lines_are_notes() {
         [("kill n1".to_owned(), Some(Duration::from_secs(4))), ("pause n2, n3".to_owned(), None)];
     assert_eq!(faults, expected);
     assert_eq!(figures.notes[0].text, "leader \"n2\"");
-    assert_eq!(figures.faults[1].company(), ", together with kill");
+    assert_eq!(figures.faults[1].overlaps(), ", together with kill");
     // The pause began during the kill: its last fault-free period is the one before both.
     assert_eq!(figures.faults[1].levels[0].before.time, Duration::from_secs(1));
     assert_eq!(figures.faults[1].levels[0].after.per_second(), None);
 }
 
 #[test]
-fn a_history_of_nothing_has_a_page() {
+fn an_empty_history_renders() {
     let run = Run { command: "run", verdict: Verdict::Unknown, reason: "" };
     assert!(render(&run, &[]).contains("No faults were injected in this run."));
     let nemesis = [(0, "kill", start(&[])), (0, "kill", end())];
@@ -148,7 +148,7 @@ fn a_history_of_nothing_has_a_page() {
 }
 
 #[test]
-fn foreign_text_is_no_markup() {
+fn markup_in_names_is_escaped() {
     let evil = "<script>alert('1')</script>\" onload=\"x\u{0}";
     let nemesis = [(1_000, evil, start(&[evil])), (2_000, evil, json!(evil))];
     let history = history(3, &nemesis, |_, _, _| Phase::Ok);

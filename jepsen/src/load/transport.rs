@@ -14,7 +14,7 @@ use crate::raw::Raw;
 
 /// The way in which a process reaches the cluster.
 #[derive(Clone)]
-pub(super) enum Door {
+pub(super) enum Transport {
     /// The SDK, which routes requests and retries them.
     Sdk(Keyspace),
     /// Plain gRPC to one node, with this timeout and no retries.
@@ -36,7 +36,7 @@ impl Default for Seen {
 }
 
 /// The result of an operation.
-pub(super) enum Ended {
+pub(super) enum Completion {
     /// It took effect, with the value that a read returned.
     Ok {
         done: MicroOp,
@@ -54,24 +54,24 @@ pub(super) enum Ended {
     Failed(Error),
 }
 
-impl Door {
+impl Transport {
     /// Runs an operation in a session. `seen` is the value that a conditional write expects.
-    pub(super) async fn ask(
+    pub(super) async fn execute(
         &self,
         workload: Workload,
         level: Level,
         session: &mut Session,
         micro_op: &MicroOp,
         seen: &Seen,
-    ) -> Result<Ended> {
+    ) -> Result<Completion> {
         match self {
             Self::Sdk(keyspace) => {
                 let keyspace = keyspace.clone().with_level(level).with_session(session.clone());
-                sdk::ask(workload, &keyspace, micro_op, seen).await
+                sdk::execute(workload, &keyspace, micro_op, seen).await
             }
             Self::Node(raw, within) => {
                 let command = node::command(workload, level, session, *within, micro_op, seen)?;
-                node::ask(workload, raw, command, session, micro_op).await
+                node::execute(workload, raw, command, session, micro_op).await
             }
         }
     }

@@ -22,7 +22,7 @@ type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
 /// A network that can drop replies. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct Replies(Arc<Mutex<State>>);
+pub(crate) struct LossyNet(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -32,7 +32,7 @@ struct State {
     lost: BTreeMap<String, Instant>,
 }
 
-impl Replies {
+impl LossyNet {
     /// Drops one in every `count` incoming reads, and breaks its connection. `None` drops nothing.
     pub(crate) fn lose_every(&self, count: Option<u64>) {
         self.lock().lose_every = count;
@@ -54,7 +54,7 @@ impl Replies {
     }
 }
 
-impl Net for Replies {
+impl Net for LossyNet {
     fn dial(&self, address: &str) -> Pending<Connection> {
         let is_refused = self.lock().lost.get(address).is_some_and(|at| at.elapsed() < REFUSED_FOR);
         let (net, address) = (self.clone(), address.to_owned());
@@ -75,7 +75,7 @@ impl Net for Replies {
 struct Reader {
     /// `None` once a reply is lost.
     from: Option<ReadHalf<Connection>>,
-    net: Replies,
+    net: LossyNet,
     address: String,
 }
 
@@ -108,7 +108,7 @@ mod tests {
     #[tokio::test]
     async fn the_request_arrives_and_its_reply_does_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let net = Replies::default();
+        let net = LossyNet::default();
         let mut client = net.dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();
         for (every, reply) in [(None, Some(2)), (Some(1), None)] {
