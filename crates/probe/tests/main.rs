@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod documented;
+mod links;
 mod names;
+mod repository;
 mod specified;
+mod used;

@@ -1,45 +1,31 @@
-//! `docs/internals/pitfalls.md` has every pitfall that the code cites, and every test that it names exists.
+//! `docs/internals/pitfalls.md` has a row for every pitfall that the code cites, and every test that it names exists.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 
-fn root() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
-    root.expect("this crate lies in crates/probe").to_owned()
-}
+use crate::repository::{self, root};
 
-/// Our files below a directory: code, golden scripts and pages.
-fn files(directory: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(directory).unwrap() {
-        let path = entry.unwrap().path();
-        if !path.is_dir() {
-            found.push(path);
-        } else if path.file_name().is_some_and(|name| name != "target") {
-            files(&path, found);
-        }
-    }
-}
+const PAGE: &str = "docs/internals/pitfalls.md";
 
-/// The texts of `crates`, `jepsen`, `tests` and `docs`, without the page of pitfalls.
+/// The text files below `crates`, `jepsen`, `tests` and `docs`, except [`PAGE`].
 fn texts() -> Vec<String> {
-    let mut found = Vec::new();
-    for directory in ["crates", "jepsen", "tests", "docs"] {
-        files(&root().join(directory), &mut found);
-    }
-    let others = found.into_iter().filter(|path| !path.ends_with("docs/internals/pitfalls.md"));
-    others.filter_map(|path| fs::read_to_string(path).ok()).collect()
+    let is_wanted = |path: &String| {
+        let directories = ["crates/", "jepsen/", "tests/", "docs/"];
+        path != PAGE && directories.iter().any(|directory| path.starts_with(directory))
+    };
+    let paths = repository::files().into_iter().filter(is_wanted);
+    paths.filter_map(|path| fs::read_to_string(root().join(path)).ok()).collect()
 }
 
-/// The first cell and the last one of each row of the table.
-fn rows(spec: &str) -> Vec<(String, String)> {
-    let section = spec.split("# Pitfalls").nth(1).unwrap();
-    let rows = section.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| |"));
-    let cells = rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>());
-    cells
-        .filter(|cells| cells[1] != "---")
-        .map(|cells| (cells[1].into(), cells[3].into()))
-        .collect()
+/// The number and the test of each pitfall: the first and the last cell of its row.
+fn rows() -> Vec<(String, String)> {
+    let row = |line: &str| {
+        let cells: Vec<_> = line.strip_prefix('|')?.strip_suffix('|')?.split('|').collect();
+        let (number, test) = (cells.first()?.trim(), cells.last()?.trim());
+        let is_pitfall = number.trim_start_matches(['B', 'M']).parse::<u32>().is_ok();
+        is_pitfall.then(|| (number.to_owned(), test.trim_matches('`').to_owned()))
+    };
+    repository::read(PAGE).lines().filter_map(row).collect()
 }
 
 /// The numbers after `pitfall` or `pitfalls`: `12`, `B7`, `M8`; for `16a` only the number.
@@ -60,25 +46,25 @@ fn cited(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_pitfall_that_is_cited_has_a_row() {
-    let spec = fs::read_to_string(root().join("docs/internals/pitfalls.md")).unwrap();
-    let known: BTreeSet<_> = rows(&spec).into_iter().map(|(number, _)| number).collect();
+fn every_cited_pitfall_has_a_row() {
+    let known: BTreeSet<_> = rows().into_iter().map(|(number, _)| number).collect();
     assert!(known.contains("1") && known.contains("B19"), "{known:?}");
     let cited: BTreeSet<_> = texts().iter().flat_map(|text| cited(text)).collect();
     assert!(["12", "B7", "M8"].iter().all(|number| cited.contains(*number)), "{cited:?}");
     let missing: Vec<_> = cited.difference(&known).collect();
-    assert!(missing.is_empty(), "docs/internals/pitfalls.md has no row for {missing:?}");
+    assert!(missing.is_empty(), "{PAGE} has no row for {missing:?}");
 }
 
 #[test]
-fn every_test_that_it_names_exists() {
-    let spec = fs::read_to_string(root().join("docs/internals/pitfalls.md")).unwrap();
+fn the_test_of_every_pitfall_exists() {
     let texts = texts();
-    for (number, test) in rows(&spec) {
-        let test = test.trim_matches('`');
+    let mut missing = rows();
+    missing.retain(|(_, test)| {
+        let function = format!("fn {test}()");
         let exists = test.is_empty()
             || root().join(test).is_file()
-            || texts.iter().any(|text| text.contains(&format!("fn {test}()")));
-        assert!(exists, "pitfall {number}: there is no test {test}");
-    }
+            || texts.iter().any(|text| text.contains(&function));
+        !exists
+    });
+    assert!(missing.is_empty(), "{PAGE} names tests that do not exist: {missing:#?}");
 }
