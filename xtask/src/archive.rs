@@ -4,6 +4,7 @@
 //!   ~/.cache/latitude/rocksdb/<version>-<hash of key.txt>/
 //!     key.txt        what the archive was made from and with
 //!     librocksdb.a   complete, if it exists
+//!     units.log      the compiler's output; `files.log` has that of a retry file by file
 //!     lock           held while the archive is made
 //!     build-<pid>/   where it is made; gone afterwards
 //! ```
@@ -15,14 +16,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
-use std::{env, fmt, io, process, thread};
+use std::process::Command;
+use std::{env, fmt, process};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::cargo::{self, Metadata, cargo, output};
+use crate::progress::Progress;
 use crate::unity;
 
 const NAME: &str = "librocksdb.a";
@@ -208,17 +209,17 @@ fn remove_builds(dir: &Path) -> Result<()> {
 
 /// Compiles RocksDB as the workspace would, but in its own directory. Returns the archive.
 pub(crate) fn compile(dir: &Path, key: &Key) -> Result<PathBuf> {
-    println!("setup: compiling RocksDB once for this machine, about five minutes on two cores");
-    match compile_in(&dir.join("units"), key, UNITS) {
-        Err(error) => {
-            println!("setup: {error:#}; compiling it file by file, about fifteen minutes");
-            compile_in(&dir.join("files"), key, usize::MAX)
-        }
-        made => made,
-    }
+    println!("setup: RocksDB is compiled once per machine, in about five minutes on two cores");
+    // The logs are outside `dir`, so that they outlive it.
+    compile_in(&dir.join("units"), &dir.with_file_name("units.log"), key, UNITS).or_else(|error| {
+        println!(
+            "setup: {error:#}\nsetup: retrying file by file, which takes about fifteen minutes"
+        );
+        compile_in(&dir.join("files"), &dir.with_file_name("files.log"), key, usize::MAX)
+    })
 }
 
-fn compile_in(dir: &Path, key: &Key, units_max: usize) -> Result<PathBuf> {
+fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<PathBuf> {
     let package = unity::write(dir, &key.features, units_max)?;
     let target_dir = dir.join("target");
     let mut build = cargo(&["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]);
@@ -232,36 +233,12 @@ fn compile_in(dir: &Path, key: &Key, units_max: usize) -> Result<PathBuf> {
     build.env_remove("CARGO_BUILD_TARGET");
     build.env("CARGO_BUILD_BUILD_DIR", &target_dir);
 
-    let mut child = build.stdout(Stdio::piped()).spawn().context("cannot start cargo")?;
-    let stdout = child.stdout.take().context("cargo has no output")?;
-    let (status, messages) = thread::scope(|scope| {
-        let messages = scope.spawn(|| io::read_to_string(stdout));
-        let status = wait(&mut child, &target_dir, package.units);
-        (status, messages.join().expect("reading does not panic"))
-    });
-    let status = status?;
-    ensure!(status.success(), "RocksDB does not compile ({status})");
-    let out_dir = out_dir(&messages?).context("cargo does not say where it put RocksDB")?;
-    Ok(out_dir.join(NAME))
-}
-
-/// Waits for a compilation and reports its progress.
-#[expect(clippy::disallowed_methods, reason = "shows a person how long it takes")]
-fn wait(child: &mut Child, target_dir: &Path, units: usize) -> Result<ExitStatus> {
-    let begun = Instant::now();
-    let mut told = 0;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        let made = objects(&target_dir.join("release/build"));
-        // If files are compiled one by one, a line for each would be too many.
-        if made >= told + units.div_ceil(UNITS + 1) {
-            println!("setup: RocksDB, {made} of {units} parts, {} s", begun.elapsed().as_secs());
-            told = made;
-        }
-        thread::sleep(Duration::from_millis(500));
-    }
+    let messages = dir.join("messages.json");
+    build.stdout(File::create(&messages)?);
+    let count_done = || objects(&target_dir.join("release/build"));
+    Progress::stdout("setup: compiling RocksDB", package.units).run(&mut build, log, count_done)?;
+    let out_dir = out_dir(&fs::read_to_string(messages)?);
+    Ok(out_dir.context("cargo did not report the directory of RocksDB's archive")?.join(NAME))
 }
 
 /// The number of objects that the build script of `librocksdb-sys` has created.

@@ -21,6 +21,7 @@ mod packages;
 mod pgo;
 mod planted;
 mod programs;
+mod progress;
 mod run;
 mod setup;
 mod sim;

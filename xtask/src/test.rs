@@ -57,7 +57,8 @@ fn now() -> Instant {
     Instant::now()
 }
 
-fn shown(time: Duration) -> String {
+/// Formats a duration: `1.5 s`, `2 min 05 s`.
+pub(crate) fn shown(time: Duration) -> String {
     match time.as_secs() {
         secs @ 60.. => format!("{} min {:02} s", secs / 60, secs % 60),
         _ => format!("{:.1} s", time.as_secs_f32()),

@@ -86,7 +86,10 @@ fn names_file(pattern: &str, file: &str) -> bool {
     let pattern: Vec<_> = pattern.trim_end_matches('/').split('/').collect();
     let file: Vec<_> = file.split('/').collect();
     file.windows(pattern.len()).any(|names| {
-        pattern.iter().zip(names).all(|(wanted, name)| wanted == name || wanted.contains(['*', '<']))
+        pattern
+            .iter()
+            .zip(names)
+            .all(|(wanted, name)| wanted == name || wanted.contains(['*', '<']))
     })
 }
 
