@@ -8,7 +8,7 @@ use std::{env, fs};
 use anyhow::{Result, bail};
 
 use crate::archive::Compiler;
-use crate::cargo::{output, run};
+use crate::cargo::{cargo, output, run};
 
 /// Ensures that all are installed.
 pub(crate) fn ensure() -> Result<()> {
@@ -30,6 +30,21 @@ pub(crate) fn ensure() -> Result<()> {
     run(apt_get(&["install", "-y", "--no-install-recommends", "--no-upgrade"]).args(&missing))?;
     if !self::missing().is_empty() {
         bail!("{packages} installed, but not where they are looked for; set CXX and LIBCLANG_PATH");
+    }
+    Ok(())
+}
+
+/// Ensures that rustfmt and clippy are installed. A toolchain with rustup's minimal profile has neither.
+pub(crate) fn ensure_linters() -> Result<()> {
+    for (subcommand, component) in [("fmt", "rustfmt"), ("clippy", "clippy")] {
+        if cargo(&[subcommand, "--version"]).output().is_ok_and(|output| output.status.success()) {
+            continue;
+        }
+        if !is_on_path("rustup") {
+            bail!("`cargo {subcommand}` is missing: install {component} for your Rust toolchain");
+        }
+        println!("setup: installing {component}");
+        run(Command::new("rustup").args(["component", "add", component]))?;
     }
     Ok(())
 }

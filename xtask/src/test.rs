@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::cargo::{cargo, run};
-use crate::{graph, programs, setup};
+use crate::{graph, packages, programs, setup};
 
 type Step = (&'static str, fn() -> Result<()>);
 
 const STEPS: &[Step] = &[
-    ("setup", setup::setup),
+    ("setup", prepare),
     ("format", || run(&mut cargo(&["fmt", "--all", "--check"]))),
     ("graph", graph::check),
     ("lints", || {
@@ -27,11 +27,16 @@ pub(crate) fn test() -> Result<()> {
 
 /// Fixes what can be fixed automatically. Formats last, because clippy's changes are not formatted.
 pub(crate) fn fix() -> Result<()> {
-    setup::setup()?;
+    prepare()?;
     graph::fix()?;
     let clippy = ["clippy", "--fix", "--allow-dirty", "--allow-staged"];
     run(cargo(&clippy).args(["--workspace", "--all-targets"]))?;
     run(&mut cargo(&["fmt", "--all"]))
+}
+
+fn prepare() -> Result<()> {
+    packages::ensure_linters()?;
+    setup::setup()
 }
 
 fn in_turn(steps: &[Step]) -> Result<()> {
