@@ -127,6 +127,7 @@ async fn show(latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World>
     }
     let took = began.elapsed().as_secs_f64();
     screen.heading(&format!("Everything verified, {took:.0} s in all"))?;
+    story::show_next_steps(latitude, screen)?;
     Ok(world)
 }
 

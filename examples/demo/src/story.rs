@@ -304,12 +304,30 @@ async fn verify_all(world: &World, ledger: &[Write], screen: &mut Screen) -> Res
     bail!("{} not as its client was told", count(differences.len(), "write"))
 }
 
+/// Shows where the `latitude` program is, and how to start a node with it.
+pub(crate) fn show_next_steps(latitude: &Path, screen: &mut Screen) -> Result<()> {
+    let latitude = as_command(latitude)?;
+    screen.text(format!(
+        "The latitude program is {latitude}. To run your own node:\n\n  \
+         {latitude} start &\n  \
+         {latitude} put greeting hello\n  \
+         {latitude} get greeting"
+    ))?;
+    Ok(())
+}
+
+/// The path of a program, as typed in a shell in the current directory.
+fn as_command(program: &Path) -> Result<String> {
+    Ok(match program.strip_prefix(std::env::current_dir()?) {
+        Ok(relative) => format!("./{}", relative.display()),
+        Err(_) => program.display().to_string(),
+    })
+}
+
 /// Shows how to connect to the cluster from each region. `latitude` is the program's path.
 pub(crate) fn invite(world: &World, latitude: &Path, screen: &mut Screen) -> Result<()> {
     screen.heading("The cluster stays up until Ctrl-C")?;
-    // A relative path is shorter and works in a shell in this directory.
-    let here = std::env::current_dir()?;
-    let latitude = latitude.strip_prefix(here).unwrap_or(latitude).display();
+    let latitude = as_command(latitude)?;
     for (index, site) in world.sites.iter().enumerate() {
         let to = world.process(index).address();
         screen.text(format!(
