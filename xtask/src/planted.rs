@@ -23,7 +23,8 @@ use std::{fs, thread};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::cargo::{Metadata, cargo, output, run};
+use crate::cargo::{Metadata, output, run};
+use crate::sim;
 
 /// The time limit for each bug.
 const LIMIT: Duration = Duration::from_secs(20 * 60);
@@ -120,13 +121,11 @@ fn simulate(only: &[String], limit: Duration) -> Result<()> {
 
 /// Builds the simulation with the bugs in it. Returns the path of a copy that no other build replaces.
 fn build() -> Result<PathBuf> {
-    let built = ["build", "-p", "latitude-sim", "--bin", "latitude-sim", "--features", "planted"];
-    run(&mut cargo(&built))?;
+    let built = sim::build(&["--features", "latitude-sim/planted"])?;
     let target = Metadata::load()?.target_dir()?;
     let program = target.join("planted").join("latitude-sim");
     fs::create_dir_all(target.join("planted"))?;
-    fs::copy(target.join("debug").join("latitude-sim"), &program)
-        .with_context(|| format!("cannot write {}", program.display()))?;
+    fs::copy(built, &program).with_context(|| format!("cannot write {}", program.display()))?;
     Ok(program)
 }
 

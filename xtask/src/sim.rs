@@ -1,15 +1,22 @@
 //! Runs the simulation of a whole cluster.
 
+use std::path::PathBuf;
+
 use anyhow::Result;
 
 use crate::cargo::{Metadata, cargo, run};
 use crate::run::become_program;
 
-/// Runs seeds, or one of them again. The arguments are those of `latitude-sim`.
-///
-/// It needs no RocksDB, hence no setup. It uses the profile of the tests, so that their compiled crates can be reused.
+/// Runs `latitude-sim` with these arguments.
 pub(crate) fn sim(args: &[String]) -> Result<()> {
-    run(&mut cargo(&["build", "-p", "latitude-sim", "--bin", "latitude-sim"]))?;
-    let program = Metadata::load()?.target_dir()?.join("debug").join("latitude-sim");
-    become_program(&program, |sim| sim.args(args))
+    become_program(&build(&[])?, |sim| sim.args(args))
+}
+
+/// Builds `latitude-sim` with these additional flags for cargo, and returns its path. It does not link RocksDB, so it
+/// needs no setup.
+pub(crate) fn build(flags: &[&str]) -> Result<PathBuf> {
+    // With `--workspace` and any test target, cargo selects the features of `cargo xtask test` and reuses its crates.
+    let build = ["build", "--workspace", "--bin", "latitude-sim", "--test", "determinism"];
+    run(cargo(&build).args(flags))?;
+    Ok(Metadata::load()?.target_dir()?.join("debug").join("latitude-sim"))
 }

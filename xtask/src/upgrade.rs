@@ -16,9 +16,9 @@ const RELEASE: &str = "a904995";
 pub(crate) fn upgrade() -> Result<()> {
     setup()?;
     let released = released()?;
-    run(&mut cargo(&["build", "--workspace", "--bin", "latitude"]))?;
-    let test =
-        ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::an_upgrade"];
+    // With the test target, both commands have the same features and share one build.
+    run(&mut cargo(&["build", "--workspace", "--bin", "latitude", "--test", "cluster"]))?;
+    let test = ["test", "--workspace", "--test", "cluster", "--", "--ignored", "rolling::"];
     run(cargo(&test).env("LATITUDE_RELEASED_BIN", released))
 }
 

@@ -154,6 +154,7 @@ pub(super) fn missed(patches: &[&Patch]) -> Result<Vec<&'static str>> {
     let (copy, target) = (dir.join("source"), dir.join("target"));
     copy_source(&copy)?;
     for patch in patches {
+        println!("{}: building and running its test without the bug", patch.name);
         ensure!(patch.passes(&copy, &target)?, "{} fails without a bug", patch.test);
     }
     for patch in patches {
@@ -179,10 +180,26 @@ impl Patch {
         Ok(source.replace(right, wrong))
     }
 
+    /// The arguments of `cargo test` that build the test's program at the lowest cost.
+    fn build_args(&self) -> Vec<&'static str> {
+        let mut args = vec!["--config", "profile.dev.debug=false"];
+        match self.program.split_once(" --test ") {
+            // Integration tests run clusters, so they stay optimized. With `--workspace` they all have the same
+            // features and share their dependencies.
+            Some((_, name)) => args.extend(["--workspace", "--test", name]),
+            // `--workspace --lib` would build the unit tests of every crate.
+            None => {
+                args.extend(["--config", "profile.dev.opt-level=0"]);
+                args.extend(self.program.split(' '));
+            }
+        }
+        args
+    }
+
     /// Runs the test in the copy.
     fn passes(&self, copy: &Path, target: &Path) -> Result<bool> {
         let mut command = cargo(&["test", "--quiet", self.test]);
-        command.args(self.program.split(' ')).current_dir(copy).env("CARGO_TARGET_DIR", target);
+        command.args(self.build_args()).current_dir(copy).env("CARGO_TARGET_DIR", target);
         let ran = command.output().context("cannot start cargo")?;
         passed(&String::from_utf8_lossy(&ran.stdout))
             .with_context(|| format!("{}\n{}", self.name, String::from_utf8_lossy(&ran.stderr)))
@@ -237,6 +254,13 @@ mod tests {
         assert_eq!(patch.apply(patch.right).unwrap(), patch.wrong);
         assert!(patch.apply("").is_err());
         assert!(patch.apply(&patch.right.repeat(2)).is_err());
+    }
+
+    #[test]
+    fn integration_tests_share_one_build_and_unit_tests_are_not_optimized() {
+        let args = |program| Patch { program, ..ALL[0] }.build_args().join(" ");
+        assert!(args("-p a --test b").ends_with("debug=false --workspace --test b"));
+        assert!(args("-p a --lib").ends_with("opt-level=0 -p a --lib"));
     }
 
     #[test]
