@@ -177,10 +177,10 @@ pub(crate) fn ensure(
     remove_builds(dir)?;
     fs::write(dir.join("key.txt"), key.to_string())?;
     // One directory per process, because the cargo of a killed setup may still be writing to the last one.
-    let made = compile(&dir.join(format!("build-{}", process::id())), key)?;
+    let built = compile(&dir.join(format!("build-{}", process::id())), key)?;
     // Sync the content before the rename: after a crash the name must not exist without the content.
-    File::open(&made)?.sync_all()?;
-    fs::rename(&made, &archive).with_context(|| format!("cannot move {}", made.display()))?;
+    File::open(&built)?.sync_all()?;
+    fs::rename(&built, &archive).with_context(|| format!("cannot move {}", built.display()))?;
     remove_builds(dir)
 }
 
@@ -284,9 +284,9 @@ mod tests {
     fn compile_as(content: &str) -> impl FnOnce(&Path, &Key) -> Result<PathBuf> {
         move |dir, _| {
             fs::create_dir_all(dir)?;
-            let made = dir.join("made");
-            fs::write(&made, content)?;
-            Ok(made)
+            let built = dir.join("made");
+            fs::write(&built, content)?;
+            Ok(built)
         }
     }
 
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_of_the_key_moves_the_archive() {
+    fn each_field_of_the_key_changes_the_directory() {
         let changes: [fn(&mut Key); 6] = [
             |key| key.version = "0.20.0".into(),
             |key| key.compiler = "c++ 13.0.0".into(),
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_published_one() {
+    fn the_hash_matches_the_published_test_vectors() {
         assert_eq!(fnv1a(b""), 0xcbf2_9ce4_8422_2325);
         assert_eq!(fnv1a(b"a"), 0xaf63_dc4c_8601_ec8c);
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_f739_67e8);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_those_of_the_target_and_not_of_comments() {
+    fn flags_of_other_targets_and_in_comments_are_ignored() {
         let config = "\
             [target.one]\nlinker = \"ld\"\nrustflags = [\n  # \"-no\"\n  \"-a\", \"b c\",\n]\n\
             [target.two]\nrustflags = [\"-d\"]\n[alias]\nrustflags = [\"-e\"]\n";
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn the_locked_version_is_the_one_of_the_package_by_its_whole_name() {
+    fn the_locked_version_is_found_by_the_exact_package_name() {
         let lock = "[[package]]\nname = \"rocksdb-sys\"\nversion = \"1.0.0\"\n\n\
                     [[package]]\nname = \"rocksdb\"\nversion = \"2.0.0\"\nsource = \"x\"\n";
         assert_eq!(locked_version(lock, "rocksdb"), Some("2.0.0"));
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_is_the_one_of_the_build_script_of_rocksdb() {
+    fn the_output_directory_of_rocksdb_is_found_in_cargo_messages() {
         let messages = r#"{"reason":"build-script-executed","package_id":"x#zstd-sys@2","out_dir":"/z"}
 {"reason":"compiler-artifact","package_id":"x#librocksdb-sys@0.19.0"}
 not json

@@ -24,14 +24,14 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root()).args(args);
     for (name, _) in env::vars_os() {
-        if is_handed_down(&name.to_string_lossy()) {
+        if is_set_by_cargo(&name.to_string_lossy()) {
             command.env_remove(name);
         }
     }
     command
 }
 
-fn is_handed_down(name: &str) -> bool {
+fn is_set_by_cargo(name: &str) -> bool {
     matches!(name, "CARGO" | "CARGO_MANIFEST_DIR" | "CARGO_MANIFEST_PATH")
         || matches!(name, "ROCKSDB_LIB_DIR" | "ROCKSDB_STATIC")
         || name.starts_with("CARGO_PKG_")
@@ -39,8 +39,9 @@ fn is_handed_down(name: &str) -> bool {
 
 /// Runs a command with our stdout and stderr, and waits until it exits.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
-    let status = command.status().with_context(|| format!("cannot start {}", shown(command)))?;
-    ensure!(status.success(), "`{}` failed ({status})", shown(command));
+    let status =
+        command.status().with_context(|| format!("cannot start {}", command_line(command)))?;
+    ensure!(status.success(), "`{}` failed ({status})", command_line(command));
     Ok(())
 }
 
@@ -49,12 +50,12 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command
         .stderr(Stdio::inherit())
         .output()
-        .with_context(|| format!("cannot start {}", shown(command)))?;
-    ensure!(output.status.success(), "`{}` failed ({})", shown(command), output.status);
-    String::from_utf8(output.stdout).with_context(|| format!("output of {}", shown(command)))
+        .with_context(|| format!("cannot start {}", command_line(command)))?;
+    ensure!(output.status.success(), "`{}` failed ({})", command_line(command), output.status);
+    String::from_utf8(output.stdout).with_context(|| format!("output of {}", command_line(command)))
 }
 
-fn shown(command: &Command) -> String {
+fn command_line(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_holds_the_content_already_is_left_alone() {
+    fn a_file_with_the_same_content_is_not_written() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         assert!(write_if_different(&path, "a").unwrap());
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_features_of_a_dependency_name_default_unless_it_is_switched_off() {
+    fn features_include_default_unless_it_is_disabled() {
         let json = r#"{"packages": [{"name": "a", "dependencies": [
             {"name": "b", "kind": null, "uses_default_features": true, "features": ["x"]},
             {"name": "c", "kind": "dev", "uses_default_features": false, "features": ["y"]}
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_fails_is_shown_as_it_would_be_typed() {
+    fn the_error_of_a_command_has_its_command_line() {
         let error = run(Command::new("/bin/sh").args(["-c", "exit 3"])).unwrap_err();
         assert_eq!(error.to_string(), "`sh -c exit 3` failed (exit status: 3)");
     }

@@ -23,7 +23,7 @@ const FLOORS: &str = "benches/floors.toml";
 
 /// What is compared: its name in the table and among the floors, and how each side is asked.
 #[derive(Debug)]
-struct Contest {
+struct Comparison {
     name: &'static str,
     peer: &'static str,
     workload: &'static str,
@@ -31,12 +31,36 @@ struct Contest {
     clients: &'static str,
 }
 
-const CONTESTS: [Contest; 5] = [
-    Contest { name: "strict-put", peer: "etcd", workload: "put", level: "strict", clients: "64" },
-    Contest { name: "causal-put", peer: "etcd", workload: "put", level: "causal", clients: "64" },
-    Contest { name: "single-put", peer: "etcd", workload: "put", level: "strict", clients: "1" },
-    Contest { name: "strict-get", peer: "etcd", workload: "get", level: "strict", clients: "64" },
-    Contest { name: "local-get", peer: "redis", workload: "get", level: "causal", clients: "64" },
+const COMPARISONS: [Comparison; 5] = [
+    Comparison {
+        name: "strict-put",
+        peer: "etcd",
+        workload: "put",
+        level: "strict",
+        clients: "64",
+    },
+    Comparison {
+        name: "causal-put",
+        peer: "etcd",
+        workload: "put",
+        level: "causal",
+        clients: "64",
+    },
+    Comparison { name: "single-put", peer: "etcd", workload: "put", level: "strict", clients: "1" },
+    Comparison {
+        name: "strict-get",
+        peer: "etcd",
+        workload: "get",
+        level: "strict",
+        clients: "64",
+    },
+    Comparison {
+        name: "local-get",
+        peer: "redis",
+        workload: "get",
+        level: "causal",
+        clients: "64",
+    },
 ];
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -86,8 +110,8 @@ fn program(flag: &str, path: &str) -> Result<PathBuf> {
     let (path, expected) =
         (PathBuf::from(path), if flag == "--redis" { "redis-server" } else { &flag[2..] });
     ensure!(path.is_file(), "{flag} {}: there is no such file", path.display());
-    let fits = path.file_name().is_some_and(|name| name == expected);
-    ensure!(fits, "{flag} {}: the program must be called {expected}", path.display());
+    let has_expected_name = path.file_name().is_some_and(|name| name == expected);
+    ensure!(has_expected_name, "{flag} {}: the program must be called {expected}", path.display());
     Ok(path)
 }
 
@@ -100,19 +124,19 @@ fn on_path(name: &str) -> Option<PathBuf> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Ratio {
     median: f64,
-    least: f64,
-    most: f64,
+    min: f64,
+    max: f64,
 }
 
 impl Ratio {
     fn of(mut ratios: Vec<f64>) -> Option<Self> {
         ratios.sort_by(f64::total_cmp);
         let median = *ratios.get(ratios.len() / 2)?;
-        Some(Self { median, least: *ratios.first()?, most: *ratios.last()? })
+        Some(Self { median, min: *ratios.first()?, max: *ratios.last()? })
     }
 
-    fn shown(self) -> String {
-        format!("{:.2} ({:.2}-{:.2})", self.median, self.least, self.most)
+    fn text(self) -> String {
+        format!("{:.2} ({:.2}-{:.2})", self.median, self.min, self.max)
     }
 }
 
@@ -234,21 +258,24 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
         None => fastest()?,
     };
     let (mut table, mut low) = (vec![header()], Vec::new());
-    for contest in &CONTESTS {
-        let Some(Some(peer)) = peers.get(contest.peer) else { continue };
-        println!("{}: Latitude and {}", contest.name, contest.peer);
-        let outcome = run(contest, &latitude, peer, &args)?;
-        let floor = floors.get(contest.name).copied().unwrap_or_default();
-        for (what, ratio, floor) in [
+    for comparison in &COMPARISONS {
+        let Some(Some(peer)) = peers.get(comparison.peer) else { continue };
+        println!("{}: Latitude and {}", comparison.name, comparison.peer);
+        let outcome = run(comparison, &latitude, peer, &args)?;
+        let floor = floors.get(comparison.name).copied().unwrap_or_default();
+        for (metric, ratio, floor) in [
             ("throughput", outcome.throughput, floor.throughput),
             ("cpu", outcome.cpu, floor.cpu),
             ("p50", outcome.p50, floor.p50),
         ] {
             if ratio.median < floor {
-                low.push(format!("{} {what}: {:.2} is below {floor}", contest.name, ratio.median));
+                low.push(format!(
+                    "{} {metric}: {:.2} is below {floor}",
+                    comparison.name, ratio.median
+                ));
             }
         }
-        table.push(row(contest, &outcome, floor));
+        table.push(row(comparison, &outcome, floor));
     }
     println!("\n{}", table.join("\n"));
     for name in missing {
@@ -265,22 +292,22 @@ fn fastest() -> Result<PathBuf> {
     Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }
 
-fn run(contest: &Contest, latitude: &Path, peer: &Path, args: &Arguments) -> Result<Outcome> {
+fn run(comparison: &Comparison, latitude: &Path, peer: &Path, args: &Arguments) -> Result<Outcome> {
     let number = |number: Option<u32>, default: u32| number.unwrap_or(default).to_string();
     let mut bench = Command::new(latitude);
     bench.arg("bench").arg("--binary").arg(format!("{},{}", latitude.display(), peer.display()));
     bench.args([
         "--workload",
-        contest.workload,
+        comparison.workload,
         "--level",
-        contest.level,
+        comparison.level,
         "--clients",
-        contest.clients,
+        comparison.clients,
     ]);
     bench.args(["--value-size", "1000", "--warm-up", "1s", "--output", "json"]);
     bench.args(["--connections", &number(args.connections, 4)]);
     bench.args(["--rounds", &number(args.rounds, 5), "--seconds", &number(args.seconds, 4)]);
-    Outcome::parse(&output(&mut bench)?, contest.peer)
+    Outcome::parse(&output(&mut bench)?, comparison.peer)
 }
 
 fn header() -> String {
@@ -300,19 +327,19 @@ fn header() -> String {
     )
 }
 
-fn row(contest: &Contest, outcome: &Outcome, floor: Floor) -> String {
+fn row(comparison: &Comparison, outcome: &Outcome, floor: Floor) -> String {
     let ([ours, theirs], [our_cpu, their_cpu]) = (outcome.per_second, outcome.server_us);
     format!(
         "{:<12}{ours:>12.0}{:>18}{:>20}{:>8}{:>8}{:>16}{:>20}{:>8}{:>20}{:>8}",
-        contest.name,
-        format!("{} {theirs:.0}", contest.peer),
-        outcome.throughput.shown(),
+        comparison.name,
+        format!("{} {theirs:.0}", comparison.peer),
+        outcome.throughput.text(),
         floor.throughput,
         floor.goal,
         format!("{our_cpu:.0} : {their_cpu:.0}"),
-        outcome.cpu.shown(),
+        outcome.cpu.text(),
         floor.cpu,
-        outcome.p50.shown(),
+        outcome.p50.text(),
         floor.p50
     )
 }
@@ -326,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_argument_is_refused_by_its_name() {
+    fn the_error_names_the_invalid_argument() {
         for line in ["--rounds", "--rounds 0", "--seconds x", "--etcd /nowhere/etcd", "--fast"] {
             let error = format!("{:#}", Arguments::parse(&words(line)).unwrap_err());
             assert!(error.contains(line.split(' ').next().unwrap()), "{line}: {error}");
@@ -335,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_those_of_the_same_round() {
+    fn ratios_compare_figures_of_the_same_round() {
         let round = |binary: &str, round: u32, rate: f64, cpu: f64| {
             format!(
                 r#"{{"kind":"round","binary":"{binary}","round":{round},"errors":{{}},"latency_us":{{"p50":{rate}}},"operations_per_second":{rate},"server_cpu_us_per_operation":{cpu}}}"#
@@ -349,23 +376,23 @@ mod tests {
             round("#1", 3, 90.0, 10.0),
         ];
         let outcome = Outcome::parse(&lines.join("\n"), "etcd").unwrap();
-        assert_eq!(outcome.throughput, Ratio { median: 4.0, least: 2.0, most: 4.0 });
-        assert_eq!(outcome.cpu, Ratio { median: 3.0, least: 1.0, most: 3.0 });
-        assert_eq!(outcome.p50, Ratio { median: 0.5, least: 0.25, most: 0.5 });
+        assert_eq!(outcome.throughput, Ratio { median: 4.0, min: 2.0, max: 4.0 });
+        assert_eq!(outcome.cpu, Ratio { median: 3.0, min: 1.0, max: 3.0 });
+        assert_eq!(outcome.p50, Ratio { median: 0.5, min: 0.25, max: 0.5 });
         Outcome::parse(&lines[0], "etcd").unwrap_err();
         Outcome::parse(&lines[0].replace("{}", r#"{"NO_QUORUM":1}"#), "etcd").unwrap_err();
     }
 
     #[test]
-    fn each_contest_has_its_floors() {
+    fn each_comparison_has_floors() {
         let text = fs::read_to_string(root().join(FLOORS)).unwrap();
         let floors = floors(&text).unwrap();
-        assert_eq!(floors.len(), CONTESTS.len());
-        assert!(CONTESTS.iter().all(|contest| floors[contest.name].goal > 0.0));
+        assert_eq!(floors.len(), COMPARISONS.len());
+        assert!(COMPARISONS.iter().all(|comparison| floors[comparison.name].goal > 0.0));
     }
 
     #[test]
-    fn a_floor_that_is_misspelt_is_an_error() {
+    fn a_malformed_floor_is_an_error() {
         for text in ["[a]\nthroughput", "[a]\ngaol = 1", "[a]\ncpu = low"] {
             floors(text).unwrap_err();
         }

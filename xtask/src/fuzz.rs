@@ -52,10 +52,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_arguments_name_a_time_and_a_target() {
+    fn arguments_select_a_time_and_a_target() {
         let parsed = |line: &str| {
             let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-            Arguments::parse(&words).map(|of| (of.seconds, of.name.to_owned())).ok()
+            Arguments::parse(&words).map(|args| (args.seconds, args.name.to_owned())).ok()
         };
         assert_eq!(parsed(""), Some((60, String::new())));
         assert_eq!(parsed("--time 5m tokens"), Some((300, "tokens".into())));

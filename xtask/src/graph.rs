@@ -54,11 +54,11 @@ fn render(metadata: &Metadata) -> String {
     let ours: BTreeMap<_, _> = metadata.packages().collect();
     let mut lines = BTreeSet::new();
     for (name, dependencies) in &ours {
-        let arrows = |dev| -> BTreeSet<&str> {
+        let edges = |dev| -> BTreeSet<&str> {
             let kept = dependencies.iter().filter(|to| to.dev == dev && ours.contains_key(to.name));
             kept.map(|to| short(to.name)).collect()
         };
-        let (normal, dev) = (arrows(false), arrows(true));
+        let (normal, dev) = (edges(false), edges(true));
         let mut line = short(name).to_owned();
         if !(normal.is_empty() && dev.is_empty()) {
             line += " ->";
@@ -84,10 +84,10 @@ fn short(package: &str) -> &str {
 /// The lines that only one of the two has: `-` for removed lines, `+` for new ones.
 fn difference(old: &str, new: &str) -> String {
     let (old, new): (BTreeSet<_>, BTreeSet<_>) = (old.lines().collect(), new.lines().collect());
-    let gone = old.difference(&new).map(|line| (*line, '-'));
-    let come = new.difference(&old).map(|line| (*line, '+'));
+    let removed = old.difference(&new).map(|line| (*line, '-'));
+    let added = new.difference(&old).map(|line| (*line, '+'));
     // Sorted by crate, with the old line first. (`-` sorts after `+`.)
-    let mut lines: Vec<_> = gone.chain(come).collect();
+    let mut lines: Vec<_> = removed.chain(added).collect();
     lines.sort_by_key(|(line, sign)| (line.split(' ').next(), std::cmp::Reverse(*sign)));
     lines.into_iter().map(|(line, sign)| format!("{sign} {line}\n")).collect()
 }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crate_shows_its_arrows_to_our_crates_only_and_those_of_its_tests_apart() {
+    fn the_graph_has_only_workspace_crates_and_separates_dev_dependencies() {
         let json = r#"{"packages": [
             {"name": "xtask", "dependencies": [{"name": "anyhow", "kind": null}]},
             {"name": "latitude-sim", "dependencies": [

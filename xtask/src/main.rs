@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verb_without_arguments_refuses_them_before_it_does_anything() {
+    fn unexpected_arguments_are_rejected_before_the_verb_runs() {
         let error = dispatch("fix", vec!["--all".into()]).unwrap_err();
         assert!(error.to_string().contains("`--all`"), "{error}");
     }

@@ -53,7 +53,7 @@ pub(crate) fn ensure_linters() -> Result<()> {
 fn missing() -> Vec<&'static str> {
     let compiler = Compiler::find().is_err().then_some("g++");
     let libclang =
-        (!libclang_dirs().iter().any(|dir| holds_libclang(dir))).then_some("libclang-dev");
+        (!libclang_dirs().iter().any(|dir| contains_libclang(dir))).then_some("libclang-dev");
     // It builds jemalloc.
     let make = (!is_on_path("make")).then_some("make");
     compiler.into_iter().chain(libclang).chain(make).collect()
@@ -88,17 +88,17 @@ fn libclang_dirs() -> Vec<PathBuf> {
         dirs.push(dir.trim().into());
     }
     dirs.extend(["/usr/lib", "/usr/lib64", "/usr/local/lib"].map(PathBuf::from));
-    for below in names(Path::new("/usr/lib")) {
-        if below.starts_with("llvm") {
-            dirs.push(Path::new("/usr/lib").join(below).join("lib"));
-        } else if below.ends_with("-linux-gnu") {
-            dirs.push(Path::new("/usr/lib").join(below));
+    for name in names(Path::new("/usr/lib")) {
+        if name.starts_with("llvm") {
+            dirs.push(Path::new("/usr/lib").join(name).join("lib"));
+        } else if name.ends_with("-linux-gnu") {
+            dirs.push(Path::new("/usr/lib").join(name));
         }
     }
     dirs
 }
 
-fn holds_libclang(dir: &Path) -> bool {
+fn contains_libclang(dir: &Path) -> bool {
     names(dir).iter().any(|name| is_libclang(name))
 }
 
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libclang_is_told_from_its_siblings() {
+    fn libraries_with_similar_names_are_not_libclang() {
         for name in ["libclang.so", "libclang.so.1", "libclang-14.so", "libclang-14.so.14.0.6"] {
             assert!(is_libclang(name), "{name}");
         }
@@ -134,10 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_does_not_exist_holds_no_libclang() {
+    fn a_missing_directory_contains_no_libclang() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(!holds_libclang(&dir.path().join("none")));
+        assert!(!contains_libclang(&dir.path().join("none")));
         fs::write(dir.path().join("libclang.so"), "").unwrap();
-        assert!(holds_libclang(dir.path()));
+        assert!(contains_libclang(dir.path()));
     }
 }

@@ -69,13 +69,15 @@ fn compile(target: &Path, phase: &str, profile: &Path) -> Result<PathBuf> {
 /// Finds an `llvm-profdata` of the compiler's version of LLVM: others cannot read its profiles.
 pub(crate) fn profdata() -> Result<PathBuf> {
     let version = llvm_major(&rustc(&["-vV"])?).context("rustc names no version of LLVM")?;
-    let of_rustup =
+    let from_rustup =
         Path::new(&rustc(&["--print", "target-libdir"])?).with_file_name("bin/llvm-profdata");
-    let fits = |program: &PathBuf| {
-        let said = Command::new(program).args(["merge", "--version"]).output();
-        said.is_ok_and(|said| llvm_major(&String::from_utf8_lossy(&said.stdout)) == Some(version))
+    let has_version = |program: &PathBuf| {
+        let printed = Command::new(program).args(["merge", "--version"]).output();
+        printed.is_ok_and(|printed| {
+            llvm_major(&String::from_utf8_lossy(&printed.stdout)) == Some(version)
+        })
     };
-    [of_rustup, format!("llvm-profdata-{version}").into(), "llvm-profdata".into()].into_iter().find(fits).with_context(|| {
+    [from_rustup, format!("llvm-profdata-{version}").into(), "llvm-profdata".into()].into_iter().find(has_version).with_context(|| {
         format!("llvm-profdata of LLVM {version} is missing: run `rustup component add llvm-tools`, or put it on PATH")
     })
 }
@@ -84,8 +86,9 @@ fn rustc(args: &[&str]) -> Result<String> {
     Ok(output(Command::new("rustc").args(args))?.trim().to_owned())
 }
 
-fn llvm_major(said: &str) -> Option<u32> {
-    said.split_once("LLVM version")?
+fn llvm_major(printed: &str) -> Option<u32> {
+    printed
+        .split_once("LLVM version")?
         .1
         .trim_start_matches([':', ' '])
         .split('.')
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_of_llvm_is_found_in_what_either_program_says() {
+    fn the_llvm_version_is_parsed_from_rustc_and_profdata() {
         assert_eq!(llvm_major("release: 1.95.0\nLLVM version: 22.1.2"), Some(22));
         assert_eq!(llvm_major("Debian LLVM version 14.0.6\n  Optimized build."), Some(14));
         assert_eq!(llvm_major("Unknown command!"), None);

@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_secs(20 * 60);
 /// The number of bugs tested in parallel.
 const JOBS: usize = 2;
 /// How often a run is polled for its exit.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The name of checks of the simulation itself, which say nothing about the database.
 const SIMULATION: &str = "simulation";
 
@@ -69,7 +69,7 @@ struct Row {
     bug: String,
     /// The number of seeds that ran.
     seeds: u64,
-    wall: Duration,
+    elapsed: Duration,
     caught: Option<Caught>,
 }
 
@@ -106,13 +106,13 @@ fn simulate(only: &[String], limit: Duration) -> Result<()> {
     }
     let wanted = |bug: &String| only.is_empty() || only.contains(bug);
     let bugs: Vec<_> = bugs.into_iter().filter(wanted).collect();
-    let rows = in_parallel(bugs, |bug| hunt(&program, bug, limit))?;
-    let most = rows.iter().map(|row| row.seeds).max().unwrap_or(0);
-    println!("\nwithout a bug, seeds 0..{most}:");
-    let seeds = ["--seeds".to_owned(), format!("0..{most}")];
-    let sound = run(without_plant(&program).args(&seeds).args(["--jobs", &JOBS.to_string()]));
+    let rows = in_parallel(bugs, |bug| search(&program, bug, limit))?;
+    let seeds_max = rows.iter().map(|row| row.seeds).max().unwrap_or(0);
+    println!("\nwithout a bug, seeds 0..{seeds_max}:");
+    let seeds = ["--seeds".to_owned(), format!("0..{seeds_max}")];
+    let control = run(without_bug(&program).args(&seeds).args(["--jobs", &JOBS.to_string()]));
     println!("\n{}", table(&rows));
-    sound.context("something is wrong without a planted bug")?;
+    control.context("something is wrong without a planted bug")?;
     let missed: Vec<_> =
         rows.iter().filter(|row| row.caught.is_none()).map(|row| row.bug.as_str()).collect();
     ensure!(missed.is_empty(), "not caught: {}", missed.join(", "));
@@ -129,17 +129,17 @@ fn build() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Runs `hunt` for each bug, two at a time. Returns the rows in the order of the bugs.
-fn in_parallel(bugs: Vec<String>, hunt: impl Fn(&str) -> Result<Row> + Sync) -> Result<Vec<Row>> {
-    let waiting = Mutex::new(bugs.iter().enumerate());
+/// Runs `search` for each bug, two at a time. Returns the rows in the order of the bugs.
+fn in_parallel(bugs: Vec<String>, search: impl Fn(&str) -> Result<Row> + Sync) -> Result<Vec<Row>> {
+    let queue = Mutex::new(bugs.iter().enumerate());
     let rows: Mutex<Vec<(usize, Result<Row>)>> = Mutex::default();
     thread::scope(|scope| {
         for _ in 0..JOBS {
             scope.spawn(|| {
                 loop {
-                    let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
+                    let next = queue.lock().unwrap_or_else(PoisonError::into_inner).next();
                     let Some((at, bug)) = next else { return };
-                    let row = hunt(bug);
+                    let row = search(bug);
                     rows.lock().unwrap_or_else(PoisonError::into_inner).push((at, row));
                 }
             });
@@ -151,18 +151,19 @@ fn in_parallel(bugs: Vec<String>, hunt: impl Fn(&str) -> Result<Row> + Sync) -> 
 }
 
 /// Runs seed after seed with a bug, until a check fails or the time limit is reached.
-fn hunt(program: &Path, bug: &str, limit: Duration) -> Result<Row> {
-    let begun = now();
-    let mut row = Row { bug: bug.into(), seeds: 0, wall: Duration::ZERO, caught: None };
-    while row.caught.is_none() && begun.elapsed() < limit {
-        let mut command = without_plant(program);
+fn search(program: &Path, bug: &str, limit: Duration) -> Result<Row> {
+    let started = now();
+    let mut row = Row { bug: bug.into(), seeds: 0, elapsed: Duration::ZERO, caught: None };
+    while row.caught.is_none() && started.elapsed() < limit {
+        let mut command = without_bug(program);
         command.env("PLANT", bug).args(["--json", "--seed", &row.seeds.to_string()]);
-        let Some(told) = output_within(&mut command, limit.saturating_sub(begun.elapsed()))? else {
+        let Some(report) = output_within(&mut command, limit.saturating_sub(started.elapsed()))?
+        else {
             break;
         };
-        row.caught = caught(row.seeds, &told);
+        row.caught = caught(row.seeds, &report);
         row.seeds += 1;
-        row.wall = begun.elapsed();
+        row.elapsed = started.elapsed();
     }
     match &row.caught {
         Some(Caught { seed, check, .. }) => println!("{bug}: caught by {check}, seed {seed}"),
@@ -171,7 +172,7 @@ fn hunt(program: &Path, bug: &str, limit: Duration) -> Result<Row> {
     Ok(row)
 }
 
-fn without_plant(program: &Path) -> Command {
+fn without_bug(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_remove("PLANT");
     command
@@ -184,10 +185,10 @@ fn output_within(command: &mut Command, limit: Duration) -> Result<Option<Vec<u8
         .stderr(Stdio::null())
         .spawn()
         .context("cannot start a run")?;
-    let begun = now();
+    let started = now();
     // A report fits into the pipe's buffer, so the program can write it before we read.
     while child.try_wait().context("a run")?.is_none() {
-        if begun.elapsed() >= limit {
+        if started.elapsed() >= limit {
             child.kill().context("a run")?;
             child.wait().context("a run")?;
             return Ok(None);
@@ -214,8 +215,8 @@ fn table(rows: &[Row]) -> String {
         "| bug | caught | by | seed | seeds run | simulated until then | took |\n\
          | --- | --- | --- | --- | --- | --- | --- |\n",
     );
-    for Row { bug, seeds, wall, caught } in rows {
-        let (said, check, seed, simulated) = match caught {
+    for Row { bug, seeds, elapsed, caught } in rows {
+        let (verdict, check, seed, simulated) = match caught {
             Some(Caught { seed, check, simulated }) => (
                 "yes",
                 check.as_str(),
@@ -224,11 +225,11 @@ fn table(rows: &[Row]) -> String {
             ),
             None => ("**no**", "", String::new(), String::new()),
         };
-        let wall = wall.as_secs();
+        let elapsed = elapsed.as_secs();
         // Writing to a string cannot fail.
         let _ = writeln!(
             table,
-            "| `{bug}` | {said} | {check} | {seed} | {seeds} | {simulated} | {wall} s |"
+            "| `{bug}` | {verdict} | {check} | {seed} | {seeds} | {simulated} | {elapsed} s |"
         );
     }
     table
@@ -241,7 +242,7 @@ fn now() -> Instant {
 
 #[expect(clippy::disallowed_methods, reason = "waits for a process; nothing here is simulated")]
 fn pause() {
-    thread::sleep(LOOK_EVERY);
+    thread::sleep(POLL_INTERVAL);
 }
 
 #[cfg(test)]
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_arguments_name_bugs_and_a_limit() {
+    fn arguments_select_bugs_and_a_time_limit() {
         let all = Arguments { only: vec![], limit: LIMIT };
         assert_eq!(Arguments::parse(&[]).unwrap(), all);
         let some = Arguments::parse(&words("--only a --minutes 1.5 --only b")).unwrap();
@@ -264,11 +265,11 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_is_caught_by_a_check_and_not_by_a_fault_of_the_simulation() {
-        let told = r#"{"seed":3,"wrong":{"check":"INV-3","message":"m","simulated_ms":1500}}"#;
+    fn a_failure_of_the_simulation_itself_catches_no_bug() {
+        let report = r#"{"seed":3,"wrong":{"check":"INV-3","message":"m","simulated_ms":1500}}"#;
         let inv_3 =
             Caught { seed: 3, check: "INV-3".into(), simulated: Duration::from_millis(1500) };
-        assert_eq!(caught(3, told.as_bytes()), Some(inv_3));
+        assert_eq!(caught(3, report.as_bytes()), Some(inv_3));
         let simulation = r#"{"seed":3,"wrong":{"check":"simulation","message":"m"}}"#;
         assert_eq!(caught(3, simulation.as_bytes()), None);
         assert_eq!(caught(3, br#"{"seed":3,"wrong":null}"#), None);
@@ -276,10 +277,10 @@ mod tests {
     }
 
     #[test]
-    fn the_table_tells_what_was_not_caught() {
+    fn the_table_marks_bugs_that_were_not_caught() {
         let rows = in_parallel(words("a b c"), |bug| {
             let caught = (bug != "b").then(|| caught(1, b"").unwrap());
-            Ok(Row { bug: bug.into(), seeds: 2, wall: Duration::from_secs(3), caught })
+            Ok(Row { bug: bug.into(), seeds: 2, elapsed: Duration::from_secs(3), caught })
         });
         let table = table(&rows.unwrap());
         let rows: Vec<_> = table.lines().skip(2).collect();
@@ -289,13 +290,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_does_not_end_is_ended() {
+    fn a_run_is_killed_at_its_time_limit() {
         let mut sleeps = Command::new("/bin/sh");
         sleeps.args(["-c", "exec sleep 60"]);
         assert_eq!(output_within(&mut sleeps, Duration::from_millis(50)).unwrap(), None);
-        let mut speaks = Command::new("/bin/sh");
-        speaks.args(["-c", "echo a"]);
-        let told = output_within(&mut speaks, Duration::from_secs(60)).unwrap();
-        assert_eq!(told, Some(b"a\n".to_vec()));
+        let mut prints = Command::new("/bin/sh");
+        prints.args(["-c", "echo a"]);
+        let report = output_within(&mut prints, Duration::from_secs(60)).unwrap();
+        assert_eq!(report, Some(b"a\n".to_vec()));
     }
 }

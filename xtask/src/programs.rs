@@ -28,7 +28,7 @@ const TESTBED: &str = "latitude-testbed";
 const LONGEST: &str = "latitude-sim";
 
 /// A fixed seed for property tests, so that a commit that passed passes again. `cargo test` alone tries new cases.
-const CASES: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
+const PROPTEST_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// A test program.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,7 +65,7 @@ pub(crate) fn run() -> Result<()> {
         programs.into_iter().partition(|program| clusters.contains(&program.package.as_str()));
 
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let outcomes = side_by_side(&[(clusters, 1, false), (others, cores, true)]);
+    let outcomes = run_lanes(&[(clusters, 1, false), (others, cores, true)]);
     let (passed, failed) = outcomes.iter().fold((0, 0), |(passed, failed), outcome| {
         (passed + outcome.counts.0, failed + outcome.counts.1)
     });
@@ -105,15 +105,15 @@ fn program(message: &Value) -> Option<Program> {
 }
 
 /// Runs several lanes of programs in parallel. A lane has a maximum number of running programs and a priority.
-fn side_by_side(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
+fn run_lanes(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
     let (sender, outcomes) = mpsc::channel();
-    let waiting: Vec<_> = lanes.iter().map(|lane| Mutex::new(lane.0.iter())).collect();
+    let queues: Vec<_> = lanes.iter().map(|lane| Mutex::new(lane.0.iter())).collect();
     thread::scope(|scope| {
-        for (waiting, (_, at_once, low_priority)) in waiting.iter().zip(lanes) {
-            for _ in 0..*at_once {
+        for (queue, (_, concurrency, low_priority)) in queues.iter().zip(lanes) {
+            for _ in 0..*concurrency {
                 let sender = sender.clone();
                 scope.spawn(move || {
-                    let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
+                    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
                     while let Some(program) = next() {
                         // The receiver lives as long as this scope.
                         let _ = sender.send(run_one(program, *low_priority));
@@ -122,12 +122,12 @@ fn side_by_side(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
             }
         }
         drop(sender);
-        outcomes.iter().inspect(tell).collect()
+        outcomes.iter().inspect(print_outcome).collect()
     })
 }
 
 fn run_one(program: &Program, low_priority: bool) -> Outcome {
-    let begun = now();
+    let started = now();
     let name = format!("{}::{}", program.package, program.target);
     let result = command(program, low_priority).output().context("cannot start it");
     let (passed, output) = match result {
@@ -137,7 +137,7 @@ fn run_one(program: &Program, low_priority: bool) -> Outcome {
         }
         Err(error) => (false, format!("{error:#}\n")),
     };
-    Outcome { name, passed, counts: counts(&output), took: begun.elapsed(), output }
+    Outcome { name, passed, counts: counts(&output), took: started.elapsed(), output }
 }
 
 fn command(program: &Program, low_priority: bool) -> Command {
@@ -149,8 +149,8 @@ fn command(program: &Program, low_priority: bool) -> Command {
         Command::new(&program.executable)
     };
     command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir).stdin(Stdio::null());
-    if std::env::var_os(CASES.0).is_none() {
-        command.env(CASES.0, CASES.1);
+    if std::env::var_os(PROPTEST_SEED.0).is_none() {
+        command.env(PROPTEST_SEED.0, PROPTEST_SEED.1);
     }
     command
 }
@@ -166,7 +166,7 @@ fn counts(output: &str) -> (u64, u64) {
     })
 }
 
-fn tell(outcome: &Outcome) {
+fn print_outcome(outcome: &Outcome) {
     let Outcome { name, passed, counts, took, output } = outcome;
     let mut text = String::new();
     if !passed {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_programs_of_tests_are_taken_from_the_messages_of_cargo() {
+    fn only_test_programs_are_read_from_cargo_messages() {
         let messages = r#"
 {"reason":"compiler-artifact","package_id":"path+file:///w/tests/sim#latitude-sim@0.1.0","manifest_path":"/w/tests/sim/Cargo.toml","target":{"name":"seeds"},"profile":{"test":true},"executable":"/t/seeds-1"}
 {"reason":"compiler-artifact","package_id":"path+file:///w/xtask#0.1.0","manifest_path":"/w/xtask/Cargo.toml","target":{"name":"xtask"},"profile":{"test":true},"executable":"/t/xtask-1"}
@@ -215,16 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn every_program_runs_and_one_that_fails_is_told_from_the_others() {
+    fn every_program_runs_and_has_its_own_outcome() {
         let ok = "echo 'test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured'";
         let bad = "echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101";
         let lanes = [
             (vec![shell("a", ok), shell("b", bad)], 1, false),
             (vec![shell("c", ok), shell("d", ok)], 2, true),
         ];
-        let mut outcomes = side_by_side(&lanes);
+        let mut outcomes = run_lanes(&lanes);
         outcomes.sort_by(|a, b| a.name.cmp(&b.name));
-        let told: Vec<_> =
+        let results: Vec<_> =
             outcomes.iter().map(|found| (&*found.name, found.passed, found.counts)).collect();
         let expected = [
             ("p::a", true, (3, 0)),
@@ -232,14 +232,14 @@ mod tests {
             ("p::c", true, (3, 0)),
             ("p::d", true, (3, 0)),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(results, expected);
         for program in lanes.iter().flat_map(|lane| &lane.0) {
             std::fs::remove_dir_all(&program.dir).unwrap();
         }
     }
 
     #[test]
-    fn a_program_that_cannot_start_has_failed() {
+    fn a_program_that_cannot_start_counts_as_failed() {
         let missing = Program { executable: "/no/such/program".into(), ..shell("missing", "") };
         assert!(!run_one(&missing, false).passed);
         assert!(!run_one(&missing, true).passed);

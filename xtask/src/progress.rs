@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::test::shown;
+use crate::test::format_duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time without a line in a log.
@@ -73,8 +73,12 @@ impl<W: Write> Progress<W> {
         loop {
             let status = child.try_wait()?;
             let (done, elapsed) = (count_done().min(self.units), started.elapsed());
-            let line =
-                format!("{}: {done} of {} units, {}", self.label, self.units, shown(elapsed));
+            let line = format!(
+                "{}: {done} of {} units, {}",
+                self.label,
+                self.units,
+                format_duration(elapsed)
+            );
             if self.is_terminal {
                 let end = if status.is_some() { "\n" } else { "" };
                 write!(self.out, "\r\x1b[2K{line}{end}")?;

@@ -14,15 +14,13 @@ use crate::setup::setup;
 pub(crate) fn demo(args: &[String]) -> Result<()> {
     let release = build(&["-p", "latitude-server", "-p", "latitude-demo", "--bins"])?;
     let latitude = release.join("latitude");
-    become_program(&release.join("latitude-demo"), |demo| {
-        demo.arg("--latitude").arg(latitude).args(args)
-    })
+    exec(&release.join("latitude-demo"), |demo| demo.arg("--latitude").arg(latitude).args(args))
 }
 
 /// Runs the database's built-in benchmark.
 pub(crate) fn bench(args: &[String]) -> Result<()> {
     let release = build(&["-p", "latitude-server", "--bin", "latitude"])?;
-    become_program(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
+    exec(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
 }
 
 /// The standard run of the harness: the faults that fit into twelve minutes.
@@ -44,7 +42,7 @@ pub(crate) fn jepsen(args: &[String]) -> Result<()> {
         // For the report, also where cargo builds elsewhere.
         std::fs::create_dir_all("target").context("cannot create target")?;
         let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
-        return become_program(&harness, |harness| harness.args(standard).args(args));
+        return exec(&harness, |harness| harness.args(standard).args(args));
     }
     let started = Instant::now();
     while started.elapsed() < NIGHTLY {
@@ -66,10 +64,7 @@ pub(crate) fn build_with(profile: &str, packages: &[&str]) -> Result<PathBuf> {
 }
 
 /// Replaces this process by the program, which then gets the signals and sets the exit code.
-pub(crate) fn become_program(
-    program: &Path,
-    with: impl FnOnce(&mut Command) -> &mut Command,
-) -> Result<()> {
+pub(crate) fn exec(program: &Path, with: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
     let error = with(&mut Command::new(program)).exec();
     Err(error).with_context(|| format!("cannot start {}", program.display()))
 }

@@ -60,13 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_would_break_the_file_is_refused() {
+    fn a_path_with_a_quote_is_rejected() {
         assert!(config_text(Path::new("/cache")).unwrap().contains("\"/cache\"\n"));
         assert!(config_text(Path::new("/ca\"che")).is_err());
     }
 
     #[test]
-    fn the_file_is_the_one_that_the_configuration_of_cargo_includes() {
+    fn the_cargo_configuration_includes_the_generated_file() {
         let config = fs::read_to_string(cargo::root().join(".cargo/config.toml")).unwrap();
         assert!(config.contains("path = \"rocksdb.toml\", optional = true"), "{config}");
     }

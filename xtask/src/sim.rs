@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::Result;
 
 use crate::cargo::{Metadata, cargo, run};
-use crate::run::become_program;
+use crate::run::exec;
 
 /// Runs `latitude-sim` with these arguments.
 pub(crate) fn sim(args: &[String]) -> Result<()> {
-    become_program(&build(&[])?, |sim| sim.args(args))
+    exec(&build(&[])?, |sim| sim.args(args))
 }
 
 /// Builds `latitude-sim` with these additional flags for cargo, and returns its path. It does not link RocksDB, so it

@@ -22,7 +22,7 @@ const STEPS: &[Step] = &[
 
 /// Runs all checks that a commit must pass. Stops at the first that fails.
 pub(crate) fn test() -> Result<()> {
-    in_turn(STEPS)
+    run_steps(STEPS)
 }
 
 /// Fixes what can be fixed automatically. Formats last, because clippy's changes are not formatted.
@@ -39,21 +39,22 @@ fn prepare() -> Result<()> {
     setup::setup()
 }
 
-fn in_turn(steps: &[Step]) -> Result<()> {
+fn run_steps(steps: &[Step]) -> Result<()> {
     let start = now();
     let mut summary = String::new();
     for (name, step) in steps {
-        println!("\n── {name} ── at {}", shown(start.elapsed()));
+        println!("\n── {name} ── at {}", format_duration(start.elapsed()));
         let step_start = now();
         let result = step();
         let verdict = if result.is_ok() { "ok" } else { "FAILED" };
-        summary += &format!("  {name:<10} {verdict:<6} {:>8}\n", shown(step_start.elapsed()));
+        summary +=
+            &format!("  {name:<10} {verdict:<6} {:>8}\n", format_duration(step_start.elapsed()));
         if let Err(error) = result {
             println!("\n{summary}");
             return Err(error.context(format!("{name} failed")));
         }
     }
-    println!("\n{summary}  {:<17} {:>8}", "all passed", shown(start.elapsed()));
+    println!("\n{summary}  {:<17} {:>8}", "all passed", format_duration(start.elapsed()));
     Ok(())
 }
 
@@ -63,7 +64,7 @@ fn now() -> Instant {
 }
 
 /// Formats a duration: `1.5 s`, `2 min 05 s`.
-pub(crate) fn shown(time: Duration) -> String {
+pub(crate) fn format_duration(time: Duration) -> String {
     match time.as_secs() {
         secs @ 60.. => format!("{} min {:02} s", secs / 60, secs % 60),
         _ => format!("{:.1} s", time.as_secs_f32()),
@@ -80,13 +81,13 @@ mod tests {
     fn the_first_step_that_fails_ends_the_run() {
         let steps: &[Step] =
             &[("one", || Ok(())), ("two", || bail!("broken")), ("three", || unreachable!())];
-        let error = in_turn(steps).unwrap_err();
+        let error = run_steps(steps).unwrap_err();
         assert_eq!(format!("{error:#}"), "two failed: broken");
     }
 
     #[test]
-    fn times_read_in_seconds_and_then_in_minutes() {
-        assert_eq!(shown(Duration::from_millis(59_940)), "59.9 s");
-        assert_eq!(shown(Duration::from_secs(605)), "10 min 05 s");
+    fn durations_are_formatted_in_seconds_or_minutes() {
+        assert_eq!(format_duration(Duration::from_millis(59_940)), "59.9 s");
+        assert_eq!(format_duration(Duration::from_secs(605)), "10 min 05 s");
     }
 }

@@ -24,7 +24,7 @@ use crate::cargo::{self, Metadata};
 /// The build script's list, in the package.
 const SOURCES: &str = "rocksdb_lib_sources.txt";
 /// The build script replaces this file by its own.
-const LEFT_OUT: &str = "util/build_version.cc";
+const EXCLUDED: &str = "util/build_version.cc";
 
 /// A package that compiles RocksDB in a few units.
 pub(crate) struct Package {
@@ -41,13 +41,13 @@ pub(crate) fn write(dir: &Path, features: &BTreeSet<String>, units_max: usize) -
 
     let list = fs::read_to_string(source.join(SOURCES)).context("RocksDB's list of files")?;
     let mut files = Vec::new();
-    for name in list.lines().map(str::trim).filter(|name| !name.is_empty() && *name != LEFT_OUT) {
+    for name in list.lines().map(str::trim).filter(|name| !name.is_empty() && *name != EXCLUDED) {
         let bytes =
             fs::metadata(source.join("rocksdb").join(name)).context("a file of RocksDB")?.len();
         files.push((name, bytes));
     }
     let mut names = String::new();
-    let units = in_units(&files, units_max);
+    let units = group_into_units(&files, units_max);
     for (at, unit) in units.iter().enumerate() {
         let name = format!("unit_{at:03}.cc");
         let includes: String = unit.iter().map(|file| format!("#include \"{file}\"\n")).collect();
@@ -67,22 +67,25 @@ pub(crate) fn write(dir: &Path, features: &BTreeSet<String>, units_max: usize) -
 }
 
 /// Groups files, in order, into units of about the same number of bytes.
-fn in_units<'a>(files: &[(&'a str, u64)], units_max: usize) -> Vec<Vec<&'a str>> {
+fn group_into_units<'a>(files: &[(&'a str, u64)], units_max: usize) -> Vec<Vec<&'a str>> {
     if units_max >= files.len() {
         return files.iter().map(|(name, _)| vec![*name]).collect();
     }
     let all: u64 = files.iter().map(|(_, bytes)| bytes).sum();
     let unit_bytes = all / units_max.max(1) as u64;
     let mut units = vec![vec![]];
-    let (mut before, mut begun) = (0, 0);
+    let (mut offset, mut unit_start) = (0, 0);
     for (name, bytes) in files {
         // A unit ends at the file boundary closest to its share.
-        if before + bytes / 2 >= begun + unit_bytes && before > begun && units.len() < units_max {
+        if offset + bytes / 2 >= unit_start + unit_bytes
+            && offset > unit_start
+            && units.len() < units_max
+        {
             units.push(vec![]);
-            begun = before;
+            unit_start = offset;
         }
         units.last_mut().expect("there is always a unit").push(*name);
-        before += bytes;
+        offset += bytes;
     }
     units
 }
@@ -125,18 +128,18 @@ mod tests {
     #[test]
     fn units_have_all_files_in_order_and_about_the_same_size() {
         let files = [("a", 10), ("b", 10), ("c", 60), ("d", 5), ("e", 5), ("f", 10)];
-        assert_eq!(in_units(&files, 3), [vec!["a", "b"], vec!["c"], vec!["d", "e", "f"]]);
-        assert_eq!(in_units(&files, 1), [vec!["a", "b", "c", "d", "e", "f"]]);
+        assert_eq!(group_into_units(&files, 3), [vec!["a", "b"], vec!["c"], vec!["d", "e", "f"]]);
+        assert_eq!(group_into_units(&files, 1), [vec!["a", "b", "c", "d", "e", "f"]]);
     }
 
     #[test]
-    fn each_file_is_a_unit_if_so_many_are_allowed() {
+    fn each_file_is_a_unit_if_the_limit_allows_it() {
         let files = [("a", 1), ("b", 1000), ("c", 1)];
-        assert_eq!(in_units(&files, usize::MAX), [["a"], ["b"], ["c"]]);
+        assert_eq!(group_into_units(&files, usize::MAX), [["a"], ["b"], ["c"]]);
     }
 
     #[test]
-    fn the_manifest_asks_for_the_features_of_the_workspace() {
+    fn the_manifest_requests_the_features_of_the_workspace() {
         let features = ["lz4", "zstd"].map(str::to_owned).into();
         let text = manifest_text("1.2.3", &features);
         assert!(text.contains("version = \"=1.2.3\""), "{text}");

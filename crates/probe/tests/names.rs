@@ -9,11 +9,11 @@ fn is_kebab(name: &str) -> bool {
 }
 
 #[test]
-fn every_mark_and_every_plant_has_a_name_of_its_own_and_a_sentence() {
+fn every_mark_and_bug_has_a_unique_name_and_a_description() {
     let marks = Mark::ALL.iter().map(|mark| (mark.name(), mark.meaning()));
-    let plants = InjectedBug::ALL.iter().map(|plant| (plant.name(), plant.meaning()));
+    let bugs = InjectedBug::ALL.iter().map(|bug| (bug.name(), bug.meaning()));
     let mut names = BTreeSet::new();
-    for (name, meaning) in marks.chain(plants) {
+    for (name, meaning) in marks.chain(bugs) {
         assert!(is_kebab(name) && names.insert(name), "{name}");
         assert!(meaning.ends_with('.') && !meaning.contains('|'), "{name}: {meaning:?}");
     }
@@ -30,13 +30,13 @@ fn a_mark_counts_its_own_hits() {
 }
 
 #[test]
-fn without_the_feature_no_bug_is_there() {
+fn no_bug_is_active_without_the_feature() {
     assert_eq!(
-        InjectedBug::ALL.iter().any(|plant| plant.is_on()),
+        InjectedBug::ALL.iter().any(|bug| bug.is_on()),
         PLANTED && std::env::var("PLANT").is_ok()
     );
-    for plant in InjectedBug::ALL {
-        assert_eq!(InjectedBug::named(plant.name()), Some(*plant));
+    for bug in InjectedBug::ALL {
+        assert_eq!(InjectedBug::named(bug.name()), Some(*bug));
     }
     assert_eq!(InjectedBug::named("none"), None);
 }

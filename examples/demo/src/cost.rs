@@ -10,7 +10,7 @@ use latitude_client::{Error, Level, Reason, Receipt};
 use crate::latencies::{Latencies, text};
 use crate::ledger::{Write, put};
 use crate::screen::table;
-use crate::world::{Range, World, in_turn};
+use crate::world::{Range, World, round_robin};
 
 /// The number of tasks in each region. Each has one request in flight.
 const TASKS: usize = 4;
@@ -31,7 +31,7 @@ pub(crate) struct Row {
 impl Row {
     fn all(&self) -> Latencies {
         let mut all = Latencies::default();
-        self.by_site.values().for_each(|some| all.extend(some));
+        self.by_site.values().for_each(|samples| all.extend(samples));
         all
     }
 }
@@ -74,13 +74,13 @@ async fn is_served(
     ledger.push(write);
     match result {
         Ok(_) => Ok(true),
-        Err(Failure::Refused(error)) if is_refused(&error) => Ok(false),
+        Err(Failure::Client(error)) if is_unimplemented(&error) => Ok(false),
         Err(failure) => Err(failure.into()),
     }
 }
 
 /// Whether the cluster does not serve the requested level.
-pub(crate) fn is_refused(error: &Error) -> bool {
+pub(crate) fn is_unimplemented(error: &Error) -> bool {
     error.reason == Reason::LevelUnimplemented
 }
 
@@ -91,9 +91,9 @@ async fn warm_up(
     level: Level,
     ledger: &mut Vec<Write>,
 ) -> Result<()> {
-    let asked =
+    let targets =
         (0..world.sites.len()).flat_map(|site| (0..ranges.len()).map(move |turn| (site, turn)));
-    let requests = asked.map(|(site, turn)| async move {
+    let requests = targets.map(|(site, turn)| async move {
         let run = format!("warm-up/{turn}");
         Request { world, ranges, level, site, turn, run }.send().await
     });
@@ -146,15 +146,15 @@ struct Request<'a> {
 
 /// The reason why a write is not in the table.
 enum Failure {
-    Refused(Error),
-    Wrong(anyhow::Error),
+    Client(Error),
+    NoReceipt(anyhow::Error),
 }
 
 impl From<Failure> for anyhow::Error {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(error) => error.into(),
-            Failure::Wrong(error) => error,
+            Failure::Client(error) => error.into(),
+            Failure::NoReceipt(error) => error,
         }
     }
 }
@@ -164,15 +164,15 @@ impl Request<'_> {
     async fn send(self) -> (Result<(Receipt, Duration), Failure>, Write) {
         let Self { level, site, .. } = self;
         let keyspace = self.world.sites[site].keyspace(level);
-        let zone = in_turn(self.ranges, self.turn);
+        let zone = round_robin(self.ranges, self.turn);
         let region = &self.world.sites[site].region;
         let key = format!("{}#cost/{region}/{level}/put/{}", zone.name, self.run);
         let value = format!("written from {region}, {}", self.run);
         let (write, result) = put(&keyspace, level, site, key, value).await;
-        let result = result.map_err(Failure::Refused).and_then(|answer| {
+        let result = result.map_err(Failure::Client).and_then(|answer| {
             let receipt = answer.receipt;
             let receipt = receipt.with_context(|| format!("a {level} put came without a receipt"));
-            Ok((receipt.map_err(Failure::Wrong)?, answer.latency))
+            Ok((receipt.map_err(Failure::NoReceipt)?, answer.latency))
         });
         (result, write)
     }
@@ -191,7 +191,7 @@ pub(crate) fn render(rows: &[Row], nodes: &[String]) -> String {
         }
         let all = row.all();
         let percentile =
-            |some: &Latencies, percent| some.percentile(percent).map_or("–".into(), text);
+            |samples: &Latencies, percent| samples.percentile(percent).map_or("–".into(), text);
         let mut line = vec![
             // Only the first row of a group has its name.
             if first { row.level.to_string() } else { String::new() },
@@ -200,7 +200,7 @@ pub(crate) fn render(rows: &[Row], nodes: &[String]) -> String {
             percentile(&all, 99),
         ];
         line.extend((0..nodes.len()).map(|site| match row.by_site.get(&site) {
-            Some(some) => format!("{} × {}", some.count(), percentile(some, 50)),
+            Some(samples) => format!("{} × {}", samples.count(), percentile(samples, 50)),
             None => "–".to_string(),
         }));
         lines.push(line);
@@ -215,9 +215,9 @@ mod tests {
 
     fn row(level: Level, from: &str, served: &[(usize, &[u64])]) -> Row {
         let latencies = |values: &[u64]| {
-            let mut some = Latencies::default();
-            values.iter().for_each(|ms| some.add(Duration::from_millis(*ms)));
-            some
+            let mut samples = Latencies::default();
+            values.iter().for_each(|ms| samples.add(Duration::from_millis(*ms)));
+            samples
         };
         let by_site = served.iter().map(|(site, values)| (*site, latencies(values))).collect();
         Row { level, from: from.to_string(), by_site }
@@ -241,7 +241,7 @@ causal  eu    1.0 ms  1.50 s  1 × 1.0 ms  1 × 1.50 s";
     }
 
     #[test]
-    fn every_range_gets_as_many_requests() {
+    fn every_range_gets_the_same_number_of_requests() {
         assert_eq!((TASKS * REQUESTS_PER_TASK) % 9, 0);
     }
 }

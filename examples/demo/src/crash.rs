@@ -21,12 +21,12 @@ use crate::ledger::{Write, put};
 use crate::world::{Range, WAIT_MAX, World};
 
 /// How long clients write before the kill, and after the cluster has recovered.
-const CALM: Duration = Duration::from_millis(1500);
+const STEADY_TIME: Duration = Duration::from_millis(1500);
 
 const POLL: Duration = Duration::from_millis(20);
 
 /// The pause of a writer after a failed write.
-const AFTER_NO: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A reader's pause between two reads.
 const READ_PAUSE: Duration = Duration::from_millis(20);
@@ -37,7 +37,7 @@ pub(crate) struct Crash {
     pub(crate) writer: usize,
     /// For each range that the killed node led: the time from the kill to the first write acknowledged by
     /// another node, and the site of that node.
-    pub(crate) back: BTreeMap<RangeId, (Duration, usize)>,
+    pub(crate) recovered: BTreeMap<RangeId, (Duration, usize)>,
     /// Writes to the other ranges, from the kill until the cluster recovered.
     pub(crate) others: Latencies,
     /// Every write.
@@ -75,7 +75,7 @@ struct Acknowledged {
 struct Read {
     range: usize,
     site: usize,
-    began: Instant,
+    started: Instant,
     latency: Duration,
     age: Option<Duration>,
 }
@@ -109,7 +109,7 @@ pub(crate) async fn kill(
     let log = log.into_inner().expect("no writer panics");
     let mut crash = Crash {
         writer,
-        back: BTreeMap::new(),
+        recovered: BTreeMap::new(),
         others: Latencies::default(),
         writes: writes.into_iter().flatten().collect(),
         reads: others.map(|site| (site, OutageReads::default())).collect(),
@@ -119,11 +119,11 @@ pub(crate) async fn kill(
         if range.leader != world.sites[victim].node {
             after.for_each(|done| crash.others.add(done.latency));
         } else if let Some(first) = by_others(after, world, victim).min_by_key(|done| done.at) {
-            crash.back.insert(range.id, (first.at - killed_at, world.site_of(first.by)?));
+            crash.recovered.insert(range.id, (first.at - killed_at, world.site_of(first.by)?));
             let gap = killed_at..first.at;
             let of_range = reads.iter().flatten().filter(|read| read.range == index);
             for read in of_range.filter(|read| {
-                gap.contains(&read.began) && gap.contains(&(read.began + read.latency))
+                gap.contains(&read.started) && gap.contains(&(read.started + read.latency))
             }) {
                 let outage = crash.reads.entry(read.site).or_default();
                 outage.latencies.add(read.latency);
@@ -151,40 +151,40 @@ async fn watch(
     log: &Mutex<Vec<Acknowledged>>,
     mut progress: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<Instant> {
-    sleep(CALM).await;
+    sleep(STEADY_TIME).await;
     let killed_at = Instant::now();
     world.process(victim).kill9().await?;
     let led: Vec<usize> = (0..ranges.len())
         .filter(|&range| ranges[range].leader == world.sites[victim].node)
         .collect();
     loop {
-        let back = {
+        let recovered = {
             let log = log.lock().expect("no writer panics");
             let after = || log.iter().filter(|done| done.at > killed_at);
-            let is_back = |range: &&usize| {
+            let has_recovered = |range: &&usize| {
                 by_others(after(), world, victim).any(|done| done.range == **range)
             };
-            led.iter().filter(is_back).count()
+            led.iter().filter(has_recovered).count()
         };
-        if back == led.len() {
+        if recovered == led.len() {
             break;
         }
         let elapsed = killed_at.elapsed();
         ensure!(
             elapsed < WAIT_MAX,
             "{} of the {} ranges that {} led take no writes {WAIT_MAX:?} after it was killed",
-            led.len() - back,
+            led.len() - recovered,
             led.len(),
             world.name(victim)
         );
         progress(&format!(
-            "{:.1} s since the kill: {back} of its {} ranges take writes again",
+            "{:.1} s since the kill: {recovered} of its {} ranges take writes again",
             elapsed.as_secs_f64(),
             led.len()
         ))?;
         sleep(POLL).await;
     }
-    sleep(CALM).await;
+    sleep(STEADY_TIME).await;
     Ok(killed_at)
 }
 
@@ -227,7 +227,7 @@ async fn write(
                     });
                 }
             }
-            Err(_) => sleep(AFTER_NO).await,
+            Err(_) => sleep(RETRY_PAUSE).await,
         }
         writes.push(write);
     }
@@ -253,7 +253,7 @@ async fn read(
             break;
         }
         let zone = &range.zones[turn % range.zones.len()];
-        let began = Instant::now();
+        let started = Instant::now();
         let answer = keyspace.get(&zone.name).await.with_context(|| {
             format!("a sequential get of {} from {} failed around a kill", zone.name, reader.region)
         })?;
@@ -266,7 +266,7 @@ async fn read(
             found.map(String::from_utf8_lossy)
         );
         let age = answer.receipt.and_then(|receipt| receipt.staleness);
-        reads.push(Read { range: index, site, began, latency: answer.latency, age });
+        reads.push(Read { range: index, site, started, latency: answer.latency, age });
         sleep(READ_PAUSE).await;
     }
     Ok(reads)

@@ -19,7 +19,7 @@ use crate::world::{Range, WAIT_MAX, World};
 /// The region that is cut off.
 pub(crate) const REGION: &str = "ap";
 /// The pause after the cut: requests that were in flight have failed by then.
-const CALM: Duration = Duration::from_millis(500);
+const DRAIN_TIME: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(10);
 
 /// One event of the story.
@@ -29,7 +29,7 @@ pub(crate) struct Event {
     /// The client's region; `None` if no client was involved.
     pub(crate) region: Option<String>,
     /// The request or action.
-    pub(crate) what: String,
+    pub(crate) action: String,
     /// The result.
     pub(crate) answer: String,
     /// The latency.
@@ -67,17 +67,18 @@ pub(crate) async fn show(
             keyspace(at, level).get(&key).await?;
         }
     }
-    let mut story = Story { began: Instant::now(), events: Vec::new() };
+    let mut timeline = Timeline { started: Instant::now(), events: Vec::new() };
     wan.isolate(REGION);
-    story.note(None, format!("{REGION} is cut off"), String::new(), None);
-    let told = tell(world, &mut story, &keyspace, (cut, far), &key, &value, ledger).await;
+    timeline.record(None, format!("{REGION} is cut off"), String::new(), None);
+    let result =
+        run_during_cut(world, &mut timeline, &keyspace, (cut, far), &key, &value, ledger).await;
     wan.heal_all();
-    told?;
-    let back = Instant::now();
-    story.note(None, format!("{REGION} is back"), String::new(), None);
+    result?;
+    let healed = Instant::now();
+    timeline.record(None, format!("{REGION} is back"), String::new(), None);
     for (at, level) in [(far, Level::Strict), (far, Level::Causal), (cut, Level::Strict)] {
         let (answer, took) = loop {
-            let asked = Instant::now();
+            let sent = Instant::now();
             let found = keyspace(at, level).get(&key).await.ok().and_then(|answer| {
                 let receipt = answer.receipt.map(|receipt| receipt.to_string());
                 answer.value.map(|value| (value.bytes, receipt))
@@ -85,10 +86,10 @@ pub(crate) async fn show(
             match found {
                 Some((bytes, receipt)) => {
                     ensure!(bytes == value.as_bytes(), "{key} holds what no client wrote");
-                    break (receipt.unwrap_or_default(), asked.elapsed());
+                    break (receipt.unwrap_or_default(), sent.elapsed());
                 }
                 None => ensure!(
-                    back.elapsed() < WAIT_MAX,
+                    healed.elapsed() < WAIT_MAX,
                     "{key} is not seen {level} in {} {WAIT_MAX:?} after {REGION} is back",
                     world.sites[at].region
                 ),
@@ -96,27 +97,27 @@ pub(crate) async fn show(
             sleep(POLL).await;
         };
         let region = world.sites[at].region.clone();
-        story.note(
+        timeline.record(
             Some(region),
             format!("get, {level}"),
             format!("the value: {answer}"),
             Some(took),
         );
     }
-    Ok((key, story.events))
+    Ok((key, timeline.events))
 }
 
 /// Runs the requests during the cut.
-async fn tell(
+async fn run_during_cut(
     world: &World,
-    story: &mut Story,
+    timeline: &mut Timeline,
     keyspace: &impl Fn(usize, Level) -> Keyspace,
     (cut, far): (usize, usize),
     key: &str,
     value: &str,
     ledger: &mut Vec<Write>,
 ) -> Result<()> {
-    sleep(CALM).await;
+    sleep(DRAIN_TIME).await;
     let region = |at: usize| Some(world.sites[at].region.clone());
     let writer = keyspace(cut, Level::Causal);
     let (write, result) = put(&writer, Level::Causal, cut, key.into(), value.into()).await;
@@ -124,36 +125,36 @@ async fn tell(
     let answer = result.context("a causal write was not taken where it was asked for")?;
     let receipt = answer.receipt.context("a receipt was asked for")?;
     let written = format!("taken: {receipt}");
-    story.note(region(cut), "put, causal".into(), written, Some(answer.latency));
+    timeline.record(region(cut), "put, causal".into(), written, Some(answer.latency));
     let answer = keyspace(cut, Level::Causal).get(key).await?;
     let found = answer.value.context("a causal read misses what was just written beside it")?;
     ensure!(found.bytes == value.as_bytes(), "a causal read found something else");
     let receipt = answer.receipt.context("a receipt was asked for")?;
     let seen = format!("the value: {receipt}");
-    story.note(region(cut), "get, causal".into(), seen, Some(answer.latency));
+    timeline.record(region(cut), "get, causal".into(), seen, Some(answer.latency));
     for level in [Level::Strict, Level::Causal] {
         let answer = keyspace(far, level).get(key).await?;
         ensure!(answer.value.is_none(), "{level} reads elsewhere see what cannot have got there");
         let receipt = answer.receipt.context("a receipt was asked for")?;
         let nothing = format!("nothing yet: {receipt}");
-        story.note(region(far), format!("get, {level}"), nothing, Some(answer.latency));
+        timeline.record(region(far), format!("get, {level}"), nothing, Some(answer.latency));
     }
     Ok(())
 }
 
-struct Story {
-    began: Instant,
+struct Timeline {
+    started: Instant,
     events: Vec<Event>,
 }
 
-impl Story {
-    fn note(
+impl Timeline {
+    fn record(
         &mut self,
         region: Option<String>,
-        what: String,
+        action: String,
         answer: String,
         took: Option<Duration>,
     ) {
-        self.events.push(Event { at: self.began.elapsed(), region, what, answer, took });
+        self.events.push(Event { at: self.started.elapsed(), region, action, answer, took });
     }
 }

@@ -76,7 +76,7 @@ pub(crate) async fn show(
             album_in: album_in.id,
         };
         let ((steps, token), early) =
-            tokio::try_join!(handover.hand_over(ledger), handover.look_on())?;
+            tokio::try_join!(handover.hand_over(ledger), handover.read_without_token())?;
         too_early += early;
         steps[2..].iter().for_each(|read| reads.add(read.latency));
         if first.is_none() {
@@ -112,13 +112,13 @@ impl Handover<'_> {
 
     /// Reads the album without the token until it is there; then the photo must be there too. Returns how
     /// often the album was missing.
-    async fn look_on(&self) -> Result<usize> {
+    async fn read_without_token(&self) -> Result<usize> {
         let bystander = self.keyspace(BYSTANDER).with_session(Session::new());
-        let (mut early, began) = (0, Instant::now());
+        let (mut early, started) = (0, Instant::now());
         while bystander.get(&self.album).await?.value.is_none() {
             early += 1;
             ensure!(
-                began.elapsed() < WAIT_MAX,
+                started.elapsed() < WAIT_MAX,
                 "{} has not appeared within {WAIT_MAX:?}",
                 self.album
             );

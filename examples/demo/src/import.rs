@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::{StreamExt, stream};
 use latitude_client::{Level, Operation};
 
-use crate::ledger::{Fate, Write};
+use crate::ledger::{Outcome, Write};
 use crate::world::World;
 use crate::zones::Zone;
 
@@ -37,7 +37,7 @@ pub(crate) async fn import(
             let (key, value) = (zone.name.clone(), zone.description.clone());
             let write = Write::new(key, value, level, site, &result);
             ensure!(
-                write.fate == Fate::Acknowledged,
+                write.outcome == Outcome::Acknowledged,
                 "{} was not imported: {}",
                 zone.name,
                 result.map_or_else(|error| error.to_string(), |_| String::new())

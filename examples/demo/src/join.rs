@@ -13,7 +13,7 @@ use crate::ledger::{Write, put};
 use crate::world::{Range, World};
 
 /// The site whose region gets another node.
-pub(crate) const OLD: usize = 0;
+pub(crate) const NEIGHBOUR: usize = 0;
 /// The site of the clients.
 const WRITER: usize = 1;
 /// How long the replicas may take to move.
@@ -60,11 +60,11 @@ pub(crate) async fn show(
         }
         Ok::<_, anyhow::Error>((writes, latencies))
     });
-    let began = Instant::now();
+    let started = Instant::now();
     let watch = async {
-        let shared = share(world, began, &mut progress).await;
+        let result = add_and_rebalance(world, started, &mut progress).await;
         stop.store(true, Ordering::Relaxed);
-        shared
+        result
     };
     let (written, watched) = tokio::join!(try_join_all(writers), watch);
     let (after, took) = watched?;
@@ -81,32 +81,32 @@ pub(crate) async fn show(
 }
 
 /// Starts the node and waits until it has its share. Returns the replicas of all nodes, and the time it took.
-async fn share(
+async fn add_and_rebalance(
     world: &mut World,
-    began: Instant,
+    started: Instant,
     progress: &mut impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<(Vec<u32>, Duration)> {
     progress("starting")?;
-    let new = world.grow(OLD).await?;
+    let new = world.grow(NEIGHBOUR).await?;
     loop {
         let now = replicas(world).await?;
-        let moves = world.sites[OLD].client.admin().moves().await?.moves;
-        let under_way = moves.iter().filter(|one| one.ended_unix_ms == 0).count();
-        if under_way == 0 && now[new].abs_diff(now[OLD]) <= 1 {
-            return Ok((now, began.elapsed()));
+        let moves = world.sites[NEIGHBOUR].client.admin().moves().await?.moves;
+        let in_flight = moves.iter().filter(|entry| entry.ended_unix_ms == 0).count();
+        if in_flight == 0 && now[new].abs_diff(now[NEIGHBOUR]) <= 1 {
+            return Ok((now, started.elapsed()));
         }
-        ensure!(began.elapsed() < MOVED_WITHIN, "the new node has {} replicas", now[new]);
-        progress(&format!("it has {} replicas, and {under_way} are moving", now[new]))?;
+        ensure!(started.elapsed() < MOVED_WITHIN, "the new node has {} replicas", now[new]);
+        progress(&format!("it has {} replicas, and {in_flight} are moving", now[new]))?;
         sleep(POLL).await;
     }
 }
 
 /// The number of replicas of each site's node.
 async fn replicas(world: &World) -> Result<Vec<u32>> {
-    let nodes = world.sites[OLD].client.admin().nodes().await?;
-    let of = |site: &crate::world::Site| {
+    let nodes = world.sites[NEIGHBOUR].client.admin().nodes().await?;
+    let count = |site: &crate::world::Site| {
         let node = nodes.iter().find(|node| node.node == site.node.0);
         node.map_or(0, |node| node.replicas)
     };
-    Ok(world.sites.iter().map(of).collect())
+    Ok(world.sites.iter().map(count).collect())
 }

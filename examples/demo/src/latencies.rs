@@ -75,20 +75,20 @@ mod tests {
     }
 
     #[test]
-    fn one_request_is_every_percentile_and_none_has_none() {
+    fn percentiles_of_one_sample_and_of_no_samples() {
         assert_eq!((ms(&of([7]), 50), ms(&of([7]), 99)), (Some(7), Some(7)));
         assert_eq!(ms(&of([]), 50), None);
     }
 
     #[test]
-    fn latencies_of_parts_are_those_of_the_whole() {
+    fn extend_adds_all_samples() {
         let mut whole = of([1, 2]);
         whole.extend(&of([3]));
         assert_eq!((whole.count(), ms(&whole, 100)), (3, Some(3)));
     }
 
     #[test]
-    fn a_latency_is_written_as_precisely_as_it_is_read() {
+    fn the_precision_of_a_latency_depends_on_its_size() {
         let texts = [80, 700, 9_940, 9_960, 80_600, 999_400, 999_600, 2_314_000]
             .map(|us| text(Duration::from_micros(us)));
         let expected =

@@ -11,7 +11,7 @@ use latitude_client::{Answer, Keyspace, Level, Result, WriteTime};
 
 /// The result of a write, as its client knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum Outcome {
     /// It took effect.
     Acknowledged,
     /// It may have taken effect, or may still do so.
@@ -32,7 +32,7 @@ pub(crate) struct Write {
     /// The index of the client's site.
     pub(crate) site: usize,
     /// The result.
-    pub(crate) fate: Fate,
+    pub(crate) outcome: Outcome,
 }
 
 impl Write {
@@ -44,26 +44,26 @@ impl Write {
         site: usize,
         result: &Result<T>,
     ) -> Self {
-        let fate = match result {
-            Ok(_) => Fate::Acknowledged,
-            Err(error) if error.may_have_applied() => Fate::Unknown,
-            Err(_) => Fate::NotApplied,
+        let outcome = match result {
+            Ok(_) => Outcome::Acknowledged,
+            Err(error) if error.may_have_applied() => Outcome::Unknown,
+            Err(_) => Outcome::NotApplied,
         };
-        Self { key, value, level, site, fate }
+        Self { key, value, level, site, outcome }
     }
 
     /// Whether the result of a strict read is consistent with the result of the write.
-    pub(crate) fn fits(&self, found: Option<&[u8]>) -> bool {
-        match self.fate {
-            Fate::Acknowledged => found == Some(self.value.as_bytes()),
-            Fate::Unknown => found.is_none_or(|found| found == self.value.as_bytes()),
-            Fate::NotApplied => found.is_none(),
+    pub(crate) fn allows(&self, found: Option<&[u8]>) -> bool {
+        match self.outcome {
+            Outcome::Acknowledged => found == Some(self.value.as_bytes()),
+            Outcome::Unknown => found.is_none_or(|found| found == self.value.as_bytes()),
+            Outcome::NotApplied => found.is_none(),
         }
     }
 
     /// Whether strict reads may find it only after a while, because it did not go through the log.
     pub(crate) fn may_appear_late(&self) -> bool {
-        self.fate == Fate::Acknowledged && !self.level.writes_through_log()
+        self.outcome == Outcome::Acknowledged && !self.level.writes_through_log()
     }
 }
 
@@ -90,28 +90,28 @@ mod tests {
     }
 
     /// Whether a strict read may find nothing, the value written, or another value.
-    fn fits(result: &Result<()>) -> [bool; 3] {
+    fn allows(result: &Result<()>) -> [bool; 3] {
         let write = write(result, Level::Strict);
-        [None, Some("v"), Some("x")].map(|found| write.fits(found.map(str::as_bytes)))
+        [None, Some("v"), Some("x")].map(|found| write.allows(found.map(str::as_bytes)))
     }
 
     #[test]
-    fn an_acknowledged_write_is_there_and_nothing_else_is() {
-        assert_eq!(fits(&Ok(())), [false, true, false]);
+    fn an_acknowledged_write_must_be_found() {
+        assert_eq!(allows(&Ok(())), [false, true, false]);
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_is_there_or_not() {
-        assert_eq!(fits(&Err(Error::unknown(Reason::LeaderChanged, ""))), [true, true, false]);
+    fn a_write_with_an_unknown_outcome_may_be_missing() {
+        assert_eq!(allows(&Err(Error::unknown(Reason::LeaderChanged, ""))), [true, true, false]);
     }
 
     #[test]
-    fn a_write_said_not_to_have_happened_has_not() {
-        assert_eq!(fits(&Err(Error::new(Reason::NoLeader, ""))), [true, false, false]);
+    fn a_rejected_write_must_not_be_found() {
+        assert_eq!(allows(&Err(Error::new(Reason::NoLeader, ""))), [true, false, false]);
     }
 
     #[test]
-    fn only_an_acknowledged_write_beside_the_log_may_appear_late() {
+    fn only_an_acknowledged_local_write_may_appear_late() {
         let refused = Err(Error::new(Reason::NoLeader, ""));
         assert!(write(&Ok(()), Level::Causal).may_appear_late());
         assert!(!write(&Ok(()), Level::Strict).may_appear_late());

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const WRITER: usize = 0;
 
 /// One key in each range, written again and again.
-pub(crate) struct Live {
+pub(crate) struct LiveKeys {
     keys: Vec<Key>,
     stop: AtomicBool,
 }
@@ -40,7 +40,7 @@ struct Key {
     acknowledged: Mutex<Vec<(Instant, u64)>>,
 }
 
-impl Live {
+impl LiveKeys {
     /// Creates a key in each range.
     pub(crate) fn new(ranges: &[Range]) -> Self {
         let key = |range: &Range| Key {
@@ -99,16 +99,16 @@ impl Live {
         }
     }
 
-    /// Checks what a read that began at `began` found against the staleness that its receipt proves. Returns
+    /// Checks what a read that began at `started` found against the staleness that its receipt proves. Returns
     /// the number found, or 0 if there was none.
     ///
     /// # Errors
     /// If the number was never written, or is older than proved.
-    pub(crate) fn judge(
+    pub(crate) fn check(
         &self,
         key: usize,
         found: Option<&[u8]>,
-        began: Instant,
+        started: Instant,
         staleness: Option<Duration>,
     ) -> Result<u64> {
         let key = &self.keys[key];
@@ -123,11 +123,11 @@ impl Live {
         ensure!(number <= sent, "{} holds {number}, and only {sent} has been written", key.name);
         let Some(staleness) = staleness else { return Ok(number) };
         let acknowledged = key.acknowledged.lock().expect("no reader panics");
-        let before = acknowledged.iter().filter(|(at, _)| *at + staleness < began);
-        let least = before.map(|(_, number)| *number).max().unwrap_or(0);
+        let before = acknowledged.iter().filter(|(at, _)| *at + staleness < started);
+        let expected_min = before.map(|(_, number)| *number).max().unwrap_or(0);
         ensure!(
-            number >= least,
-            "a read of {} found {number} and was proved to be at most {staleness:?} old, but {least} had \
+            number >= expected_min,
+            "a read of {} found {number} and was proved to be at most {staleness:?} old, but {expected_min} had \
              been acknowledged longer ago",
             key.name
         );
@@ -142,32 +142,32 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// A key with 1 acknowledged at 100 ms, 2 at 200 ms, and 3 in flight.
-    fn live(zero: Instant) -> Live {
+    fn live(zero: Instant) -> LiveKeys {
         let acknowledged = Mutex::new(vec![(zero + 100 * MS, 1), (zero + 200 * MS, 2)]);
         let key = Key { name: "k".to_string(), sent: AtomicU64::new(3), acknowledged };
-        Live { keys: vec![key], stop: AtomicBool::new(false) }
+        LiveKeys { keys: vec![key], stop: AtomicBool::new(false) }
     }
 
     #[test]
-    fn a_read_is_as_fresh_as_its_receipt_proves_or_found_out() {
+    fn a_read_older_than_its_staleness_bound_fails() {
         let zero = Instant::now();
         let live = live(zero);
-        let judge = |found: Option<&str>, staleness: u32| {
+        let check = |found: Option<&str>, staleness: u32| {
             let found = found.map(str::as_bytes);
-            live.judge(0, found, zero + 250 * MS, Some(staleness * MS)).ok()
+            live.check(0, found, zero + 250 * MS, Some(staleness * MS)).ok()
         };
-        assert_eq!([judge(Some("2"), 0), judge(Some("3"), 0)], [Some(2), Some(3)]);
-        assert_eq!([judge(Some("1"), 49), judge(Some("1"), 50)], [None, Some(1)]);
-        assert_eq!([judge(None, 149), judge(None, 150)], [None, Some(0)]);
+        assert_eq!([check(Some("2"), 0), check(Some("3"), 0)], [Some(2), Some(3)]);
+        assert_eq!([check(Some("1"), 49), check(Some("1"), 50)], [None, Some(1)]);
+        assert_eq!([check(None, 149), check(None, 150)], [None, Some(0)]);
     }
 
     #[test]
-    fn a_read_finds_nothing_that_was_not_written_however_old_it_may_be() {
+    fn a_read_of_an_unwritten_value_fails_even_without_a_bound() {
         let zero = Instant::now();
         let live = live(zero);
         for found in ["4", "-1", "x", ""] {
-            assert!(live.judge(0, Some(found.as_bytes()), zero, None).is_err(), "{found}");
+            assert!(live.check(0, Some(found.as_bytes()), zero, None).is_err(), "{found}");
         }
-        assert_eq!(live.judge(0, Some(b"1"), zero + 999 * MS, None).unwrap(), 1);
+        assert_eq!(live.check(0, Some(b"1"), zero + 999 * MS, None).unwrap(), 1);
     }
 }

@@ -43,7 +43,7 @@ use crate::screen::Screen;
 use crate::world::World;
 
 /// The directory of the cluster with `--keep`.
-const KEPT: &str = ".demo";
+const KEEP_DIR: &str = ".demo";
 
 /// The number of log lines shown for a node that is not running.
 const LOG_LINES: usize = 40;
@@ -86,46 +86,46 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let mut screen = Screen::stdout();
     let latitude = fs::canonicalize(&args.latitude)
         .with_context(|| format!("there is no program {}", args.latitude.display()))?;
-    let home = Home::make(args.keep)?;
-    let shown = tokio::select! {
+    let data_dir = DataDir::create(args.keep)?;
+    let result = tokio::select! {
         biased;
-        () = signals.told_to_stop() => None,
-        shown = show(&latitude, home.path(), &mut screen) => Some(shown),
+        () = signals.recv() => None,
+        result = run_demo(&latitude, data_dir.path(), &mut screen) => Some(result),
     };
-    match shown {
+    match result {
         // The running part has been dropped, which killed the nodes.
         None => {
-            home.remove()?;
+            data_dir.remove()?;
             Ok(ExitCode::from(EXIT_INTERRUPTED))
         }
         Some(Ok(world)) => {
             if args.keep {
-                story::invite(&world, &latitude, &mut screen)?;
-                signals.told_to_stop().await;
+                story::show_connect_commands(&world, &latitude, &mut screen)?;
+                signals.recv().await;
             }
             world.stop().await?;
-            home.remove()?;
+            data_dir.remove()?;
             Ok(ExitCode::SUCCESS)
         }
         Some(Err(error)) => {
-            let path = home.keep();
+            let path = data_dir.keep();
             Err(error.context(format!("stores and logs are left in {}", path.display())))
         }
     }
 }
 
 /// Runs the whole demo. Returns the cluster, still running.
-async fn show(latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World> {
-    let began = Instant::now();
+async fn run_demo(latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<World> {
+    let started = Instant::now();
     let zones = zones::all()?;
     screen.heading("Three nodes in three regions, on this machine")?;
     screen.progress("starting")?;
     let mut world = World::start(latitude, dir).await?;
-    story::introduce(&world, began.elapsed(), screen).await?;
-    if let Err(error) = story::tell(&mut world, &zones, screen).await {
+    story::show_nodes(&world, started.elapsed(), screen).await?;
+    if let Err(error) = story::run(&mut world, &zones, screen).await {
         return Err(with_logs_of_dead_nodes(&world, error).await);
     }
-    let took = began.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     screen.heading(&format!("Everything verified, {took:.0} s in all"))?;
     story::show_next_steps(latitude, screen)?;
     Ok(world)
@@ -144,19 +144,19 @@ async fn with_logs_of_dead_nodes(world: &World, error: anyhow::Error) -> anyhow:
 }
 
 /// The directory of stores and logs.
-enum Home {
+enum DataDir {
     /// Removed when it is dropped.
     Temporary(tempfile::TempDir),
     Kept(PathBuf),
 }
 
-impl Home {
-    fn make(keep: bool) -> Result<Self> {
+impl DataDir {
+    fn create(keep: bool) -> Result<Self> {
         if !keep {
             let dir = tempfile::Builder::new().prefix("latitude-demo-").tempdir();
             return Ok(Self::Temporary(dir.context("cannot make a temporary directory")?));
         }
-        let path = std::env::current_dir()?.join(KEPT);
+        let path = std::env::current_dir()?.join(KEEP_DIR);
         ensure!(
             !path.exists(),
             "{} is there already, from an earlier demo: if none runs in it, remove it",
@@ -206,7 +206,7 @@ impl Signals {
         })
     }
 
-    async fn told_to_stop(&mut self) {
+    async fn recv(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}

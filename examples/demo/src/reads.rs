@@ -10,10 +10,10 @@ use futures::future::try_join_all;
 use latitude_client::{Keyspace, Level, NodeId, Receipt, ReceiptDetail, Role, Session, Timestamp};
 use tokio::time::{Instant, sleep};
 
-use crate::cost::is_refused;
+use crate::cost::is_unimplemented;
 use crate::latencies::{Latencies, text};
 use crate::ledger::Write;
-use crate::live::Live;
+use crate::live::LiveKeys;
 use crate::screen::table;
 use crate::world::{Range, World};
 
@@ -28,13 +28,13 @@ const PAUSE: Duration = Duration::from_millis(40);
 
 /// The kind of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Manner {
+pub(crate) struct ReadMode {
     pub(crate) level: Level,
     /// Whether the reads of a task share a session.
     pub(crate) in_session: bool,
 }
 
-impl fmt::Display for Manner {
+impl fmt::Display for ReadMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.level, if self.in_session { " in a session" } else { "" })
     }
@@ -43,7 +43,7 @@ impl fmt::Display for Manner {
 /// Reads of one kind from one region.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
-    manner: Manner,
+    mode: ReadMode,
     /// The region of the client.
     from: String,
     latencies: Latencies,
@@ -69,7 +69,7 @@ pub(crate) async fn measure(
     ledger: &mut Vec<Write>,
     progress: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<Vec<Row>> {
-    let live = Live::new(ranges);
+    let live = LiveKeys::new(ranges);
     let read = async {
         let rows = read_all(world, &live, progress).await;
         live.stop();
@@ -82,7 +82,7 @@ pub(crate) async fn measure(
 
 async fn read_all(
     world: &World,
-    live: &Live,
+    live: &LiveKeys,
     mut progress: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<Vec<Row>> {
     live.all_written().await;
@@ -94,12 +94,12 @@ async fn read_all(
         // A strict read sees the latest state even without a session.
         let sessions = if level == Level::Strict { &[false][..] } else { &[false, true] };
         for in_session in sessions {
-            let manner = Manner { level, in_session: *in_session };
-            progress(&format!("{manner} get"))?;
+            let mode = ReadMode { level, in_session: *in_session };
+            progress(&format!("{mode} get"))?;
             // Opens the connections before the measurement, and makes replicas refresh.
             let (sites, once) = (|| 0..world.sites.len(), live.len().div_ceil(TASKS));
-            try_join_all(sites().map(|site| read_from(world, live, manner, site, once))).await?;
-            let measured = sites().map(|site| read_from(world, live, manner, site, READS_PER_TASK));
+            try_join_all(sites().map(|site| read_from(world, live, mode, site, once))).await?;
+            let measured = sites().map(|site| read_from(world, live, mode, site, READS_PER_TASK));
             rows.extend(try_join_all(measured).await?);
         }
     }
@@ -107,36 +107,36 @@ async fn read_all(
 }
 
 /// Whether the cluster serves reads at a level.
-async fn is_served(world: &World, live: &Live, level: Level) -> Result<bool> {
+async fn is_served(world: &World, live: &LiveKeys, level: Level) -> Result<bool> {
     match world.sites[0].keyspace(level).get(live.name(0)).await {
         Ok(_) => Ok(true),
-        Err(error) if is_refused(&error) => Ok(false),
+        Err(error) if is_unimplemented(&error) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
 async fn read_from(
     world: &World,
-    live: &Live,
-    manner: Manner,
+    live: &LiveKeys,
+    mode: ReadMode,
     site: usize,
     reads: usize,
 ) -> Result<Row> {
     let region = &world.sites[site].region;
-    let asking = world.sites[site].keyspace(manner.level).with_receipt(ReceiptDetail::Full);
+    let keyspace = world.sites[site].keyspace(mode.level).with_receipt(ReceiptDetail::Full);
     let task = async |task: usize| -> Result<Vec<Read>> {
-        let mut reader = Reader::new(live, asking.clone(), manner);
+        let mut reader = Reader::new(live, keyspace.clone(), mode);
         let mut all = Vec::new();
         for read in 0..reads {
             let key = (task * reads + read) % live.len();
             let read = reader.read(key).await;
-            all.push(read.with_context(|| format!("a {manner} get from {region}"))?);
+            all.push(read.with_context(|| format!("a {mode} get from {region}"))?);
             sleep(PAUSE).await;
         }
         Ok(all)
     };
     let mut row = Row {
-        manner,
+        mode,
         from: region.clone(),
         latencies: Latencies::default(),
         by_site: BTreeMap::new(),
@@ -165,36 +165,36 @@ struct Read {
 
 /// Reads one key after another and checks the answers.
 struct Reader<'a> {
-    live: &'a Live,
+    live: &'a LiveKeys,
     keyspace: Keyspace,
-    manner: Manner,
+    mode: ReadMode,
     /// The newest number its session has seen, for each key.
     seen: Vec<u64>,
 }
 
 impl<'a> Reader<'a> {
-    fn new(live: &'a Live, keyspace: Keyspace, manner: Manner) -> Self {
+    fn new(live: &'a LiveKeys, keyspace: Keyspace, mode: ReadMode) -> Self {
         let keyspace =
-            if manner.in_session { keyspace.with_session(Session::new()) } else { keyspace };
-        Self { live, keyspace, manner, seen: vec![0; live.len()] }
+            if mode.in_session { keyspace.with_session(Session::new()) } else { keyspace };
+        Self { live, keyspace, mode, seen: vec![0; live.len()] }
     }
 
     async fn read(&mut self, key: usize) -> Result<Read> {
-        let began = Instant::now();
+        let started = Instant::now();
         let answer = self.keyspace.get(self.live.name(key)).await?;
         let receipt = answer.receipt.context("it came without a receipt")?;
         ensure!(
-            receipt.level_given == Some(self.manner.level),
+            receipt.level_given == Some(self.mode.level),
             "the receipt says it was given at {:?}",
             receipt.level_given
         );
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
-        let number = self.live.judge(key, found, began, receipt.staleness)?;
-        if self.manner.level == Level::Strict {
+        let number = self.live.check(key, found, started, receipt.staleness)?;
+        if self.mode.level == Level::Strict {
             ensure!(receipt.staleness == Some(Duration::ZERO), "it is not proved to be fresh");
         }
         let seen = &mut self.seen[key];
-        if self.manner.in_session {
+        if self.mode.in_session {
             ensure!(
                 number >= *seen,
                 "{} held {number}, and {} before in the same session",
@@ -223,20 +223,20 @@ pub(crate) fn render(rows: &[Row], nodes: &[String]) -> String {
     let header: Vec<String> = header.chain(nodes.iter().cloned()).chain(age).collect();
     let mut lines = Vec::new();
     for (index, row) in rows.iter().enumerate() {
-        let first = index == 0 || rows[index - 1].manner != row.manner;
+        let first = index == 0 || rows[index - 1].mode != row.mode;
         if first && index > 0 {
             lines.push(Vec::new());
         }
         let percentile =
-            |some: &Latencies, percent| some.percentile(percent).map_or("–".into(), text);
+            |samples: &Latencies, percent| samples.percentile(percent).map_or("–".into(), text);
         let mut line = vec![
             // Only the first row of a group has its name.
             if !first {
                 String::new()
-            } else if row.manner.in_session {
+            } else if row.mode.in_session {
                 "  in a session".to_string()
             } else {
-                row.manner.to_string()
+                row.mode.to_string()
             },
             row.from.clone(),
             percentile(&row.latencies, 50),
@@ -259,8 +259,8 @@ pub(crate) fn render(rows: &[Row], nodes: &[String]) -> String {
 /// are no sequential reads.
 pub(crate) fn summary(rows: &[Row]) -> Option<String> {
     let of = |level| {
-        let manner = Manner { level, in_session: false };
-        rows.iter().filter(move |row| row.manner == manner)
+        let mode = ReadMode { level, in_session: false };
+        rows.iter().filter(move |row| row.mode == mode)
     };
     let strict = of(Level::Strict).max_by_key(|row| row.latencies.percentile(50))?;
     let sequential = of(Level::Sequential).find(|row| row.from == strict.from)?;
@@ -278,13 +278,13 @@ mod tests {
     use super::*;
 
     fn latencies(values: &[u64]) -> Latencies {
-        let mut some = Latencies::default();
-        values.iter().for_each(|ms| some.add(Duration::from_millis(*ms)));
-        some
+        let mut samples = Latencies::default();
+        values.iter().for_each(|ms| samples.add(Duration::from_millis(*ms)));
+        samples
     }
 
     fn row(
-        manner: (Level, bool),
+        mode: (Level, bool),
         from: &str,
         took: &[u64],
         by_site: &[(usize, usize)],
@@ -293,7 +293,7 @@ mod tests {
         lags: &[u64],
     ) -> Row {
         Row {
-            manner: Manner { level: manner.0, in_session: manner.1 },
+            mode: ReadMode { level: mode.0, in_session: mode.1 },
             from: from.to_string(),
             latencies: latencies(took),
             by_site: by_site.iter().copied().collect(),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_shows_who_served_and_how_old_the_answers_were() {
+    fn a_row_shows_the_serving_nodes_and_the_staleness() {
         let expected = "\
 get             from     p50     p99  n1 eu  n2 ap  followers  lag p99  age p50  at most
 ────────────────────────────────────────────────────────────────────────────────────────
@@ -330,14 +330,14 @@ sequential      eu    2.0 ms  3.0 ms      3      –       66 %    80 ms    90 m
     }
 
     #[test]
-    fn the_summary_is_of_the_region_that_gains_most() {
+    fn the_summary_uses_the_region_with_the_slowest_strict_reads() {
         let expected = "Reads in ap took 2.0 ms instead of 236 ms and were at most 310 ms old.";
         assert_eq!(summary(&rows()).as_deref(), Some(expected));
         assert_eq!(summary(&rows()[..2]), None);
     }
 
     #[test]
-    fn every_range_gets_as_many_reads() {
+    fn every_range_gets_the_same_number_of_reads() {
         assert_eq!((TASKS * READS_PER_TASK) % 9, 0);
     }
 }

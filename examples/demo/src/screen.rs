@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn off_a_terminal_there_is_neither_progress_nor_color() {
+    fn output_to_a_file_has_no_progress_and_no_color() {
         let rule = "─".repeat(68);
         assert_eq!(written(false), format!("\n── Import {rule}\n\n   done\n\n   all of it\n"));
     }
 
     #[test]
-    fn on_a_terminal_progress_makes_way_for_the_next_line() {
+    fn on_a_terminal_the_next_line_erases_the_progress() {
         assert!(written(true).contains("half\x1b[0m\r\x1b[2K   done\n"), "{:?}", written(true));
     }
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_one_or_many_and_grouped_by_thousands() {
+    fn counts_have_plurals_and_thousands_separators() {
         let counts = [0, 1, 312, 1021, 1_234_567].map(|number| count(number, "write"));
         let expected = ["0 writes", "1 write", "312 writes", "1,021 writes", "1,234,567 writes"];
         assert_eq!(counts, expected);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::crash::{self, Crash};
 use crate::handover::{self, Handovers, Step};
 use crate::latencies::{Latencies, text};
-use crate::ledger::{Fate, Write};
+use crate::ledger::{Outcome, Write};
 use crate::screen::{Screen, count, table};
 use crate::world::{Range, WAIT_MAX, World};
 use crate::zones::Zone;
@@ -19,7 +19,7 @@ use crate::{cost, cut_off, import, join, reads, verify};
 ///
 /// # Errors
 /// If any result is wrong.
-pub(crate) async fn tell(world: &mut World, zones: &[Zone], screen: &mut Screen) -> Result<()> {
+pub(crate) async fn run(world: &mut World, zones: &[Zone], screen: &mut Screen) -> Result<()> {
     let (ranges, mut ledger) = import(world, zones, screen).await?;
     show_cost(world, &ranges, &mut ledger, screen).await?;
     hand_over(world, &ranges, &mut ledger, screen).await?;
@@ -30,7 +30,7 @@ pub(crate) async fn tell(world: &mut World, zones: &[Zone], screen: &mut Screen)
 }
 
 /// Lists the nodes with their processes.
-pub(crate) async fn introduce(world: &World, took: Duration, screen: &mut Screen) -> Result<()> {
+pub(crate) async fn show_nodes(world: &World, took: Duration, screen: &mut Screen) -> Result<()> {
     let mut rows = Vec::new();
     for (index, site) in world.sites.iter().enumerate() {
         let node = world.process(index);
@@ -64,12 +64,12 @@ async fn import(
     screen.progress("making the keyspace")?;
     world.create_keyspace().await?;
     let ranges = world.settled_ranges(zones).await?;
-    let began = Instant::now();
+    let started = Instant::now();
     let writes = import::import(world, 0, zones, |done| {
         screen.progress(format!("{done} of {} zones", zones.len()))
     })
     .await?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     let rows = ranges.iter().map(|range| {
         let leader = world.site_of(range.leader).map_or("–".into(), |site| world.name(site));
         [range.id.to_string(), range.label(), range.zones.len().to_string(), leader]
@@ -92,8 +92,8 @@ async fn show_cost(
     screen: &mut Screen,
 ) -> Result<()> {
     screen.heading("What a request costs, from each region")?;
-    let rows = cost::measure(world, ranges, ledger, |what| {
-        screen.progress(format!("measuring {what}, from all regions at once"))
+    let rows = cost::measure(world, ranges, ledger, |action| {
+        screen.progress(format!("measuring {action}, from all regions at once"))
     })
     .await?;
     let nodes: Vec<String> = (0..world.sites.len()).map(|site| world.name(site)).collect();
@@ -105,8 +105,8 @@ async fn show_cost(
     )?;
 
     screen.space()?;
-    let rows = reads::measure(world, ranges, ledger, |what| {
-        screen.progress(format!("measuring {what}, from all regions at once"))
+    let rows = reads::measure(world, ranges, ledger, |action| {
+        screen.progress(format!("measuring {action}, from all regions at once"))
     })
     .await?;
     screen.text(reads::render(&rows, &nodes))?;
@@ -129,13 +129,13 @@ async fn hand_over(
     screen: &mut Screen,
 ) -> Result<()> {
     screen.heading("A session, handed from eu to ap")?;
-    let Handovers { first, token_len, count: times, reads, too_early } =
-        handover::show(world, ranges, ledger, |what| screen.progress(what)).await?;
-    let line = |who: &str, what: &str, step: &Step| {
+    let Handovers { first, token_len, count: handovers, reads, too_early } =
+        handover::show(world, ranges, ledger, |action| screen.progress(action)).await?;
+    let line = |client: &str, action: &str, step: &Step| {
         let role = step.role.map_or("–".to_string(), |role| role.to_string());
         [
-            who.to_string(),
-            format!("{what} {}", step.key),
+            client.to_string(),
+            format!("{action} {}", step.key),
             format!("range {}", step.range),
             format!("{}, {role}", world.name(step.by)),
             text(step.latency),
@@ -155,7 +155,7 @@ async fn hand_over(
          {} over pairs of ranges that different nodes lead: never missed, each read within {}.\n\
          A reader in us without the token looked {} too early; each time it found the album,\n\
          the photo was there as well.",
-        count(times, "time"),
+        count(handovers, "time"),
         reads.percentile(100).map_or("–".into(), text),
         count(too_early, "time"),
     ))?;
@@ -172,8 +172,8 @@ async fn cut_off(
     screen.progress("no message gets in or out")?;
     let (key, events) = cut_off::show(world, ranges, ledger).await?;
     let rows = events.into_iter().map(|event| {
-        let cut_off::Event { at, region, what, answer, took } = event;
-        [seconds(at), region.unwrap_or_default(), what, took.map_or(String::new(), text), answer]
+        let cut_off::Event { at, region, action, answer, took } = event;
+        [seconds(at), region.unwrap_or_default(), action, took.map_or(String::new(), text), answer]
     });
     screen.text(table(["at", "in", "", "took", ""], [0, 3], rows))?;
     screen.space()?;
@@ -196,16 +196,16 @@ async fn kill_and_restart(
     let name = world.name(victim);
     screen.heading(&format!("kill -9 {pid}: {name}, which leads most ranges"))?;
     screen.progress("clients write to every range")?;
-    let Crash { writer, back, others, writes, reads } =
-        crash::kill(world, &ranges, victim, |what| screen.progress(what)).await?;
-    let led = ranges.iter().filter(|range| back.contains_key(&range.id));
+    let Crash { writer, recovered, others, writes, reads } =
+        crash::kill(world, &ranges, victim, |action| screen.progress(action)).await?;
+    let led = ranges.iter().filter(|range| recovered.contains_key(&range.id));
     let rows = led.map(|range| {
-        let (after, by) = back[&range.id];
+        let (after, by) = recovered[&range.id];
         [range.id.to_string(), range.label(), world.name(by), seconds(after)]
     });
     screen.text(table(["range", "keys", "now led by", "writes back after"], [3], rows))?;
     screen.space()?;
-    let after = back.values().map(|(after, _)| *after);
+    let after = recovered.values().map(|(after, _)| *after);
     if let (Some(first), Some(last)) = (after.clone().min(), after.max()) {
         screen.text(format!(
             "writes from {} came back after {}, on every range after {}: the other nodes have to\n\
@@ -216,35 +216,36 @@ async fn kill_and_restart(
         ))?;
     }
     for (site, outage) in &reads {
-        let of = |some: &Latencies, percent| some.percentile(percent).map_or("–".into(), text);
+        let percentile =
+            |samples: &Latencies, percent| samples.percentile(percent).map_or("–".into(), text);
         screen.text(format!(
             "until then {} of these ranges were answered in {}: half within {},\n\
              all within {}, and at most {} old",
             count(outage.latencies.count(), "sequential read"),
             world.sites[*site].region,
-            of(&outage.latencies, 50),
-            of(&outage.latencies, 100),
-            of(&outage.ages, 100),
+            percentile(&outage.latencies, 50),
+            percentile(&outage.latencies, 100),
+            percentile(&outage.ages, 100),
         ))?;
     }
-    if let (Some(p50), Some(most)) = (others.percentile(50), others.percentile(100)) {
+    if let (Some(p50), Some(max)) = (others.percentile(50), others.percentile(100)) {
         screen.text(format!(
             "in that time {} to the other ranges: half within {}, all within {}",
             count(others.count(), "write"),
             text(p50),
-            text(most)
+            text(max)
         ))?;
     }
     ledger.extend(writes);
 
-    let began = Instant::now();
+    let started = Instant::now();
     screen.progress(format!("starting {name} again"))?;
     world.process(victim).restart(WAIT_MAX).await?;
     world.cluster.live_within(WAIT_MAX).await?;
     world.caught_up(victim, writer).await?;
     screen.text(format!(
         "{name} started again: live and caught up after {}",
-        seconds(began.elapsed())
+        seconds(started.elapsed())
     ))?;
     Ok(())
 }
@@ -256,9 +257,9 @@ async fn grow(
     screen: &mut Screen,
 ) -> Result<()> {
     let ranges = world.settled_ranges(zones).await?;
-    let region = world.sites[join::OLD].region.clone();
+    let region = world.sites[join::NEIGHBOUR].region.clone();
     screen.heading(&format!("A fourth node starts, in {region}"))?;
-    let joined = join::show(world, &ranges, |what| screen.progress(what)).await?;
+    let joined = join::show(world, &ranges, |action| screen.progress(action)).await?;
     let rows = joined
         .replicas
         .iter()
@@ -280,22 +281,22 @@ async fn grow(
 
 async fn verify_all(world: &World, ledger: &[Write], screen: &mut Screen) -> Result<()> {
     screen.heading("Verify every write, by a strict read from another region")?;
-    let began = Instant::now();
+    let started = Instant::now();
     let differences = verify::verify(world, ledger, |done| {
         screen.progress(format!("{done} of {}", count(ledger.len(), "write")))
     })
     .await?;
-    let of_fate = |fate| ledger.iter().filter(|write| write.fate == fate).count();
+    let count_with = |outcome| ledger.iter().filter(|write| write.outcome == outcome).count();
     screen.text(format!(
         "{} acknowledged, {} of unknown outcome, {} refused",
-        count(of_fate(Fate::Acknowledged), "write"),
-        of_fate(Fate::Unknown),
-        of_fate(Fate::NotApplied),
+        count(count_with(Outcome::Acknowledged), "write"),
+        count_with(Outcome::Unknown),
+        count_with(Outcome::NotApplied),
     ))?;
     if differences.is_empty() {
         screen.text(format!(
             "all looked for in {}: every acknowledged write is there, no refused one is",
-            seconds(began.elapsed())
+            seconds(started.elapsed())
         ))?;
         return Ok(());
     }
@@ -325,7 +326,11 @@ fn as_command(program: &Path) -> Result<String> {
 }
 
 /// Shows how to connect to the cluster from each region. `latitude` is the program's path.
-pub(crate) fn invite(world: &World, latitude: &Path, screen: &mut Screen) -> Result<()> {
+pub(crate) fn show_connect_commands(
+    world: &World,
+    latitude: &Path,
+    screen: &mut Screen,
+) -> Result<()> {
     screen.heading("The cluster stays up until Ctrl-C")?;
     let latitude = as_command(latitude)?;
     for (index, site) in world.sites.iter().enumerate() {

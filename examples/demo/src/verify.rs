@@ -24,9 +24,9 @@ pub(crate) async fn verify(
     ledger: &[Write],
     mut progress: impl FnMut(usize) -> std::io::Result<()>,
 ) -> Result<Vec<String>> {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut reads = stream::iter(ledger)
-        .map(|write| differs(world, write, began + LATE_MAX))
+        .map(|write| differs(world, write, started + LATE_MAX))
         .buffer_unordered(READS);
     let mut differences = Vec::new();
     let mut done = 0;
@@ -47,7 +47,7 @@ async fn differs(world: &World, write: &Write, late: Instant) -> Result<Option<S
         let answer = answer
             .with_context(|| format!("{} cannot be read from {}", write.key, reader.region))?;
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
-        if write.fits(found) {
+        if write.allows(found) {
             return Ok(None);
         }
         if write.may_appear_late() && found.is_none() && Instant::now() < late {
@@ -61,7 +61,7 @@ async fn differs(world: &World, write: &Write, late: Instant) -> Result<Option<S
             write.level,
             write.value,
             world.sites[write.site].region,
-            write.fate,
+            write.outcome,
             reader.region,
         )));
     }

@@ -22,7 +22,7 @@ const SPLIT_AT: [&str; 8] =
 const ROUND_TRIP_MAX: &str = "250ms";
 
 /// The timeout of an operation. Longer than an election, so that clients survive one.
-const OPERATION_MAX: Duration = Duration::from_secs(20);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait until leaders are where they are preferred. They may also stay elsewhere.
 const SETTLE_MAX: Duration = Duration::from_secs(15);
@@ -79,7 +79,7 @@ impl World {
         let client = Client::builder()
             .seeds(self.cluster.client_addresses(&region).iter().map(ToString::to_string))
             .region(&region)
-            .timeout(OPERATION_MAX)
+            .timeout(OPERATION_TIMEOUT)
             .build()
             // The latency shown for one operation must not include waiting for an earlier one.
             .without_session();
@@ -111,17 +111,17 @@ impl World {
 
     /// Returns the ranges with their zones, once each has a leader. Waits a while for the preferred leaders.
     pub(crate) async fn settled_ranges(&self, zones: &[Zone]) -> Result<Vec<Range>> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let ranges = self.ranges(0).await?;
             let settled = ranges.iter().all(|range| {
                 range.replicas.first().is_some_and(|first| first.node == range.leader)
             });
             let led = !ranges.is_empty() && ranges.iter().all(|range| range.leader != 0);
-            if led && (settled || began.elapsed() > SETTLE_MAX) {
+            if led && (settled || started.elapsed() > SETTLE_MAX) {
                 return ranges.iter().map(|status| Range::new(status, zones)).collect();
             }
-            ensure!(began.elapsed() < WAIT_MAX, "a range found no leader within {WAIT_MAX:?}");
+            ensure!(started.elapsed() < WAIT_MAX, "a range found no leader within {WAIT_MAX:?}");
             sleep(POLL).await;
         }
     }
@@ -129,11 +129,11 @@ impl World {
     /// The ranges of the keyspace as seen by the node of a site, in the order of their keys.
     pub(crate) async fn ranges(&self, site: usize) -> Result<Vec<RangeStatus>> {
         // A new client knows no other node that it could ask.
-        let only = Client::builder()
+        let client = Client::builder()
             .seeds([self.cluster.node(site).address().to_string()])
             .region(&self.sites[site].region)
             .build();
-        let mut ranges = only.admin().ranges(KEYSPACE).await?;
+        let mut ranges = client.admin().ranges(KEYSPACE).await?;
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         Ok(ranges)
     }
@@ -160,20 +160,20 @@ impl World {
     /// Waits until a restarted node has applied, in every range, everything that the node of another site had
     /// applied at the time of the call.
     pub(crate) async fn caught_up(&self, site: usize, other: usize) -> Result<()> {
-        let began = Instant::now();
+        let started = Instant::now();
         let goal = self.ranges(other).await?;
         loop {
             let ranges = self.ranges(site).await.unwrap_or_default();
-            let there = |goal: &RangeStatus| {
+            let is_applied = |goal: &RangeStatus| {
                 ranges.iter().any(|range| {
                     range.range_id == goal.range_id && range.applied_index >= goal.applied_index
                 })
             };
-            if goal.iter().all(there) {
+            if goal.iter().all(is_applied) {
                 return Ok(());
             }
             ensure!(
-                began.elapsed() < WAIT_MAX,
+                started.elapsed() < WAIT_MAX,
                 "{} has not caught up within {WAIT_MAX:?}",
                 self.name(site)
             );
@@ -221,7 +221,7 @@ impl Range {
 }
 
 /// Returns the zone for a turn. Successive turns use successive ranges, so that all ranges get the same number.
-pub(crate) fn in_turn(ranges: &[Range], turn: usize) -> &Zone {
+pub(crate) fn round_robin(ranges: &[Range], turn: usize) -> &Zone {
     let zones = &ranges[turn % ranges.len()].zones;
     &zones[(turn / ranges.len()) % zones.len()]
 }
@@ -248,16 +248,16 @@ mod tests {
     }
 
     #[test]
-    fn every_zone_is_in_one_range_and_no_range_has_most() {
+    fn every_zone_is_in_one_range_and_ranges_have_similar_sizes() {
         let counts: Vec<usize> = ranges().iter().map(|range| range.zones.len()).collect();
         assert_eq!(counts.iter().sum::<usize>(), 312);
         assert!(counts.iter().all(|count| (15..=60).contains(count)), "{counts:?}");
     }
 
     #[test]
-    fn turns_go_through_all_ranges_before_a_second_zone_of_one() {
+    fn round_robin_visits_all_ranges_before_it_repeats_one() {
         let ranges = ranges();
-        let names: Vec<&str> = (0..10).map(|turn| &in_turn(&ranges, turn).name[..]).collect();
+        let names: Vec<&str> = (0..10).map(|turn| &round_robin(&ranges, turn).name[..]).collect();
         assert_eq!((names[0], names[1]), ("Africa/Abidjan", "America/Adak"));
         assert_eq!((names[8], names[9]), ("Pacific/Apia", "Africa/Algiers"));
     }

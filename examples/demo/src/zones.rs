@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_a_comment_or_none() {
+    fn the_comment_of_a_row_is_optional() {
         let table = "# words\nDE,DK\t+5230+01322\tEurope/Berlin\tmost of Germany\n\
                      AT\t+4813+01620\tAmerica/Nowhere\n";
         let zone = |name: &str, description: &str| Zone {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_another_form_is_named_by_its_line() {
+    fn the_error_for_a_malformed_row_has_its_line_number() {
         for row in ["AT\tEurope/Vienna", "AT\t+4813+01620\tEurope/Vienna\tx\ty", "", "AT\t+48\t"] {
             let error = parse(&format!("# words\n{row}\n")).unwrap_err();
             assert!(error.to_string().contains("line 2"), "{error:#}");
@@ -87,13 +87,13 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_named_twice_is_refused() {
+    fn a_duplicate_zone_is_rejected() {
         let error = parse("AT\t+1\tEurope/Vienna\nAT\t+2\tEurope/Vienna\n").unwrap_err();
         assert!(error.to_string().contains("two rows for Europe/Vienna"), "{error:#}");
     }
 
     #[test]
-    fn the_table_shipped_holds_the_world() {
+    fn the_bundled_table_has_all_zones() {
         let zones = all().unwrap();
         assert_eq!(zones.len(), 312);
         let berlin = zones.iter().find(|zone| zone.name == "Europe/Berlin").unwrap();

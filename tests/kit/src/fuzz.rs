@@ -46,29 +46,29 @@ pub fn fuzz<S: Into<Vec<u8>>>(seeds: impl IntoIterator<Item = S>, parser: impl F
     let recipes = edit::recipes();
     let seconds = std::env::var(TIME).ok().map(|text| text.parse().expect("a number of seconds"));
     let is_timed = seconds.is_some();
-    let (most, time, mut runner) = match seconds {
+    let (limit, time, mut runner) = match seconds {
         Some(seconds) => {
             (u64::MAX, Duration::from_secs(seconds), TestRunner::new(Config::default()))
         }
         None => (INPUTS, TIME_IN_TESTS, TestRunner::deterministic()),
     };
-    let (begun, mut tried, mut accepted) = (now(), 0, 0);
-    while tried < most && begun.elapsed() < time {
+    let (started, mut tried, mut accepted) = (now(), 0, 0);
+    while tried < limit && started.elapsed() < time {
         let recipe = recipes.new_tree(&mut runner).expect("every recipe is one");
         let input = Cell::new(None);
         let tested = runner.run_one(recipe, |recipe: Recipe| {
-            let edited = recipe.make(&pool);
-            if limits::within(&edited, &parser, is_timed) {
+            let edited = recipe.build(&pool);
+            if limits::run_within_limits(&edited, &parser, is_timed) {
                 input.set(Some(edited));
             }
             Ok(())
         });
         match tested {
             Ok(_) => {}
-            Err(TestError::Fail(why, recipe)) => {
-                panic!("{why}\ninput: b\"{}\"", recipe.make(&pool).escape_ascii());
+            Err(TestError::Fail(reason, recipe)) => {
+                panic!("{reason}\ninput: b\"{}\"", recipe.build(&pool).escape_ascii());
             }
-            Err(TestError::Abort(why)) => panic!("{why}"),
+            Err(TestError::Abort(reason)) => panic!("{reason}"),
         }
         tried += 1;
         if let Some(input) = input.take() {
@@ -95,26 +95,26 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_found_and_its_input_told() {
-        let told = failure(|input| {
+    fn a_panic_is_reported_with_its_input() {
+        let message = failure(|input| {
             assert!(!input.ends_with(b"]]"), "two brackets");
             true
         });
-        assert!(told.contains("two brackets") && told.ends_with("]]\""), "{told}");
+        assert!(message.contains("two brackets") && message.ends_with("]]\""), "{message}");
     }
 
     #[test]
-    fn a_parser_that_takes_memory_without_measure_is_found() {
-        let told = failure(|input| {
-            let asked = if input.starts_with(b"[1") { 0 } else { 1 << 30 };
-            drop(std::hint::black_box(Vec::<u8>::with_capacity(asked)));
+    fn an_excessive_allocation_is_reported() {
+        let message = failure(|input| {
+            let size = if input.starts_with(b"[1") { 0 } else { 1 << 30 };
+            drop(std::hint::black_box(Vec::<u8>::with_capacity(size)));
             true
         });
-        assert!(told.contains("bytes of memory"), "{told}");
+        assert!(message.contains("bytes of memory"), "{message}");
     }
 
     #[test]
-    fn a_seed_that_is_refused_is_a_mistake() {
+    fn a_rejected_seed_fails_the_test() {
         assert!(failure(|_| false).contains("a seed is refused: [1,2]"));
     }
 }

@@ -21,13 +21,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::defects::Defects;
 use crate::disk::Disk;
 use crate::hosts::Hosts;
-use crate::node::{Node, POLL, Plan, Seat};
+use crate::node::{Node, NodeConfig, POLL, Reservation};
 use crate::ports::Port;
 use crate::process::Binary;
 use crate::wan::{AP, EU, RoundTrips, US, Wan};
 
 /// The time limit of one request to a node, before it is sent again.
-const QUESTION_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The configuration of a cluster. By default: one node each in eu, us and ap, at the published distances.
 #[derive(Clone, Debug)]
@@ -149,8 +149,8 @@ impl ClusterBuilder {
 
     /// Sets the time limit of the whole start; two minutes by default.
     #[must_use]
-    pub fn start_within(mut self, most: Duration) -> Self {
-        self.start_within = most;
+    pub fn start_within(mut self, limit: Duration) -> Self {
+        self.start_within = limit;
         self
     }
 
@@ -165,27 +165,28 @@ impl ClusterBuilder {
             .with_context(|| format!("cannot make {}", self.dir.display()))?;
         let deadline = Instant::now() + self.start_within;
 
-        let mut seats = Vec::new();
+        let mut reservations = Vec::new();
         for index in 0..self.regions.len() {
-            seats.push(self.seat(index).await?);
+            reservations.push(self.reserve_address(index).await?);
         }
         // The cluster numbers its first nodes by their addresses as text: so n1 is also n1 there.
-        seats.sort_by_key(|seat| seat.address.to_string());
-        let addresses: Vec<SocketAddr> = seats.iter().map(|seat| seat.address).collect();
+        reservations.sort_by_key(|reservation| reservation.address.to_string());
+        let addresses: Vec<SocketAddr> =
+            reservations.iter().map(|reservation| reservation.address).collect();
         let places: Vec<_> = self.regions.iter().cloned().zip(addresses.iter().copied()).collect();
         let wan = match &self.wan {
             Some(round_trips) => Some(Wan::open(&places, round_trips, self.seed).await?),
             None => None,
         };
-        let plans = self.plans(&addresses, wan.as_ref());
-        for plan in &plans {
-            fs::create_dir(&plan.store)
-                .with_context(|| format!("cannot make the store {}", plan.store.display()))?;
+        let configs = self.configs(&addresses, wan.as_ref());
+        for config in &configs {
+            fs::create_dir(&config.store)
+                .with_context(|| format!("cannot make the store {}", config.store.display()))?;
         }
 
         let mut nodes = Vec::new();
-        for (plan, seat) in plans.into_iter().zip(seats) {
-            nodes.push(self.node(plan, seat).await?);
+        for (config, reservation) in configs.into_iter().zip(reservations) {
+            nodes.push(self.node(config, reservation).await?);
         }
         let cluster = Cluster { nodes, wan, builder: self };
         for node in &cluster.nodes {
@@ -199,14 +200,14 @@ impl ClusterBuilder {
         Ok(cluster)
     }
 
-    fn plans(&self, addresses: &[SocketAddr], wan: Option<&Wan>) -> Vec<Plan> {
-        let reach = |target: usize, viewer: &str| match wan {
-            Some(wan) => wan.address_of(target, viewer),
+    fn configs(&self, addresses: &[SocketAddr], wan: Option<&Wan>) -> Vec<NodeConfig> {
+        let reach = |target: usize, source: &str| match wan {
+            Some(wan) => wan.address_of(target, source),
             None => addresses[target],
         };
-        let plan = |(index, region): (usize, &String)| {
+        let config = |(index, region): (usize, &String)| {
             let elsewhere = wan.into_iter().flat_map(Wan::regions).filter(|other| other != region);
-            Plan {
+            NodeConfig {
                 name: format!("n{}", index + 1),
                 region: region.clone(),
                 zone: self.zone.clone(),
@@ -218,29 +219,29 @@ impl ClusterBuilder {
                 join: (0..addresses.len()).map(|target| reach(target, region)).collect(),
             }
         };
-        self.regions.iter().enumerate().map(plan).collect()
+        self.regions.iter().enumerate().map(config).collect()
     }
 
     /// An address for the node `index`.
-    async fn seat(&self, index: usize) -> Result<Seat> {
+    async fn reserve_address(&self, index: usize) -> Result<Reservation> {
         if let Some(hosts) = &self.hosts {
             let address = hosts.add(&format!("n{}", index + 1)).await?;
-            return Ok(Seat { address, _port: None });
+            return Ok(Reservation { address, _port: None });
         }
         let port = Port::draw().context("cannot find a free port")?;
-        Ok(Seat { address: port.address(), _port: Some(port) })
+        Ok(Reservation { address: port.address(), _port: Some(port) })
     }
 
-    async fn node(&self, plan: Plan, seat: Seat) -> Result<Node> {
+    async fn node(&self, config: NodeConfig, reservation: Reservation) -> Result<Node> {
         let mut start = Binary {
             path: self.binary.clone(),
-            args: plan.start_args().into_iter().chain(self.flags.iter().cloned()).collect(),
+            args: config.start_args().into_iter().chain(self.flags.iter().cloned()).collect(),
             env: self.env.clone(),
         };
         if let Some(hosts) = &self.hosts {
-            start = hosts.program_on(&plan.name, start);
+            start = hosts.program_on(&config.name, start);
         }
-        let path = |suffix: &str| self.dir.join(format!("{}.{suffix}", plan.name));
+        let path = |suffix: &str| self.dir.join(format!("{}.{suffix}", config.name));
         let defects = match &self.preload {
             Some(library) => {
                 let defects = Defects::none(&path("defects"))?;
@@ -251,10 +252,10 @@ impl ClusterBuilder {
         };
         let (log, image) = (path("log"), path("disk"));
         let disk = match self.disk_megabytes {
-            Some(megabytes) => Some(Disk::make(&image, &plan.store, megabytes).await?),
+            Some(megabytes) => Some(Disk::create(&image, &config.store, megabytes).await?),
             None => None,
         };
-        Ok(Node::new(plan, start, log, disk, defects, seat))
+        Ok(Node::new(config, start, log, disk, defects, reservation))
     }
 }
 
@@ -289,19 +290,19 @@ impl Cluster {
     /// As [`ClusterBuilder::start`].
     pub async fn add_node(&mut self, region: &str) -> Result<usize> {
         let deadline = Instant::now() + self.builder.start_within;
-        let seat = self.builder.seat(self.nodes.len()).await?;
+        let reservation = self.builder.reserve_address(self.nodes.len()).await?;
         self.builder.regions.push(region.to_owned());
         if let (Some(wan), Some(round_trips)) = (&mut self.wan, &self.builder.wan) {
-            wan.add(region, seat.address, round_trips, self.builder.seed).await?;
+            wan.add(region, reservation.address, round_trips, self.builder.seed).await?;
         }
         let mut addresses: Vec<SocketAddr> = self.nodes.iter().map(Node::address).collect();
-        addresses.push(seat.address);
-        let plan = self.builder.plans(&addresses, self.wan.as_ref()).pop();
-        let plan = plan.context("there is a plan for each node")?;
+        addresses.push(reservation.address);
+        let config = self.builder.configs(&addresses, self.wan.as_ref()).pop();
+        let config = config.context("there is a plan for each node")?;
         if self.builder.disk_megabytes.is_some() {
-            fs::create_dir(&plan.store)?;
+            fs::create_dir(&config.store)?;
         }
-        let node = self.builder.node(plan, seat).await?;
+        let node = self.builder.node(config, reservation).await?;
         node.start().await?;
         node.await_listening(deadline).await?;
         self.nodes.push(node);
@@ -380,12 +381,12 @@ impl Cluster {
         }
         for &node in nodes {
             let disk = self.nodes[node].disk().context("the node has no disk of its own")?;
-            disk.keep_synced().await?;
+            disk.save_synced().await?;
         }
         for &node in nodes {
             self.nodes[node].kill9().await?;
             let disk = self.nodes[node].disk().context("the node has no disk of its own")?;
-            disk.forget_unsynced().await?;
+            disk.restore_synced().await?;
         }
         Ok(())
     }
@@ -393,10 +394,10 @@ impl Cluster {
     /// Waits until every node answers and reports every node live.
     ///
     /// # Errors
-    /// If a node's process has exited, or not all nodes are live within `most`. The error has the node's last
+    /// If a node's process has exited, or not all nodes are live within `limit`. The error has the node's last
     /// answer and the end of its log.
-    pub async fn live_within(&self, most: Duration) -> Result<()> {
-        self.await_live(Instant::now() + most).await
+    pub async fn live_within(&self, limit: Duration) -> Result<()> {
+        self.await_live(Instant::now() + limit).await
     }
 
     /// A command of the program, with the nodes' environment: it may name certificates.
@@ -412,10 +413,10 @@ impl Cluster {
             Ok(output) => {
                 output.with_context(|| format!("cannot run {}", self.builder.binary.display()))?
             }
-            Err(_) => return Err(first.explain(anyhow!("init did not end in time"))),
+            Err(_) => return Err(first.with_log_tail(anyhow!("init did not end in time"))),
         };
         if !output.status.success() {
-            return Err(first.explain(anyhow!("init failed: {}", said(&output))));
+            return Err(first.with_log_tail(anyhow!("init failed: {}", describe(&output))));
         }
         Ok(())
     }
@@ -424,9 +425,9 @@ impl Cluster {
         for node in &self.nodes {
             loop {
                 node.ensure_running().await?;
-                let Err(short) = self.all_live_at(node).await else { break };
+                let Err(error) = self.all_live_at(node).await else { break };
                 if Instant::now() >= deadline {
-                    return Err(node.explain(short.context("not every node is live in time")));
+                    return Err(node.with_log_tail(error.context("not every node is live in time")));
                 }
                 tokio::time::sleep(POLL).await;
             }
@@ -438,20 +439,20 @@ impl Cluster {
     async fn all_live_at(&self, node: &Node) -> Result<()> {
         let to = node.address().to_string();
         let status = self.command(["admin", "status", "--to", &to, "--output", "json"]);
-        let output = timeout(QUESTION_MAX, status.command().output())
+        let output = timeout(REQUEST_TIMEOUT, status.command().output())
             .await
             .map_err(|_| anyhow!("status did not answer"))??;
         let is_ready = output.status.success() || has_all_replicas(&output.stdout);
-        ensure!(is_ready, "status failed: {}", said(&output));
+        ensure!(is_ready, "status failed: {}", describe(&output));
         let live = live_nodes(&output.stdout)
-            .with_context(|| format!("status is not as expected: {}", said(&output)))?;
+            .with_context(|| format!("status is not as expected: {}", describe(&output)))?;
         ensure!(live == self.nodes.len(), "{live} of {} nodes are live", self.nodes.len());
         Ok(())
     }
 }
 
 /// The status and output of a command, for an error.
-fn said(output: &Output) -> String {
+fn describe(output: &Output) -> String {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     format!("{}: {} {}", output.status, stdout.trim(), stderr.trim())
@@ -462,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_nodes_said_to_be_live_count_as_live() {
+    fn only_nodes_with_live_true_are_counted() {
         let status = br#"{"nodes": [{"live": true}, {"live": false}, {"id": 3}, {"live": true}]}"#;
         assert_eq!(live_nodes(status), Some(2));
         assert_eq!(live_nodes(b"{}"), None);

@@ -22,8 +22,8 @@ pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> Result<()>
     drop(stdin);
     let output = child.wait_with_output().await?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        bail!("{program} {} {input:?}: {}", args.join(" "), said.trim());
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("{program} {} {input:?}: {}", args.join(" "), stderr.trim());
     }
     if !input.is_empty() {
         sent?;

@@ -24,7 +24,7 @@ const DRIFT_PPM: u64 = 2;
 const DRIFT_SINCE_NS: u64 = 3;
 const LOADED: u64 = 4;
 const OFFSET_MS: u64 = 5;
-const NUMBERS: u64 = 6;
+const FIELDS: u64 = 6;
 
 /// What happens to the syncs of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ impl Defects {
     pub(crate) fn none(path: &Path) -> Result<Self> {
         let control = File::options().read(true).write(true).create_new(true).open(path);
         let control = control.with_context(|| format!("cannot make {}", path.display()))?;
-        control.set_len(NUMBERS * 8)?;
+        control.set_len(FIELDS * 8)?;
         Ok(Self { control, path: path.to_owned() })
     }
 
@@ -113,7 +113,7 @@ impl Defects {
         self.set(OFFSET_MS, milliseconds)
     }
 
-    fn set(&self, place: u64, number: i64) -> Result<()> {
-        Ok(self.control.write_all_at(&number.to_ne_bytes(), place * 8)?)
+    fn set(&self, index: u64, number: i64) -> Result<()> {
+        Ok(self.control.write_all_at(&number.to_ne_bytes(), index * 8)?)
     }
 }

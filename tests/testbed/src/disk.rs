@@ -35,12 +35,12 @@ impl Disk {
     pub async fn probe(dir: &Path) -> Result<()> {
         let at = dir.join("mounted");
         fs::create_dir_all(&at)?;
-        Self::make(&dir.join("image"), &at, PROBE_MEGABYTES).await?;
+        Self::create(&dir.join("image"), &at, PROBE_MEGABYTES).await?;
         Ok(())
     }
 
     /// Makes an empty disk and mounts it on a directory. `image` takes only as much space as is used.
-    pub(crate) async fn make(image: &Path, at: &Path, megabytes: u64) -> Result<Self> {
+    pub(crate) async fn create(image: &Path, at: &Path, megabytes: u64) -> Result<Self> {
         let file = File::create(image)?;
         file.set_len(megabytes << 20)?;
         run("mkfs.ext4", &["-q", "-F", "-m", "0", text(image)?], "").await?;
@@ -77,19 +77,19 @@ impl Disk {
     }
 
     /// Keeps a copy of what is synced. The process must be stopped, so that it writes nothing.
-    pub(crate) async fn keep_synced(&self) -> Result<()> {
-        let kept = self.kept();
-        run("cp", &["--sparse=always", text(&self.image)?, text(&kept)?], "").await
+    pub(crate) async fn save_synced(&self) -> Result<()> {
+        let copy = self.copy_path();
+        run("cp", &["--sparse=always", text(&self.image)?, text(&copy)?], "").await
     }
 
     /// Returns to the copy. No process may use the disk.
-    pub(crate) async fn forget_unsynced(&self) -> Result<()> {
+    pub(crate) async fn restore_synced(&self) -> Result<()> {
         run("umount", &[text(&self.at)?], "").await?;
-        fs::rename(self.kept(), &self.image)?;
+        fs::rename(self.copy_path(), &self.image)?;
         mount(&self.image, &self.at).await
     }
 
-    fn kept(&self) -> PathBuf {
+    fn copy_path(&self) -> PathBuf {
         self.image.with_extension("synced")
     }
 }

@@ -30,7 +30,7 @@ use crate::process::Binary;
 const INSIDE: &str = "LATITUDE_TESTBED_INSIDE";
 
 /// Where `ip` keeps the names of namespaces.
-const NAMES: &str = "/run/netns";
+const NETNS_DIR: &str = "/run/netns";
 
 /// The port of every node: each has an address of its own.
 const PORT: u16 = 7400;
@@ -41,7 +41,7 @@ const FIRST: u8 = 11;
 const LAST: u8 = 99;
 
 /// A hardware address that no host has.
-const NOWHERE: &str = "02:00:00:00:00:ff";
+const UNUSED_MAC: &str = "02:00:00:00:00:ff";
 
 /// Moves this program into namespaces of its own: it starts again from the beginning, with the same arguments and
 /// the same process id. Returns without an error if it is there already.
@@ -59,15 +59,15 @@ pub fn enter_own_network() -> Result<()> {
         command
     };
     // Tried first, because a program that has been replaced cannot go back.
-    let tried = unshare().args(["ip", "link", "show"]).output().context("cannot run unshare")?;
+    let trial = unshare().args(["ip", "link", "show"]).output().context("cannot run unshare")?;
     ensure!(
-        tried.status.success(),
+        trial.status.success(),
         "no network namespace can be made: {}",
-        String::from_utf8_lossy(&tried.stderr).trim()
+        String::from_utf8_lossy(&trial.stderr).trim()
     );
     let program = env::current_exe().context("this program has no path")?;
-    let refused = unshare().arg(program).args(env::args_os().skip(1)).env(INSIDE, "1").exec();
-    Err(refused).context("cannot run unshare")
+    let error = unshare().arg(program).args(env::args_os().skip(1)).env(INSIDE, "1").exec();
+    Err(error).context("cannot run unshare")
 }
 
 /// Hosts on one bridge. Clones are the same hosts.
@@ -79,7 +79,7 @@ fn address_of(number: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, FIRST + number as u8)
 }
 
-fn hardware_of(number: usize) -> String {
+fn mac_of(number: usize) -> String {
     format!("02:00:00:00:00:{number:02x}")
 }
 
@@ -91,8 +91,8 @@ impl Hosts {
     pub async fn open() -> Result<Self> {
         ensure!(env::var_os(INSIDE).is_some(), "the program is in the machine's network");
         ip(None, "link set lo up").await?;
-        fs::create_dir_all(NAMES).with_context(|| format!("cannot make {NAMES}"))?;
-        run("mount", &["-t", "tmpfs", "latitude-testbed", NAMES], "").await?;
+        fs::create_dir_all(NETNS_DIR).with_context(|| format!("cannot make {NETNS_DIR}"))?;
+        run("mount", &["-t", "tmpfs", "latitude-testbed", NETNS_DIR], "").await?;
         let bridge =
             "link add br0 type bridge\nlink set br0 up\naddress add 10.77.0.254/24 dev br0";
         ip(None, bridge).await?;
@@ -109,13 +109,13 @@ impl Hosts {
         }
         let number = self.lock().len();
         ensure!(number <= usize::from(LAST - FIRST), "there are too many hosts");
-        let (address, hardware) = (address_of(number), hardware_of(number));
+        let (address, mac) = (address_of(number), mac_of(number));
         let outside = format!("v{number}");
         ip(
             None,
             &format!(
                 "netns add {name}\n\
-             link add {outside} type veth peer name e0 address {hardware} netns {name}\n\
+             link add {outside} type veth peer name e0 address {mac} netns {name}\n\
              link set {outside} master br0 up"
             ),
         )
@@ -135,8 +135,8 @@ impl Hosts {
     ///
     /// # Errors
     /// If there is no such host, or a command fails.
-    pub async fn cut(&self, ways: &[(&str, &str)]) -> Result<()> {
-        self.direct(ways, |_| NOWHERE.to_owned()).await
+    pub async fn cut(&self, pairs: &[(&str, &str)]) -> Result<()> {
+        self.set_neighbours(pairs, |_| UNUSED_MAC.to_owned()).await
     }
 
     /// Ends all cuts.
@@ -146,18 +146,22 @@ impl Hosts {
     pub async fn heal(&self) -> Result<()> {
         let names = self.names();
         let pairs = names.iter().flat_map(|from| names.iter().map(move |to| (&from[..], &to[..])));
-        let ways: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
-        self.direct(&ways, hardware_of).await
+        let pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
+        self.set_neighbours(&pairs, mac_of).await
     }
 
     /// Sends packets to other hardware addresses, given by the number of the receiver.
-    async fn direct(&self, ways: &[(&str, &str)], to: impl Fn(usize) -> String) -> Result<()> {
+    async fn set_neighbours(
+        &self,
+        pairs: &[(&str, &str)],
+        to: impl Fn(usize) -> String,
+    ) -> Result<()> {
         let mut entries: BTreeMap<&str, String> = BTreeMap::new();
-        for &(from, receiver) in ways {
+        for &(from, receiver) in pairs {
             let number = self.number(receiver)?;
-            let (address, hardware) = (address_of(number), to(number));
+            let (address, mac) = (address_of(number), to(number));
             entries.entry(from).or_default().push_str(&format!(
-                "neighbour replace {address} lladdr {hardware} dev e0 nud permanent\n"
+                "neighbour replace {address} lladdr {mac} dev e0 nud permanent\n"
             ));
         }
         for (from, entries) in entries {
@@ -206,13 +210,13 @@ impl Hosts {
 
     /// Tries on a host whether [`lose`](Self::lose) works, and drops nothing.
     pub async fn can_lose(&self, host: &str) -> bool {
-        let tried = self.lose(host, Some(0)).await;
-        self.lose(host, None).await.and(tried).is_ok()
+        let trial = self.lose(host, Some(0)).await;
+        self.lose(host, None).await.and(trial).is_ok()
     }
 
     /// The same program, on a host. It is killed when this program ends, however that happens.
     pub(crate) fn program_on(&self, host: &str, program: Binary) -> Binary {
-        let namespace = format!("--net={NAMES}/{host}");
+        let namespace = format!("--net={NETNS_DIR}/{host}");
         let before = [&namespace[..], "--", "setpriv", "--pdeathsig", "KILL", "--"];
         let args = before.map(OsString::from).into_iter().chain([program.path.into()]);
         Binary {

@@ -28,7 +28,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::pipe::{Broken, Pipe};
-use crate::way::{Traveller, Way, WayCounts};
+use crate::way::{Shaper, Way, WayCounts};
 
 /// The time between two checks whether a stranded connection is closed.
 const CLOSED_POLL: Duration = Duration::from_millis(20);
@@ -160,8 +160,8 @@ impl Link {
     /// Resets (RST) every connection accepted so far, at both ends and at once, even during a cut. Bytes in
     /// flight are lost, also if a cut is healed right after.
     pub fn reset(&self) {
-        self.core.forth.lose();
-        self.core.back.lose();
+        self.core.forth.discard_in_flight();
+        self.core.back.discard_in_flight();
         self.core.resets.send_modify(|resets| *resets += 1);
     }
 
@@ -193,15 +193,15 @@ async fn accept(listener: TcpListener, core: Arc<Core>) {
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
-            Ok((opener, _)) => {
+            Ok((client, _)) => {
                 let number = core.accepted.fetch_add(1, Ordering::Release);
                 // Subscribe before the connection is visible to others, so that it misses no fault.
                 let faults = Faults {
                     resets: core.resets.subscribe(),
                     strandings: core.strandings.subscribe(),
                 };
-                let ways = (core.forth.traveller(), core.back.traveller());
-                connections.spawn(connection(core.clone(), opener, number, ways, faults));
+                let shapers = (core.forth.shaper(), core.back.shaper());
+                connections.spawn(connection(core.clone(), client, number, shapers, faults));
             }
             Err(error) => {
                 // Usually there are no file descriptors; some may be free soon.
@@ -220,40 +220,40 @@ struct Faults {
 
 async fn connection(
     core: Arc<Core>,
-    mut opener: TcpStream,
+    mut client: TcpStream,
     number: u64,
-    ways: (Traveller, Traveller),
+    shapers: (Shaper, Shaper),
     mut faults: Faults,
 ) {
     let _counted = CountEnd(&core.ended);
     let mut target = None;
     let ended = tokio::select! {
-        ended = Box::pin(converse(&core, &mut opener, &mut target, number, ways)) => Some(ended),
+        ended = Box::pin(proxy(&core, &mut client, &mut target, number, shapers)) => Some(ended),
         _ = faults.resets.changed() => Some(Err(Broken)),
         _ = faults.strandings.changed() => None,
     };
     let ended = match ended {
         Some(ended) => ended,
         None => tokio::select! {
-            () = both_closed(&opener, target.as_ref()) => Ok(()),
+            () = both_closed(&client, target.as_ref()) => Ok(()),
             _ = faults.resets.changed() => Err(Broken),
         },
     };
     if ended.is_err() {
         // Closing a socket with zero linger sends RST. Setting it fails only if the socket is dead.
-        opener.set_zero_linger().ok();
+        client.set_zero_linger().ok();
         if let Some(target) = &target {
             target.set_zero_linger().ok();
         }
     }
     // Close the sockets before the end is counted.
-    drop((opener, target));
+    drop((client, target));
 }
 
 /// Waits until both ends of a stranded connection have closed it. Their data is not read. It fills their
 /// buffers, like data that is never acknowledged.
-async fn both_closed(opener: &TcpStream, target: Option<&TcpStream>) {
-    for end in [Some(opener), target].into_iter().flatten() {
+async fn both_closed(client: &TcpStream, target: Option<&TcpStream>) {
+    for end in [Some(client), target].into_iter().flatten() {
         // A socket with unread bytes is always ready, so poll it.
         while !end.ready(Interest::READABLE).await.is_ok_and(|ready| ready.is_read_closed()) {
             tokio::time::sleep(CLOSED_POLL).await;
@@ -269,46 +269,46 @@ impl Drop for CountEnd<'_> {
     }
 }
 
-async fn converse(
+async fn proxy(
     core: &Core,
-    opener: &mut TcpStream,
+    client: &mut TcpStream,
     target: &mut Option<TcpStream>,
     number: u64,
-    (mut forth, mut back): (Traveller, Traveller),
+    (mut forth, mut back): (Shaper, Shaper),
 ) -> Result<(), Broken> {
     let mut seeds = SmallRng::seed_from_u64(core.options.seed ^ number.rotate_left(32));
-    forth.arrival(Instant::now(), seeds.random()).await;
-    let dialled = TcpStream::connect(core.options.target).await;
+    forth.wait_for_arrival(Instant::now(), seeds.random()).await;
+    let connected = TcpStream::connect(core.options.target).await;
     // The answer, accepted or refused, travels back.
-    back.arrival(Instant::now(), seeds.random()).await;
-    let target = target.insert(dialled.map_err(|_| Broken)?);
-    opener.set_nodelay(true).map_err(|_| Broken)?;
+    back.wait_for_arrival(Instant::now(), seeds.random()).await;
+    let target = target.insert(connected.map_err(|_| Broken)?);
+    client.set_nodelay(true).map_err(|_| Broken)?;
     target.set_nodelay(true).map_err(|_| Broken)?;
 
-    let (opener_gone, target_gone) = (Notify::new(), Notify::new());
+    let (client_gone, target_gone) = (Notify::new(), Notify::new());
     let both_ended = Barrier::new(2);
-    let (from_opener, to_opener) = opener.split();
+    let (from_client, to_client) = client.split();
     let (from_target, to_target) = target.split();
     let forth = Pipe {
-        traveller: forth,
-        sender: from_opener,
+        shaper: forth,
+        sender: from_client,
         receiver: to_target,
-        sender_gone: &opener_gone,
+        sender_gone: &client_gone,
         receiver_gone: &target_gone,
         both_ended: &both_ended,
-        room: core.options.in_flight_max,
-        luck: SmallRng::from_rng(&mut seeds),
+        capacity: core.options.in_flight_max,
+        rng: SmallRng::from_rng(&mut seeds),
     };
     let back = Pipe {
-        traveller: back,
+        shaper: back,
         sender: from_target,
-        receiver: to_opener,
+        receiver: to_client,
         sender_gone: &target_gone,
-        receiver_gone: &opener_gone,
+        receiver_gone: &client_gone,
         both_ended: &both_ended,
-        room: core.options.in_flight_max,
-        luck: SmallRng::from_rng(&mut seeds),
+        capacity: core.options.in_flight_max,
+        rng: SmallRng::from_rng(&mut seeds),
     };
-    tokio::try_join!(forth.carry(), back.carry())?;
+    tokio::try_join!(forth.forward(), back.forward())?;
     Ok(())
 }

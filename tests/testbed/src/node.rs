@@ -25,7 +25,7 @@ const LOG_LINES: usize = 80;
 /// A node, with its current process if it is running.
 #[derive(Debug)]
 pub struct Node {
-    plan: Plan,
+    config: NodeConfig,
     start: Binary,
     log: PathBuf,
     /// `None` if not started, or exited and reaped.
@@ -34,39 +34,47 @@ pub struct Node {
     disk: Option<Disk>,
     /// `None`: its machine can have none.
     defects: Option<Defects>,
-    _seat: Seat,
+    _reservation: Reservation,
 }
 
 impl Node {
     pub(crate) fn new(
-        plan: Plan,
+        config: NodeConfig,
         start: Binary,
         log: PathBuf,
         disk: Option<Disk>,
         defects: Option<Defects>,
-        seat: Seat,
+        reservation: Reservation,
     ) -> Self {
-        Self { plan, start, log, process: Mutex::new(None), disk, defects, _seat: seat }
+        Self {
+            config,
+            start,
+            log,
+            process: Mutex::new(None),
+            disk,
+            defects,
+            _reservation: reservation,
+        }
     }
 
     /// The node's name: `n1`, `n2`, …
     pub fn name(&self) -> &str {
-        &self.plan.name
+        &self.config.name
     }
 
     /// The node's region.
     pub fn region(&self) -> &str {
-        &self.plan.region
+        &self.config.region
     }
 
     /// The address that the node listens on, and that its own region connects to.
     pub fn address(&self) -> SocketAddr {
-        self.plan.listen
+        self.config.listen
     }
 
     /// The directory of the node's store.
     pub fn store(&self) -> &Path {
-        &self.plan.store
+        &self.config.store
     }
 
     /// The disk of the store. `None` if it has none of its own.
@@ -131,17 +139,17 @@ impl Node {
     /// Waits until the node exits by itself.
     ///
     /// # Errors
-    /// If the node is not running, or does not exit within `most`.
-    pub async fn ended(&self, most: Duration) -> Result<ExitStatus> {
+    /// If the node is not running, or does not exit within `limit`.
+    pub async fn ended(&self, limit: Duration) -> Result<ExitStatus> {
         let mut slot = self.process.lock().await;
         let Some(process) = slot.as_mut() else { bail!("{} is not running", self.name()) };
-        match timeout(most, process.wait()).await {
+        match timeout(limit, process.wait()).await {
             Ok(ended) => {
                 let ended = ended?;
                 *slot = None;
                 Ok(ended)
             }
-            Err(_) => Err(self.explain(anyhow!("it did not end by itself within {most:?}"))),
+            Err(_) => Err(self.with_log_tail(anyhow!("it did not end by itself within {limit:?}"))),
         }
     }
 
@@ -181,45 +189,47 @@ impl Node {
     /// Sends the node SIGTERM and waits until it exits.
     ///
     /// # Errors
-    /// If the node is not running, or does not exit within `most`; it is then left running.
-    pub async fn terminate(&self, most: Duration) -> Result<ExitStatus> {
+    /// If the node is not running, or does not exit within `limit`; it is then left running.
+    pub async fn terminate(&self, limit: Duration) -> Result<ExitStatus> {
         let mut slot = self.process.lock().await;
         let Some(process) = slot.as_mut() else { bail!("{} is not running", self.name()) };
         process.terminate()?;
-        match timeout(most, process.wait()).await {
+        match timeout(limit, process.wait()).await {
             Ok(ended) => {
                 let ended = ended?;
                 *slot = None;
                 Ok(ended)
             }
-            Err(_) => Err(self.explain(anyhow!("it did not end within {most:?} of SIGTERM"))),
+            Err(_) => {
+                Err(self.with_log_tail(anyhow!("it did not end within {limit:?} of SIGTERM")))
+            }
         }
     }
 
     /// Kills the node if it is running, starts it again with the same store and address, and waits until it listens.
     ///
     /// # Errors
-    /// If the node cannot be started, exits again, or does not listen within `most`.
-    pub async fn restart(&self, most: Duration) -> Result<()> {
-        self.restart_with(&[], most).await
+    /// If the node cannot be started, exits again, or does not listen within `limit`.
+    pub async fn restart(&self, limit: Duration) -> Result<()> {
+        self.restart_with(&[], limit).await
     }
 
     /// The same as [`Node::restart`], with additional flags for `start`, until the next restart.
     ///
     /// # Errors
     /// The same as [`Node::restart`].
-    pub async fn restart_with(&self, flags: &[&str], most: Duration) -> Result<()> {
+    pub async fn restart_with(&self, flags: &[&str], limit: Duration) -> Result<()> {
         self.kill9().await?;
         self.spawn(&self.start.clone().args(flags)).await?;
-        self.await_listening(Instant::now() + most).await
+        self.await_listening(Instant::now() + limit).await
     }
 
     /// Waits until the node listens.
     ///
     /// # Errors
-    /// If it exits, or does not listen within `most`.
-    pub async fn listening_within(&self, most: Duration) -> Result<()> {
-        self.await_listening(Instant::now() + most).await
+    /// If it exits, or does not listen within `limit`.
+    pub async fn listening_within(&self, limit: Duration) -> Result<()> {
+        self.await_listening(Instant::now() + limit).await
     }
 
     pub(crate) async fn await_listening(&self, deadline: Instant) -> Result<()> {
@@ -228,7 +238,7 @@ impl Node {
             match timeout_at(deadline, TcpStream::connect(self.address())).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(_)) if Instant::now() < deadline => tokio::time::sleep(POLL).await,
-                _ => return Err(self.explain(anyhow!("it does not listen in time"))),
+                _ => return Err(self.with_log_tail(anyhow!("it does not listen in time"))),
             }
         }
     }
@@ -239,13 +249,13 @@ impl Node {
             None => bail!("{} is not running", self.name()),
         };
         match ended {
-            Some(status) => Err(self.explain(anyhow!("its process has ended ({status})"))),
+            Some(status) => Err(self.with_log_tail(anyhow!("its process has ended ({status})"))),
             None => Ok(()),
         }
     }
 
     /// Adds the node's name and the end of its log to an error.
-    pub(crate) fn explain(&self, error: Error) -> Error {
+    pub(crate) fn with_log_tail(&self, error: Error) -> Error {
         let log = self.log.display();
         anyhow!("{}: {error:#}\n{log} ends:\n{}", self.name(), self.log_tail(LOG_LINES))
     }
@@ -253,7 +263,7 @@ impl Node {
 
 /// A node's address. It is kept across restarts.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Reservation {
     pub address: SocketAddr,
     /// `None` on a host of its own.
     pub _port: Option<Port>,
@@ -261,7 +271,7 @@ pub(crate) struct Seat {
 
 /// The configuration of a node.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct NodeConfig {
     pub name: String,
     pub region: String,
     pub zone: String,
@@ -273,7 +283,7 @@ pub(crate) struct Plan {
     pub join: Vec<SocketAddr>,
 }
 
-impl Plan {
+impl NodeConfig {
     /// The command line that starts a node. Only this function knows the flags.
     pub(crate) fn start_args(&self) -> Vec<OsString> {
         let mut args: Vec<OsString> = vec!["start".into()];
@@ -297,8 +307,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_started_with_its_address_as_every_region_sees_it() {
-        let plan = Plan {
+    fn the_start_command_advertises_an_address_to_each_region() {
+        let config = NodeConfig {
             name: "n1".to_owned(),
             region: "eu".to_owned(),
             zone: "a".to_owned(),
@@ -311,7 +321,7 @@ mod tests {
             join: vec![([127, 0, 0, 1], 7001).into(), ([127, 0, 0, 1], 9002).into()],
         };
         let args: Vec<String> =
-            plan.start_args().into_iter().map(|arg| arg.into_string().unwrap()).collect();
+            config.start_args().into_iter().map(|arg| arg.into_string().unwrap()).collect();
         assert_eq!(
             args.join(" "),
             "start --region eu --zone a --store /tmp/n1 --listen 127.0.0.1:7001 \

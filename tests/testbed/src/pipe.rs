@@ -18,7 +18,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Barrier, Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::way::{Passage, Traveller};
+use crate::way::{Shaper, WriteOutcome};
 
 /// The maximum number of bytes read at once.
 const CHUNK_LEN_MAX: usize = 64 * 1024;
@@ -27,7 +27,7 @@ const CHUNK_LEN_MAX: usize = 64 * 1024;
 const CHUNK_OVERHEAD: usize = 128;
 
 /// The smallest capacity of a queue that can hold a chunk.
-pub(crate) const ROOM_MIN: usize = CHUNK_LEN_MAX + CHUNK_OVERHEAD;
+pub(crate) const CAPACITY_MIN: usize = CHUNK_LEN_MAX + CHUNK_OVERHEAD;
 
 /// The connection must be reset at both ends.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Broken;
 
 /// One direction of a connection.
 pub(crate) struct Pipe<'a> {
-    pub(crate) traveller: Traveller,
+    pub(crate) shaper: Shaper,
     pub(crate) sender: ReadHalf<'a>,
     pub(crate) receiver: WriteHalf<'a>,
     /// The other direction notifies this when it finds that the sender is gone.
@@ -44,42 +44,43 @@ pub(crate) struct Pipe<'a> {
     pub(crate) receiver_gone: &'a Notify,
     /// Both directions wait here after they have delivered the end of their data.
     pub(crate) both_ended: &'a Barrier,
-    /// The capacity of the queue in bytes, at least [`ROOM_MIN`].
-    pub(crate) room: usize,
-    pub(crate) luck: SmallRng,
+    /// The capacity of the queue in bytes, at least [`CAPACITY_MIN`].
+    pub(crate) capacity: usize,
+    pub(crate) rng: SmallRng,
 }
 
 enum Item {
     Chunk(Chunk),
     /// The sender sends no more.
     End {
-        left_at: Instant,
+        sent_at: Instant,
     },
     /// The sender is gone.
     Reset {
-        left_at: Instant,
+        sent_at: Instant,
     },
 }
 
 struct Chunk {
     bytes: Vec<u8>,
-    left_at: Instant,
-    _room: OwnedSemaphorePermit,
+    sent_at: Instant,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Pipe<'_> {
     /// Forwards data until both directions have ended, or the connection breaks.
-    pub(crate) async fn carry(self) -> Result<(), Broken> {
-        let (queue, waiting) = unbounded_channel();
-        let room = Arc::new(Semaphore::new(self.room.clamp(ROOM_MIN, Semaphore::MAX_PERMITS)));
-        let way_in = self.traveller.clone();
+    pub(crate) async fn forward(self) -> Result<(), Broken> {
+        let (queue_in, queue_out) = unbounded_channel();
+        let capacity =
+            Arc::new(Semaphore::new(self.capacity.clamp(CAPACITY_MIN, Semaphore::MAX_PERMITS)));
+        let read_side = self.shaper.clone();
         tokio::select! {
-            never = take(self.sender, way_in, queue, room, self.sender_gone) => match never {},
-            ended = hand_over(
-                self.traveller,
-                waiting,
+            never = read_loop(self.sender, read_side, queue_in, capacity, self.sender_gone) => match never {},
+            ended = write_loop(
+                self.shaper,
+                queue_out,
                 self.receiver,
-                self.luck,
+                self.rng,
                 self.receiver_gone,
                 self.both_ended,
             ) => ended,
@@ -88,77 +89,77 @@ impl Pipe<'_> {
 }
 
 /// Reads from the sender. Never returns; the receiving side handles the end.
-async fn take(
+async fn read_loop(
     mut sender: ReadHalf<'_>,
-    traveller: Traveller,
+    shaper: Shaper,
     queue: UnboundedSender<Item>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     sender_gone: &Notify,
 ) -> Infallible {
     let put = |item| {
         queue.send(item).expect("the receiving half lives in the same task, as long as this one");
     };
-    let take_all = async {
+    let read_all = async {
         let mut buffer = vec![0; CHUNK_LEN_MAX];
         loop {
             let Ok(len) = sender.read(&mut buffer).await else { return };
-            let left_at = Instant::now();
+            let sent_at = Instant::now();
             if len == 0 {
-                put(Item::End { left_at });
+                put(Item::End { sent_at });
                 // A later write to the sender may find out that it is gone entirely.
                 return std::future::pending().await;
             }
-            traveller.count_taken(len);
+            shaper.count_taken(len);
             let cost = u32::try_from(len + CHUNK_OVERHEAD).expect("a chunk is small");
-            let room = room.clone().acquire_many_owned(cost).await.expect("never closed");
-            put(Item::Chunk(Chunk { bytes: buffer[..len].to_vec(), left_at, _room: room }));
+            let permit = capacity.clone().acquire_many_owned(cost).await.expect("never closed");
+            put(Item::Chunk(Chunk { bytes: buffer[..len].to_vec(), sent_at, _permit: permit }));
         }
     };
     tokio::select! {
-        () = take_all => {}
+        () = read_all => {}
         () = sender_gone.notified() => {}
     }
-    put(Item::Reset { left_at: Instant::now() });
+    put(Item::Reset { sent_at: Instant::now() });
     std::future::pending().await
 }
 
 /// Writes data to the receiver when it is due.
-async fn hand_over(
-    mut traveller: Traveller,
-    mut waiting: UnboundedReceiver<Item>,
+async fn write_loop(
+    mut shaper: Shaper,
+    mut queue: UnboundedReceiver<Item>,
     mut receiver: WriteHalf<'_>,
-    mut luck: SmallRng,
+    mut rng: SmallRng,
     receiver_gone: &Notify,
     both_ended: &Barrier,
 ) -> Result<(), Broken> {
     loop {
-        let item = next(&mut waiting).await;
-        let luck = luck.random();
+        let item = next(&mut queue).await;
+        let jitter_share = rng.random();
         match item {
             Item::Chunk(chunk) => {
-                traveller.arrival(chunk.left_at, luck).await;
-                if !deliver(&mut traveller, &chunk, luck, &receiver).await? {
+                shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
+                if !deliver(&mut shaper, &chunk, jitter_share, &receiver).await? {
                     break;
                 }
             }
-            Item::End { left_at } => {
-                traveller.arrival(left_at, luck).await;
+            Item::End { sent_at } => {
+                shaper.wait_for_arrival(sent_at, jitter_share).await;
                 if receiver.shutdown().await.is_err() {
                     break;
                 }
                 tokio::select! {
                     _ = both_ended.wait() => return Ok(()),
                     // Only a reset can follow an end.
-                    reset = next(&mut waiting) => {
-                        if let Item::Reset { left_at } = reset {
-                            traveller.arrival(left_at, luck).await;
+                    reset = next(&mut queue) => {
+                        if let Item::Reset { sent_at } = reset {
+                            shaper.wait_for_arrival(sent_at, jitter_share).await;
                         }
                         return Err(Broken);
                     }
                 }
             }
-            Item::Reset { left_at } => {
-                traveller.arrival(left_at, luck).await;
+            Item::Reset { sent_at } => {
+                shaper.wait_for_arrival(sent_at, jitter_share).await;
                 return Err(Broken);
             }
         }
@@ -167,7 +168,7 @@ async fn hand_over(
     // the sender sends until then is lost.
     receiver_gone.notify_one();
     loop {
-        if let Item::Reset { .. } = next(&mut waiting).await {
+        if let Item::Reset { .. } = next(&mut queue).await {
             return Err(Broken);
         }
     }
@@ -175,27 +176,27 @@ async fn hand_over(
 
 /// Writes one chunk that is due. Returns whether the receiver is still there.
 async fn deliver(
-    traveller: &mut Traveller,
+    shaper: &mut Shaper,
     chunk: &Chunk,
-    luck: f64,
+    jitter_share: f64,
     receiver: &WriteHalf<'_>,
 ) -> Result<bool, Broken> {
     let mut rest = &chunk.bytes[..];
     while !rest.is_empty() {
-        let mut piece = traveller.turn(rest.len()).await;
+        let mut piece = shaper.wait_for_rate(rest.len()).await;
         while piece > 0 {
             if receiver.writable().await.is_err() {
                 return Ok(false);
             }
             // Waits if the way has been cut since.
-            traveller.arrival(chunk.left_at, luck).await;
-            match traveller.pass(&rest[..piece], receiver) {
-                Ok(Passage::Passed(passed)) => {
+            shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
+            match shaper.pass(&rest[..piece], receiver) {
+                Ok(WriteOutcome::Written(passed)) => {
                     rest = &rest[passed..];
                     piece -= passed;
                 }
-                Ok(Passage::Held) => {}
-                Ok(Passage::Reset) => return Err(Broken),
+                Ok(WriteOutcome::Held) => {}
+                Ok(WriteOutcome::Reset) => return Err(Broken),
                 Err(_) => return Ok(false),
             }
         }
@@ -203,6 +204,6 @@ async fn deliver(
     Ok(true)
 }
 
-async fn next(waiting: &mut UnboundedReceiver<Item>) -> Item {
-    waiting.recv().await.expect("the sending half lives in the same task, as long as this one")
+async fn next(queue: &mut UnboundedReceiver<Item>) -> Item {
+    queue.recv().await.expect("the sending half lives in the same task, as long as this one")
 }

@@ -33,7 +33,7 @@ const EPHEMERAL_START: u16 = 32_768;
 const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// The maximum number of draws: some ports are taken, but not hundreds.
-const DRAWS: u32 = 1_000;
+const ATTEMPTS_MAX: u32 = 1_000;
 
 /// A port of 127.0.0.1 that no other testbed takes until this is dropped.
 #[derive(Debug)]
@@ -51,17 +51,17 @@ impl Port {
         let end = fs::read_to_string(EPHEMERAL_RANGE).ok();
         let end = end.as_deref().and_then(ephemeral_start).unwrap_or(EPHEMERAL_START);
         let mut random = rand::make_rng::<SmallRng>();
-        let mut refusal = None;
-        for _ in 0..DRAWS {
+        let mut last_error = None;
+        for _ in 0..ATTEMPTS_MAX {
             let has_room = end >= PORT_MIN + PORTS_MIN;
             let port = if has_room { random.random_range(PORT_MIN..end) } else { 0 };
             match Self::claim(port) {
                 Ok(Some(port)) => return Ok(port),
                 Ok(None) => {}
-                Err(error) => refusal = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(refusal.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
+        Err(last_error.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
     }
 
     /// Claims a port, or any if it is 0. Returns `None` if a process listens there.
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ephemeral_range_is_read_as_linux_writes_it() {
+    fn the_ephemeral_range_is_parsed() {
         assert_eq!(ephemeral_start("32768\t60999\n"), Some(32_768));
         assert_eq!(ephemeral_start(""), None);
     }

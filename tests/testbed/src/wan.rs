@@ -78,15 +78,15 @@ impl Wan {
     ) -> io::Result<Self> {
         let regions: BTreeSet<&String> = nodes.iter().map(|(region, _)| region).collect();
         let mut links = BTreeMap::new();
-        for viewer in regions {
+        for source in regions {
             for (target, (region, address)) in nodes.iter().enumerate() {
-                if region == viewer {
+                if region == source {
                     continue;
                 }
                 let seed = seed.wrapping_mul(1_000_003).wrapping_add(links.len() as u64);
                 let link = Link::open(LinkOptions { seed, ..LinkOptions::to(*address) }).await?;
-                link.set_round_trip(round_trips.between(viewer, region));
-                links.insert((viewer.clone(), target), link);
+                link.set_round_trip(round_trips.between(source, region));
+                links.insert((source.clone(), target), link);
             }
         }
         Ok(Self { nodes: nodes.to_vec(), links })
@@ -105,12 +105,12 @@ impl Wan {
     ) -> io::Result<()> {
         self.assert_known(region);
         let target = self.nodes.len();
-        let viewers: Vec<_> = self.regions().into_iter().map(str::to_owned).collect();
-        for viewer in viewers.into_iter().filter(|viewer| viewer != region) {
+        let sources: Vec<_> = self.regions().into_iter().map(str::to_owned).collect();
+        for source in sources.into_iter().filter(|source| source != region) {
             let seed = seed.wrapping_mul(1_000_003).wrapping_add(self.links.len() as u64);
             let link = Link::open(LinkOptions { seed, ..LinkOptions::to(address) }).await?;
-            link.set_round_trip(round_trips.between(&viewer, region));
-            self.links.insert((viewer, target), link);
+            link.set_round_trip(round_trips.between(&source, region));
+            self.links.insert((source, target), link);
         }
         self.nodes.push((region.to_owned(), address));
         Ok(())
@@ -128,19 +128,19 @@ impl Wan {
         regions.into_iter().collect()
     }
 
-    /// The address that nodes and clients in `viewer` use for the node `target` (counted from 0).
-    pub fn address_of(&self, target: usize, viewer: &str) -> SocketAddr {
-        match self.link(viewer, target) {
+    /// The address that nodes and clients in `source` use for the node `target` (counted from 0).
+    pub fn address_of(&self, target: usize, source: &str) -> SocketAddr {
+        match self.link(source, target) {
             Some(link) => link.address(),
             None => self.nodes[target].1,
         }
     }
 
-    /// The link from `viewer` to the node `target` (counted from 0). `None` within a region.
-    pub fn link(&self, viewer: &str, target: usize) -> Option<&Link> {
-        self.assert_known(viewer);
+    /// The link from `source` to the node `target` (counted from 0). `None` within a region.
+    pub fn link(&self, source: &str, target: usize) -> Option<&Link> {
+        self.assert_known(source);
         assert!(target < self.nodes.len(), "there is no node {target}");
-        self.links.get(&(viewer.to_owned(), target))
+        self.links.get(&(source.to_owned(), target))
     }
 
     /// All links between two regions, in both directions.
@@ -209,11 +209,11 @@ impl Wan {
         requests.chain(replies).collect()
     }
 
-    /// The links from `viewer` to the nodes of `region`.
-    fn links_from(&self, viewer: &str, region: &str) -> Vec<&Link> {
-        self.assert_known(viewer);
+    /// The links from `source` to the nodes of `region`.
+    fn links_from(&self, source: &str, region: &str) -> Vec<&Link> {
+        self.assert_known(source);
         self.assert_known(region);
-        let here = |from: &str, target: usize| from == viewer && self.nodes[target].0 == region;
+        let here = |from: &str, target: usize| from == source && self.nodes[target].0 == region;
         let links = self.links.iter().filter(|((from, target), _)| here(from, *target));
         links.map(|(_, link)| link).collect()
     }

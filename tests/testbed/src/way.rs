@@ -62,9 +62,9 @@ struct Gate {
 }
 
 /// The result of passing bytes through the gate.
-pub(crate) enum Passage {
+pub(crate) enum WriteOutcome {
     /// This many passed.
-    Passed(usize),
+    Written(usize),
     /// None passed: the way is cut, or the receiver accepts no more for now.
     Held,
     /// None passed, and the connection must be reset.
@@ -73,7 +73,7 @@ pub(crate) enum Passage {
 
 /// A connection's view of a way, which follows every change of it.
 #[derive(Clone)]
-pub(crate) struct Traveller {
+pub(crate) struct Shaper {
     way: Way,
     shape: watch::Receiver<Shape>,
     /// The number of resets when the connection was accepted.
@@ -102,10 +102,10 @@ impl Way {
         self.0.shape.send_modify(|shape| shape.latency = latency);
     }
 
-    /// Adds a random time up to `most` to the latency of each chunk, drawn uniformly from the link's seed.
+    /// Adds a random time up to `max` to the latency of each chunk, drawn uniformly from the link's seed.
     /// Bytes keep their order: a chunk also waits for those before it.
-    pub fn set_jitter(&self, most: Duration) {
-        self.0.shape.send_modify(|shape| shape.jitter = most);
+    pub fn set_jitter(&self, max: Duration) {
+        self.0.shape.send_modify(|shape| shape.jitter = max);
     }
 
     /// Limits the bytes per second over all connections. `None` for no limit.
@@ -145,7 +145,7 @@ impl Way {
     }
 
     /// Loses every byte of the connections accepted so far: none passes after this returns.
-    pub(crate) fn lose(&self) {
+    pub(crate) fn discard_in_flight(&self) {
         self.gate().resets += 1;
     }
 
@@ -156,9 +156,9 @@ impl Way {
         WayCounts { taken: self.0.taken.load(Ordering::Acquire), delivered }
     }
 
-    pub(crate) fn traveller(&self) -> Traveller {
+    pub(crate) fn shaper(&self) -> Shaper {
         let resets = self.gate().resets;
-        Traveller { way: self.clone(), shape: self.0.shape.subscribe(), resets }
+        Shaper { way: self.clone(), shape: self.0.shape.subscribe(), resets }
     }
 
     fn gate(&self) -> MutexGuard<'_, Gate> {
@@ -166,22 +166,22 @@ impl Way {
     }
 }
 
-impl Traveller {
+impl Shaper {
     /// Counts bytes read from a sender.
     pub(crate) fn count_taken(&self, bytes: usize) {
         self.way.0.taken.fetch_add(bytes as u64, Ordering::Release);
     }
 
-    /// Waits until data that left at `left_at` arrives. `luck`, in 0..1, is its share of the jitter.
-    pub(crate) async fn arrival(&mut self, left_at: Instant, luck: f64) {
+    /// Waits until data that left at `sent_at` arrives. `jitter_share`, in 0..1, is its share of the jitter.
+    pub(crate) async fn wait_for_arrival(&mut self, sent_at: Instant, jitter_share: f64) {
         loop {
             let shape = *self.shape.borrow_and_update();
             if shape.cut {
                 self.change().await;
                 continue;
             }
-            let left_at = shape.healed_at.map_or(left_at, |healed_at| left_at.max(healed_at));
-            let due = left_at + shape.latency + shape.jitter.mul_f64(luck);
+            let sent_at = shape.healed_at.map_or(sent_at, |healed_at| sent_at.max(healed_at));
+            let due = sent_at + shape.latency + shape.jitter.mul_f64(jitter_share);
             if due <= Instant::now() {
                 return;
             }
@@ -193,18 +193,18 @@ impl Traveller {
     }
 
     /// Waits until the next bytes, at most `bytes`, may pass on a way with a rate. Returns how many may pass.
-    pub(crate) async fn turn(&mut self, bytes: usize) -> usize {
+    pub(crate) async fn wait_for_rate(&mut self, bytes: usize) -> usize {
         loop {
             let Some(rate) = self.shape.borrow_and_update().rate else { return bytes };
             let piece = (rate.get() / PIECES_PER_SECOND).clamp(1, bytes as u64);
-            let turn = {
+            let due = {
                 let mut gate = self.way.gate();
-                let takes = Duration::from_secs_f64(piece as f64 / rate.get() as f64);
-                gate.free_at = gate.free_at.max(Instant::now()) + takes;
+                let duration = Duration::from_secs_f64(piece as f64 / rate.get() as f64);
+                gate.free_at = gate.free_at.max(Instant::now()) + duration;
                 gate.free_at
             };
             tokio::select! {
-                () = tokio::time::sleep_until(turn) => return piece as usize,
+                () = tokio::time::sleep_until(due) => return piece as usize,
                 // The rate may have changed: reserve a place again.
                 () = self.change() => {}
             }
@@ -212,32 +212,34 @@ impl Traveller {
     }
 
     /// Writes bytes to their receiver, unless the way is cut or must reset the connection.
-    pub(crate) fn pass(&self, bytes: &[u8], receiver: &WriteHalf<'_>) -> io::Result<Passage> {
+    pub(crate) fn pass(&self, bytes: &[u8], receiver: &WriteHalf<'_>) -> io::Result<WriteOutcome> {
         let mut gate = self.way.gate();
         if gate.resets != self.resets {
-            return Ok(Passage::Reset);
+            return Ok(WriteOutcome::Reset);
         }
         if self.way.is_cut() {
-            return Ok(Passage::Held);
+            return Ok(WriteOutcome::Held);
         }
         let may_pass = match gate.reset_after {
             Some(0) => {
                 gate.reset_after = None;
-                return Ok(Passage::Reset);
+                return Ok(WriteOutcome::Reset);
             }
             Some(left) => bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX)),
             None => bytes.len(),
         };
         let passed = match receiver.try_write(&bytes[..may_pass]) {
             Ok(passed) => passed,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Passage::Held),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Ok(WriteOutcome::Held);
+            }
             Err(error) => return Err(error),
         };
         if let Some(left) = &mut gate.reset_after {
             *left -= passed as u64;
         }
         self.way.0.delivered.fetch_add(passed as u64, Ordering::Release);
-        Ok(Passage::Passed(passed))
+        Ok(WriteOutcome::Written(passed))
     }
 
     async fn change(&mut self) {

@@ -28,8 +28,8 @@ async fn main() -> ExitCode {
             let peers = flag("--join").split(',').map(address).collect();
             serve(address(&flag("--listen")), &store, peers).await
         }
-        "init" => answer(ask(address(&flag("--to")), "init").await),
-        "admin" => answer(ask(address(&flag("--to")), "status").await),
+        "init" => print_reply(call(address(&flag("--to")), "init").await),
+        "admin" => print_reply(call(address(&flag("--to")), "status").await),
         other => panic!("no command {other}"),
     }
 }
@@ -39,26 +39,26 @@ fn address(text: &str) -> SocketAddr {
 }
 
 #[expect(clippy::print_stdout, reason = "a command line prints its answer")]
-fn answer(said: std::io::Result<String>) -> ExitCode {
-    match said {
-        Ok(said) if !said.starts_with("error") => {
-            println!("{said}");
+fn print_reply(reply: std::io::Result<String>) -> ExitCode {
+    match reply {
+        Ok(reply) if !reply.starts_with("error") => {
+            println!("{reply}");
             ExitCode::SUCCESS
         }
-        said => {
-            eprintln!("{said:?}");
+        reply => {
+            eprintln!("{reply:?}");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn ask(to: SocketAddr, question: &str) -> std::io::Result<String> {
+async fn call(to: SocketAddr, request: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(to).await?;
-    stream.write_all(question.as_bytes()).await?;
+    stream.write_all(request.as_bytes()).await?;
     stream.shutdown().await?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said).await?;
-    Ok(said)
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).await?;
+    Ok(reply)
 }
 
 async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> ExitCode {
@@ -68,9 +68,9 @@ async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> Exit
         let (mut stream, _) = listener.accept().await.expect("accepts");
         let (store, peers) = (store.to_owned(), peers.clone());
         tokio::spawn(async move {
-            let mut question = String::new();
-            stream.read_to_string(&mut question).await?;
-            let said = match question.as_str() {
+            let mut request = String::new();
+            stream.read_to_string(&mut request).await?;
+            let reply = match request.as_str() {
                 "ping" => "pong".to_owned(),
                 "init" if store.join("initialized").exists() => "error: initialized".to_owned(),
                 "init" => {
@@ -80,7 +80,7 @@ async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> Exit
                 "status" => status(&peers).await,
                 other => format!("error: no question {other:?}"),
             };
-            stream.write_all(said.as_bytes()).await
+            stream.write_all(reply.as_bytes()).await
         });
     }
 }
@@ -88,7 +88,7 @@ async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> Exit
 async fn status(peers: &[SocketAddr]) -> String {
     let mut nodes = Vec::new();
     for peer in peers {
-        let live = matches!(timeout(LIVE_WITHIN, ask(*peer, "ping")).await, Ok(Ok(said)) if said == "pong");
+        let live = matches!(timeout(LIVE_WITHIN, call(*peer, "ping")).await, Ok(Ok(reply)) if reply == "pong");
         nodes.push(format!(r#"{{"live": {live}}}"#));
     }
     format!(r#"{{"nodes": [{}]}}"#, nodes.join(", "))

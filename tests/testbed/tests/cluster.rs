@@ -66,7 +66,7 @@ async fn without_a_wan_every_node_is_reached_directly() {
 }
 
 #[tokio::test]
-async fn a_killed_node_is_missed_until_it_restarts_on_its_store_and_address() {
+async fn a_killed_node_is_not_live_until_it_restarts_with_its_store_and_address() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = builder(dir.path()).start().await.unwrap();
     let node = cluster.node(2);
@@ -84,7 +84,7 @@ async fn a_killed_node_is_missed_until_it_restarts_on_its_store_and_address() {
 }
 
 #[tokio::test]
-async fn a_paused_node_is_missed_until_it_is_resumed() {
+async fn a_paused_node_is_not_live_until_it_is_resumed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = builder(dir.path()).start().await.unwrap();
     cluster.node(1).pause().await.unwrap();
@@ -94,7 +94,7 @@ async fn a_paused_node_is_missed_until_it_is_resumed() {
 }
 
 #[tokio::test]
-async fn a_terminated_node_tells_its_exit_status_and_can_be_started_again() {
+async fn a_terminated_node_returns_its_exit_status_and_can_be_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = builder(dir.path()).start().await.unwrap();
     let ended = cluster.node(0).terminate(LONG).await.unwrap();
@@ -131,7 +131,7 @@ async fn dropping_a_cluster_kills_its_nodes() {
 }
 
 #[tokio::test]
-async fn a_node_that_ends_at_once_is_explained_by_its_log() {
+async fn the_error_for_a_node_that_exits_at_start_has_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let latitude = script(dir.path(), "echo the disk is on fire >&2; exit 9");
     let started = ClusterBuilder::new(latitude, dir.path().join("cluster")).start().await;
@@ -141,7 +141,7 @@ async fn a_node_that_ends_at_once_is_explained_by_its_log() {
 }
 
 #[tokio::test]
-async fn a_failed_init_is_explained_by_what_it_said() {
+async fn the_error_for_a_failed_init_has_its_output() {
     let dir = tempfile::tempdir().unwrap();
     let stand_in = env!("CARGO_BIN_EXE_latitude-testbed-stand-in");
     let text = format!(
@@ -154,7 +154,7 @@ async fn a_failed_init_is_explained_by_what_it_said() {
 }
 
 #[tokio::test]
-async fn a_store_that_exists_is_never_started_on_as_a_new_cluster() {
+async fn a_new_cluster_rejects_an_existing_store() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("cluster/n2")).unwrap();
     let error = format!("{:#}", builder(dir.path()).start().await.unwrap_err());

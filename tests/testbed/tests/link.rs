@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 /// Long enough for bytes that may pass to arrive on an idle machine.
-const A_WHILE: Duration = Duration::from_millis(100);
+const SILENCE: Duration = Duration::from_millis(100);
 
 /// A server that echoes every connection's bytes, and then its end.
 async fn echo() -> std::net::SocketAddr {
@@ -61,11 +61,11 @@ async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
 /// Checks that no data arrives for a while.
 async fn expect_silence(stream: &mut TcpStream) {
     let mut byte = [0];
-    assert!(timeout(A_WHILE, stream.read(&mut byte)).await.is_err(), "read {byte:?}");
+    assert!(timeout(SILENCE, stream.read(&mut byte)).await.is_err(), "read {byte:?}");
 }
 
-async fn until(what: impl Fn() -> bool) {
-    while !what() {
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -99,57 +99,57 @@ async fn random_round_trip(stream: &mut TcpStream, seed: u64, len: usize) {
 }
 
 #[tokio::test]
-async fn a_round_trip_takes_the_latency_of_both_ways_and_the_first_one_twice_that() {
+async fn a_round_trip_takes_both_latencies_and_the_first_takes_twice_as_long() {
     let link = link_to_echo().await;
     link.forth().set_latency(Duration::from_millis(15));
     link.back().set_latency(Duration::from_millis(25));
-    let began = Instant::now();
+    let started = Instant::now();
     let mut stream = dial(&link).await;
     round_trip(&mut stream, b"first").await;
-    assert!(began.elapsed() >= Duration::from_millis(80), "{:?}", began.elapsed());
-    let began = Instant::now();
+    assert!(started.elapsed() >= Duration::from_millis(80), "{:?}", started.elapsed());
+    let started = Instant::now();
     round_trip(&mut stream, b"second").await;
-    assert!(began.elapsed() >= Duration::from_millis(40), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(40), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
-async fn each_way_has_its_own_latency() {
+async fn each_direction_has_its_own_latency() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
     link.back().set_latency(Duration::from_secs(1_000));
     // The way forth is not slowed. The way back holds its bytes for a thousand seconds.
-    opener.write_all(b"quick").await.unwrap();
+    client.write_all(b"quick").await.unwrap();
     expect(&mut target, b"quick").await;
     target.write_all(b"slow").await.unwrap();
     until(|| link.counts().back.taken == 8).await;
-    expect_silence(&mut opener).await;
+    expect_silence(&mut client).await;
     // A new latency also applies to bytes in flight.
     link.back().set_latency(Duration::ZERO);
-    expect(&mut opener, b"slow").await;
+    expect(&mut client, b"slow").await;
 }
 
-async fn round_trip_between(opener: &mut TcpStream, target: &mut TcpStream) {
-    opener.write_all(b"ping").await.unwrap();
+async fn round_trip_between(client: &mut TcpStream, target: &mut TcpStream) {
+    client.write_all(b"ping").await.unwrap();
     expect(target, b"ping").await;
     target.write_all(b"pong").await.unwrap();
-    expect(opener, b"pong").await;
+    expect(client, b"pong").await;
 }
 
 #[tokio::test]
-async fn jitter_only_adds_and_keeps_the_order() {
+async fn jitter_adds_latency_and_keeps_the_order() {
     let link = link_to_echo().await;
     link.set_round_trip(Duration::from_millis(10));
     link.forth().set_jitter(Duration::from_millis(20));
     link.back().set_jitter(Duration::from_millis(20));
-    let began = Instant::now();
+    let started = Instant::now();
     random_round_trip(&mut dial(&link).await, 1, 200_000).await;
-    assert!(began.elapsed() >= Duration::from_millis(20));
+    assert!(started.elapsed() >= Duration::from_millis(20));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_connections_keep_their_bytes_apart_in_order_and_whole() {
+async fn concurrent_connections_each_deliver_their_bytes_in_order() {
     let link = link_to_echo().await;
     link.set_round_trip(Duration::from_millis(4));
     let mut clients = JoinSet::new();
@@ -202,24 +202,24 @@ async fn a_cut_holds_bytes_and_a_heal_delivers_them_a_latency_later() {
 }
 
 #[tokio::test]
-async fn a_one_way_cut_stops_one_way() {
+async fn a_one_way_cut_blocks_only_one_direction() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
 
     link.back().cut();
-    opener.write_all(b"heard").await.unwrap();
+    client.write_all(b"heard").await.unwrap();
     expect(&mut target, b"heard").await;
     target.write_all(b"unheard").await.unwrap();
-    expect_silence(&mut opener).await;
+    expect_silence(&mut client).await;
     link.back().heal();
-    expect(&mut opener, b"unheard").await;
+    expect(&mut client, b"unheard").await;
 
     link.forth().cut();
     target.write_all(b"heard").await.unwrap();
-    expect(&mut opener, b"heard").await;
-    opener.write_all(b"unheard").await.unwrap();
+    expect(&mut client, b"heard").await;
+    client.write_all(b"unheard").await.unwrap();
     expect_silence(&mut target).await;
     link.forth().heal();
     expect(&mut target, b"unheard").await;
@@ -229,17 +229,17 @@ async fn a_one_way_cut_stops_one_way() {
 async fn a_new_connection_hangs_in_a_cut_and_opens_after_the_heal() {
     let (link, listener) = link_to_listener().await;
     link.cut();
-    let mut opener = dial(&link).await;
-    opener.write_all(b"hello").await.unwrap();
+    let mut client = dial(&link).await;
+    client.write_all(b"hello").await.unwrap();
     until(|| link.counts().connections_open == 1).await;
-    assert!(timeout(A_WHILE, listener.accept()).await.is_err(), "it was opened");
+    assert!(timeout(SILENCE, listener.accept()).await.is_err(), "it was opened");
     link.heal();
     let (mut target, _) = listener.accept().await.unwrap();
     expect(&mut target, b"hello").await;
 }
 
 #[tokio::test]
-async fn what_a_cut_holds_is_bounded_and_delivered_whole() {
+async fn a_cut_buffers_a_bounded_number_of_bytes_and_loses_none() {
     let options = LinkOptions { in_flight_max: 200_000, ..LinkOptions::to(echo().await) };
     let link = Link::open(options).await.unwrap();
     let mut stream = dial(&link).await;
@@ -247,7 +247,7 @@ async fn what_a_cut_holds_is_bounded_and_delivered_whole() {
     link.cut();
     let bytes: Vec<u8> = (0..32_u32 << 20).map(|i| (i % 251) as u8).collect();
     let (mut from, mut to) = stream.split();
-    assert!(timeout(A_WHILE, to.write_all(&bytes)).await.is_err(), "the sender never blocked");
+    assert!(timeout(SILENCE, to.write_all(&bytes)).await.is_err(), "the sender never blocked");
     // The bytes of the queue, and one chunk that was read and waits for room.
     let held = link.counts().forth.taken - 4;
     assert!(held <= 200_000 + 64 * 1024, "{held} bytes are held");
@@ -266,23 +266,23 @@ async fn a_reset_breaks_every_connection_at_both_ends_even_in_a_cut() {
     let (link, listener) = link_to_listener().await;
     let mut pairs = Vec::new();
     for _ in 0..3 {
-        let mut opener = dial(&link).await;
+        let mut client = dial(&link).await;
         let (mut target, _) = listener.accept().await.unwrap();
-        round_trip_between(&mut opener, &mut target).await;
-        pairs.push((opener, target));
+        round_trip_between(&mut client, &mut target).await;
+        pairs.push((client, target));
     }
     link.cut();
     link.reset();
-    for (opener, target) in &mut pairs {
-        expect_reset(opener).await;
+    for (client, target) in &mut pairs {
+        expect_reset(client).await;
         expect_reset(target).await;
     }
     until(|| link.counts().connections_open == 0).await;
     // The link itself still works.
     link.heal();
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
 }
 
 /// The reset reaches the connection's task late. The heal must not let the bytes pass before that.
@@ -290,37 +290,37 @@ async fn a_reset_breaks_every_connection_at_both_ends_even_in_a_cut() {
 async fn bytes_held_in_a_cut_are_lost_by_a_reset_even_if_the_cut_heals_at_once() {
     let (link, listener) = link_to_listener().await;
     for _ in 0..50 {
-        let mut opener = dial(&link).await;
+        let mut client = dial(&link).await;
         let (mut target, _) = listener.accept().await.unwrap();
-        round_trip_between(&mut opener, &mut target).await;
+        round_trip_between(&mut client, &mut target).await;
         link.back().cut();
         let taken = link.back().counts().taken;
         target.write_all(b"the reply").await.unwrap();
         until(|| link.back().counts().taken > taken).await;
         link.reset();
         link.back().heal();
-        expect_reset(&mut opener).await;
+        expect_reset(&mut client).await;
     }
 }
 
 #[tokio::test]
-async fn a_stranded_connection_is_silent_for_good_until_both_ends_have_closed_it() {
+async fn a_stranded_connection_delivers_nothing_and_ends_when_both_sides_close() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
     link.strand();
-    opener.write_all(b"anyone there?").await.unwrap();
+    client.write_all(b"anyone there?").await.unwrap();
     expect_silence(&mut target).await;
     target.write_all(b"anyone there?").await.unwrap();
-    expect_silence(&mut opener).await;
+    expect_silence(&mut client).await;
 
     let mut later = dial(&link).await;
     let (mut its_target, _) = listener.accept().await.unwrap();
     round_trip_between(&mut later, &mut its_target).await;
 
     // The end of the connection does not reach the other side either.
-    drop(opener);
+    drop(client);
     expect_silence(&mut target).await;
     assert_eq!(link.counts().connections_open, 2);
     drop(target);
@@ -329,62 +329,62 @@ async fn a_stranded_connection_is_silent_for_good_until_both_ends_have_closed_it
 }
 
 #[tokio::test]
-async fn a_reply_can_be_lost_whole_after_the_request_arrived() {
+async fn a_whole_reply_can_be_lost_after_the_request_arrived() {
     let (link, listener) = link_to_listener().await;
     link.back().reset_after_bytes(0);
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    opener.write_all(b"apply").await.unwrap();
+    client.write_all(b"apply").await.unwrap();
     expect(&mut target, b"apply").await;
     target.write_all(b"applied").await.unwrap();
-    expect_reset(&mut opener).await;
+    expect_reset(&mut client).await;
     expect_reset(&mut target).await;
     assert_eq!(link.counts().back.delivered, 0);
     // The reset happens once: the retry is answered.
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
 }
 
 #[tokio::test]
-async fn a_reply_can_be_cut_after_so_many_bytes() {
+async fn a_reply_can_be_cut_after_a_given_number_of_bytes() {
     let (link, listener) = link_to_listener().await;
     link.back().reset_after_bytes(5);
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
     target.write_all(b"apple pie").await.unwrap();
-    expect(&mut opener, b"apple").await;
-    expect_reset(&mut opener).await;
+    expect(&mut client, b"apple").await;
+    expect_reset(&mut client).await;
     assert_eq!(link.counts().back.delivered, 5);
 }
 
 #[tokio::test]
-async fn a_half_close_arrives_after_the_bytes_and_leaves_the_other_way_open() {
+async fn a_half_close_arrives_after_the_data_and_leaves_the_other_direction_open() {
     let (link, listener) = link_to_listener().await;
     link.set_round_trip(Duration::from_millis(10));
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    opener.write_all(b"all I say").await.unwrap();
-    opener.shutdown().await.unwrap();
-    let mut heard = Vec::new();
-    target.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, b"all I say");
+    client.write_all(b"all I say").await.unwrap();
+    client.shutdown().await.unwrap();
+    let mut received = Vec::new();
+    target.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, b"all I say");
     assert_eq!(link.counts().connections_open, 1);
     target.write_all(b"and I").await.unwrap();
-    expect(&mut opener, b"and I").await;
+    expect(&mut client, b"and I").await;
     target.shutdown().await.unwrap();
-    assert_eq!(opener.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
     until(|| link.counts().connections_open == 0).await;
 }
 
 #[tokio::test]
 async fn a_half_close_does_not_pass_a_cut() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
     link.cut();
-    opener.shutdown().await.unwrap();
+    client.shutdown().await.unwrap();
     expect_silence(&mut target).await;
     link.heal();
     assert_eq!(target.read(&mut [0]).await.unwrap(), 0);
@@ -393,27 +393,27 @@ async fn a_half_close_does_not_pass_a_cut() {
 #[tokio::test]
 async fn a_reset_of_one_end_reaches_the_other_but_not_through_a_cut() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
     link.cut();
     target.set_zero_linger().unwrap();
     drop(target);
-    expect_silence(&mut opener).await;
+    expect_silence(&mut client).await;
     link.heal();
-    expect_reset(&mut opener).await;
+    expect_reset(&mut client).await;
 }
 
 #[tokio::test]
 async fn a_sender_learns_that_its_receiver_has_closed() {
     let (link, listener) = link_to_listener().await;
-    let mut opener = dial(&link).await;
+    let mut client = dial(&link).await;
     let (mut target, _) = listener.accept().await.unwrap();
-    round_trip_between(&mut opener, &mut target).await;
+    round_trip_between(&mut client, &mut target).await;
     drop(target);
-    assert_eq!(opener.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
     // The receiver's host sends a reset for data that arrives after its end.
-    while opener.write_all(b"anyone there?").await.is_ok() {
+    while client.write_all(b"anyone there?").await.is_ok() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     until(|| link.counts().connections_open == 0).await;
@@ -424,20 +424,20 @@ async fn a_refused_connection_is_reset_one_round_trip_later() {
     let (link, listener) = link_to_listener().await;
     drop(listener);
     link.set_round_trip(Duration::from_millis(30));
-    let began = Instant::now();
+    let started = Instant::now();
     expect_reset(&mut dial(&link).await).await;
-    assert!(began.elapsed() >= Duration::from_millis(30));
+    assert!(started.elapsed() >= Duration::from_millis(30));
 }
 
 #[tokio::test]
-async fn a_rate_is_shared_by_all_connections_and_can_be_lifted() {
+async fn a_rate_limit_is_shared_by_all_connections_and_can_be_removed() {
     let link = link_to_echo().await;
     link.back().set_rate(NonZeroU64::new(100_000));
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut a, mut b) = (dial(&link).await, dial(&link).await);
     let bytes = [3; 10_000];
     tokio::join!(round_trip(&mut a, &bytes), round_trip(&mut b, &bytes));
-    assert!(began.elapsed() >= Duration::from_millis(200), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
 
     link.back().set_rate(NonZeroU64::new(1));
     a.write_all(&bytes).await.unwrap();

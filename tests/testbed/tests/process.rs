@@ -17,7 +17,7 @@ fn state(pid: u32) -> char {
 }
 
 #[tokio::test]
-async fn output_is_appended_to_the_log_and_the_exit_status_is_told() {
+async fn output_is_appended_to_the_log_and_the_exit_status_is_returned() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let shell = Binary::new("/bin/sh").args(["-c", "echo out $WHO; echo err >&2; exit 3"]);
@@ -63,7 +63,7 @@ async fn kill_9_ends_even_a_paused_process() {
 }
 
 #[tokio::test]
-async fn terminate_lets_a_process_end_in_its_own_way() {
+async fn terminate_lets_a_process_run_its_signal_handler() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let script = "trap 'echo bye; exit 7' TERM; echo ready; while :; do sleep 0.01; done";

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_needs_exactly_one_place() {
+    fn a_patch_must_match_exactly_once() {
         let patch = &ALL[0];
         assert_eq!(patch.apply(patch.right).unwrap(), patch.wrong);
         assert!(patch.apply("").is_err());
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_build_or_a_missing_test_is_no_result() {
+    fn a_failed_build_or_a_missing_test_is_an_error() {
         assert!(passed("test result: ok. 1 passed; 0 failed; 0 ignored").unwrap());
         assert!(!passed("test result: FAILED. 0 passed; 1 failed; 0 ignored").unwrap());
         assert!(passed("test result: ok. 0 passed; 0 failed; 0 ignored").is_err());

@@ -11,7 +11,7 @@ const LEN_MAX: usize = 64 << 10;
 
 /// What parsers count, compare or split by: numbers at their limits, as text and in postcard and protobuf, and signs
 /// that have a meaning somewhere.
-const ODD: &[&[u8]] = &[
+const SPECIAL_TOKENS: &[&[u8]] = &[
     b"0",
     b"-1",
     b"9223372036854775807",
@@ -51,7 +51,7 @@ const ODD: &[&[u8]] = &[
 /// How to make an input from those of a pool.
 #[derive(Clone, Debug)]
 pub(crate) struct Recipe {
-    of: Index,
+    base: Index,
     edits: Vec<Edit>,
 }
 
@@ -74,7 +74,7 @@ enum Edit {
     },
     /// A stretch of an input, once or several times.
     Copy {
-        of: Index,
+        base: Index,
         from: Index,
         len: usize,
         to: Index,
@@ -85,8 +85,8 @@ enum Edit {
 /// Recipes of a few edits each.
 pub(crate) fn recipes() -> impl Strategy<Value = Recipe> {
     let index = any::<Index>;
-    let odd = select(ODD).prop_map(<[u8]>::to_vec);
-    let bytes = prop_oneof![2 => odd, 1 => vec(any::<u8>(), 0..5)];
+    let special = select(SPECIAL_TOKENS).prop_map(<[u8]>::to_vec);
+    let bytes = prop_oneof![2 => special, 1 => vec(any::<u8>(), 0..5)];
     let times = prop_oneof![9 => Just(1usize), 1 => 2..5000usize];
     let len = || prop_oneof![0..4usize, 0..64usize];
     let edit = prop_oneof![
@@ -95,15 +95,15 @@ pub(crate) fn recipes() -> impl Strategy<Value = Recipe> {
         (index(), prop_oneof![0..9usize, 0..9000usize])
             .prop_map(|(at, to)| Edit::Resize { at, to }),
         (index(), index(), len(), index(), times)
-            .prop_map(|(of, from, len, to, times)| Edit::Copy { of, from, len, to, times }),
+            .prop_map(|(base, from, len, to, times)| Edit::Copy { base, from, len, to, times }),
     ];
-    (index(), vec(edit, 1..6)).prop_map(|(of, edits)| Recipe { of, edits })
+    (index(), vec(edit, 1..6)).prop_map(|(base, edits)| Recipe { base, edits })
 }
 
 impl Recipe {
     /// The input.
-    pub(crate) fn make(&self, pool: &Pool) -> Vec<u8> {
-        let mut input = pool.pick(&self.of).to_vec();
+    pub(crate) fn build(&self, pool: &Pool) -> Vec<u8> {
+        let mut input = pool.pick(&self.base).to_vec();
         for edit in &self.edits {
             edit.apply(&mut input, pool);
         }
@@ -115,7 +115,7 @@ impl Recipe {
 impl Edit {
     fn apply(&self, input: &mut Vec<u8>, pool: &Pool) {
         // The end is a place as well.
-        let place = |at: &Index, len: usize| at.index(len + 1);
+        let position = |at: &Index, len: usize| at.index(len + 1);
         match self {
             Self::Flip { at, bit } => {
                 if !input.is_empty() {
@@ -124,7 +124,7 @@ impl Edit {
                 }
             }
             Self::Replace { at, len, with } => {
-                let at = place(at, input.len());
+                let at = position(at, input.len());
                 let end = input.len().min(at + len);
                 input.splice(at..end, with.iter().copied());
             }
@@ -140,13 +140,13 @@ impl Edit {
                     input.splice(at..end, varint(*to).into_iter().chain(resized));
                 }
             }
-            Self::Copy { of, from, len, to, times } => {
-                let source = pool.pick(of);
-                let from = place(from, source.len());
-                let stretch = &source[from..source.len().min(from + len)];
-                let times = (*times).min(LEN_MAX / stretch.len().max(1));
-                let to = place(to, input.len());
-                input.splice(to..to, stretch.repeat(times));
+            Self::Copy { base, from, len, to, times } => {
+                let source = pool.pick(base);
+                let from = position(from, source.len());
+                let slice = &source[from..source.len().min(from + len)];
+                let times = (*times).min(LEN_MAX / slice.len().max(1));
+                let to = position(to, input.len());
+                input.splice(to..to, slice.repeat(times));
             }
         }
     }

@@ -3,7 +3,7 @@
 use proptest::sample::Index;
 
 /// So many accepted inputs are kept at a time.
-const KEPT: usize = 64;
+const KEPT_MAX: usize = 64;
 
 /// The seeds, and some of the inputs that were accepted last. Those lead further with every edit.
 pub(crate) struct Pool {
@@ -41,6 +41,6 @@ impl Pool {
             Some(old) => *old = input,
             None => self.kept.push(input),
         }
-        self.next = (self.next + 1) % KEPT;
+        self.next = (self.next + 1) % KEPT_MAX;
     }
 }
