@@ -2,16 +2,16 @@
 //!
 //! ```text
 //!   ~/.cache/latitude/rocksdb/<version>-<hash of key.txt>/
-//!     key.txt        what the archive was made from and with
+//!     key.txt        the source version, compiler and flags of the archive
 //!     librocksdb.a   complete, if it exists
 //!     units.log      the compiler's output; `files.log` has that of a retry file by file
-//!     lock           held while the archive is made
-//!     build-<pid>/   where it is made; gone afterwards
+//!     lock           held during the compilation
+//!     build-<pid>/   the build directory; removed after a success
 //! ```
 //!
-//! Two setups at once would each compile for minutes and slow each other down, so the second one waits for
-//! the lock. The kernel releases the lock when its holder dies, so it is never stale. The archive is moved
-//! into place at the end, so a reader without the lock sees either the whole archive or none.
+//! Two concurrent setups would each compile for minutes and slow each other down, so the second one waits for
+//! the lock. The kernel releases the lock when its holder dies, so the lock is never stale. The archive is
+//! renamed into place at the end, so a reader without the lock never sees a partial archive.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -27,8 +27,8 @@ use crate::progress::Progress;
 use crate::unity;
 
 const NAME: &str = "librocksdb.a";
-/// The number of units that RocksDB is compiled in: few, because each reads the headers again, but enough for
-/// all cores of a workstation.
+/// The number of translation units for RocksDB. Each unit parses the headers again, so there are only enough
+/// to use all cores of a workstation.
 const UNITS: usize = 24;
 
 /// The features of RocksDB that our crates request; `None` if no crate uses it.
@@ -42,7 +42,7 @@ pub(crate) fn features(metadata: &Metadata) -> Option<BTreeSet<String>> {
     Some(uses.flat_map(|to| to.features).map(str::to_owned).collect())
 }
 
-/// Everything that determines the content of the archive. The versions of lz4 and zstd are not included:
+/// The inputs that determine the content of the archive. The versions of lz4 and zstd are not included:
 /// RocksDB uses only their stable functions, and they are linked from their own crates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Key {
@@ -112,11 +112,12 @@ impl Compiler {
     /// Finds the compiler that `CXX` names, or `c++`.
     pub(crate) fn find() -> Result<Self> {
         let cxx = env::var("CXX").unwrap_or_else(|_| "c++".into());
-        // It may have a wrapper: `ccache g++`.
+        // `CXX` may include a wrapper: `ccache g++`.
         let mut words = cxx.split_whitespace();
         let mut command = Command::new(words.next().unwrap_or("c++"));
         let text = output(command.args(words).arg("--version"))?;
-        let name = text.lines().next().with_context(|| format!("{cxx} tells no version"))?;
+        let name =
+            text.lines().next().with_context(|| format!("`{cxx} --version` printed nothing"))?;
         Ok(Self { name: name.to_owned() })
     }
 }
@@ -124,7 +125,7 @@ impl Compiler {
 fn host() -> Result<String> {
     let text = output(Command::new("rustc").arg("-vV"))?;
     let host = text.lines().find_map(|line| line.strip_prefix("host: "));
-    Ok(host.context("rustc names no host")?.to_owned())
+    Ok(host.context("`rustc -vV` printed no host triple")?.to_owned())
 }
 
 /// The version of a package in a lock file.
@@ -158,8 +159,8 @@ fn fnv1a(bytes: &[u8]) -> u64 {
     })
 }
 
-/// Ensures that `dir` holds the archive of `key`. If it does not, `compile` creates one below the directory
-/// that it gets, and returns its path.
+/// Ensures that `dir` contains the archive for `key`. If it is missing, calls `compile` with a build
+/// directory. `compile` creates the archive there and returns its path.
 pub(crate) fn ensure(
     dir: &Path,
     key: &Key,
@@ -225,7 +226,7 @@ fn compile_in(dir: &Path, log: &Path, key: &Key, units_max: usize) -> Result<Pat
     let mut build = cargo(&["build", "--release", "-p", "librocksdb-sys", "--manifest-path"]);
     build.arg(package.manifest);
     build.args(["--message-format", "json-render-diagnostics", "--target-dir"]).arg(&target_dir);
-    // Compile it even if an older `.cargo/rocksdb.toml` names an archive.
+    // Compile RocksDB even if an older `.cargo/rocksdb.toml` points to an archive.
     build.env("ROCKSDB_COMPILE", "1");
     // Use only the flags in the key, regardless of the environment and the user's cargo configuration. Build
     // for this machine, regardless of the configured target.
@@ -318,7 +319,7 @@ mod tests {
         assert_eq!(result.unwrap_err().to_string(), "out of memory");
         assert!(!dir.join(NAME).exists());
         ensure(dir, &key(), |build, key| {
-            assert!(!build.exists(), "what the failure left is removed");
+            assert!(!build.exists(), "the failed build must be removed");
             compile_as("whole")(build, key)
         })
         .unwrap();

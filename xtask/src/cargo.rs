@@ -18,8 +18,9 @@ pub(crate) fn root() -> PathBuf {
 
 /// A cargo command in the root of the workspace, as if called from a shell.
 ///
-/// `cargo run` passes on its own variables: those that describe this crate, and the `[env]` of the configuration. Build
-/// scripts that watch one of them would run again whenever a shell and `cargo xtask` alternate.
+/// `cargo run` sets variables that describe this crate, and those in the `[env]` section of the
+/// configuration. They are removed here. Otherwise a build script that watches one would run again whenever
+/// calls from a shell and from `cargo xtask` alternate.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root()).args(args);
@@ -52,7 +53,8 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
         .output()
         .with_context(|| format!("cannot start {}", command_line(command)))?;
     ensure!(output.status.success(), "`{}` failed ({})", command_line(command), output.status);
-    String::from_utf8(output.stdout).with_context(|| format!("output of {}", command_line(command)))
+    String::from_utf8(output.stdout)
+        .with_context(|| format!("the output of {} is not UTF-8", command_line(command)))
 }
 
 fn command_line(command: &Command) -> String {
@@ -70,7 +72,7 @@ pub(crate) struct Dependency<'a> {
     pub(crate) name: &'a str,
     /// Whether only tests, examples and benchmarks use it.
     pub(crate) dev: bool,
-    /// The requested features, with `default` unless it is switched off.
+    /// The requested features, including `default` unless it is disabled.
     pub(crate) features: Vec<&'a str>,
 }
 
@@ -90,13 +92,13 @@ impl Metadata {
         let found = elements(&self.0["packages"]).find(|found| text(&found["name"]) == package);
         let manifest = found.map_or("", |found| text(&found["manifest_path"]));
         let dir = Path::new(manifest).parent();
-        Ok(dir.with_context(|| format!("cargo knows no package {package}"))?.to_owned())
+        Ok(dir.with_context(|| format!("cargo metadata has no package {package}"))?.to_owned())
     }
 
     /// Parses cargo's output.
     pub(crate) fn parse(json: &str) -> Result<Self> {
-        let metadata: Value = serde_json::from_str(json).context("cargo metadata")?;
-        ensure!(metadata["packages"].is_array(), "cargo metadata names no packages");
+        let metadata: Value = serde_json::from_str(json).context("cannot parse cargo metadata")?;
+        ensure!(metadata["packages"].is_array(), "cargo metadata has no packages");
         Ok(Self(metadata))
     }
 
@@ -111,7 +113,7 @@ impl Metadata {
     /// Cargo's target directory.
     pub(crate) fn target_dir(&self) -> Result<PathBuf> {
         match text(&self.0["target_directory"]) {
-            "" => bail!("cargo metadata names no target directory"),
+            "" => bail!("cargo metadata has no target directory"),
             dir => Ok(dir.into()),
         }
     }

@@ -1,11 +1,11 @@
 //! Compares Latitude with etcd and Redis on this machine.
 //!
 //! ```text
-//!   contest ─▶ latitude bench --binary latitude,PEER ─▶ rounds  L P L P … ─▶ ratios ─▶ table
-//!              (starts both, loads both)                                       └─▶ benches/floors.toml
+//!   workload ─▶ latitude bench --binary latitude,PEER ─▶ rounds  L P L P … ─▶ ratios ─▶ table
+//!               (starts both, loads both)                                       └─▶ benches/floors.toml
 //! ```
 //!
-//! A ratio has the figures of two rounds that ran one after the other, because the machine's load changes.
+//! The machine's load varies, so each ratio compares two rounds that ran back to back.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::run::build_with;
 
 const FLOORS: &str = "benches/floors.toml";
 
-/// What is compared: its name in the table and among the floors, and how each side is asked.
+/// One workload on Latitude and on a peer. `name` identifies it in the table and in [`FLOORS`].
 #[derive(Debug)]
 struct Comparison {
     name: &'static str,
@@ -86,7 +86,7 @@ impl Arguments {
             let mut value = || args.next().with_context(|| format!("{name} needs a value"));
             let count = |text: &String| {
                 let count = text.parse().ok().filter(|count| *count > 0);
-                count.with_context(|| format!("{name} {text}: write a number above 0")).map(Some)
+                count.with_context(|| format!("{name} {text}: expected a number above 0")).map(Some)
             };
             match name.as_str() {
                 "--etcd" => parsed.etcd = Some(program(name, value()?)?),
@@ -105,13 +105,14 @@ impl Arguments {
     }
 }
 
-/// `latitude bench` tells peers by the names of their programs, so these must be kept.
+/// Checks the path of a program. `latitude bench` recognizes a peer by its file name, so that name must be
+/// the usual one.
 fn program(flag: &str, path: &str) -> Result<PathBuf> {
     let (path, expected) =
         (PathBuf::from(path), if flag == "--redis" { "redis-server" } else { &flag[2..] });
-    ensure!(path.is_file(), "{flag} {}: there is no such file", path.display());
+    ensure!(path.is_file(), "{flag} {}: no such file", path.display());
     let has_expected_name = path.file_name().is_some_and(|name| name == expected);
-    ensure!(has_expected_name, "{flag} {}: the program must be called {expected}", path.display());
+    ensure!(has_expected_name, "{flag} {}: the program must be named {expected}", path.display());
     Ok(path)
 }
 
@@ -120,7 +121,8 @@ fn on_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&dirs).map(|dir| dir.join(name)).find(|path| path.is_file())
 }
 
-/// A figure of Latitude divided by the peer's, or the reverse for times: above 1 Latitude is better.
+/// Latitude's figure divided by the peer's, or the inverse for times. A ratio above 1 means that Latitude is
+/// better.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Ratio {
     median: f64,
@@ -140,29 +142,34 @@ impl Ratio {
     }
 }
 
-/// The results of a contest: medians of Latitude and of the peer, and their ratios.
+/// The results of a comparison: the medians of Latitude and of the peer, and their ratios.
 #[derive(Debug)]
 struct Outcome {
     per_second: [f64; 2],
     server_us: [f64; 2],
     throughput: Ratio,
     cpu: Ratio,
-    /// Of the median latencies.
+    /// The ratio of the median latencies.
     p50: Ratio,
 }
 
 impl Outcome {
     /// Reads the output of `latitude bench`.
     fn parse(lines: &str, peer: &str) -> Result<Self> {
-        // By round: Latitude, then the peer.
+        // For each round, the figures of Latitude and of the peer.
         let mut rounds: BTreeMap<u64, [Option<[f64; 3]>; 2]> = BTreeMap::new();
         for line in lines.lines() {
-            let line: Value = serde_json::from_str(line).context("output of latitude bench")?;
+            let line: Value =
+                serde_json::from_str(line).context("cannot parse the output of latitude bench")?;
             if line["kind"] != "round" {
                 continue;
             }
             let errors = line["errors"].as_object().is_some_and(|errors| !errors.is_empty());
-            ensure!(!errors, "operations failed, so nothing can be compared: {}", line["errors"]);
+            ensure!(
+                !errors,
+                "the comparison is invalid because operations failed: {}",
+                line["errors"]
+            );
             let figure = |name: &str| {
                 let figure = line
                     .pointer(&format!("/{name}"))
@@ -199,11 +206,11 @@ impl Outcome {
                 p50: time(2)?,
             })
         };
-        outcome().context("latitude bench has measured no round of both")
+        outcome().context("latitude bench completed no round on both systems")
     }
 }
 
-/// What a contest must reach: the least ratios, and the ratio of throughput that is aimed at.
+/// The minimum ratios of a comparison, and the target ratio of its throughput.
 #[derive(Debug, Default, PartialEq, Clone, Copy)]
 struct Floor {
     throughput: f64,
@@ -212,7 +219,7 @@ struct Floor {
     goal: f64,
 }
 
-/// Reads sections with numbers, which is all of TOML that the file uses.
+/// Parses the floors. Supports only sections and numbers, because the file needs no other part of TOML.
 fn floors(text: &str) -> Result<BTreeMap<String, Floor>> {
     let (mut floors, mut section) = (BTreeMap::<String, Floor>::new(), String::new());
     for line in text.lines() {
@@ -228,14 +235,14 @@ fn floors(text: &str) -> Result<BTreeMap<String, Floor>> {
                 "cpu" => floor.cpu = value,
                 "p50" => floor.p50 = value,
                 "goal" => floor.goal = value,
-                key => bail!("`{key}` is none of throughput, cpu, p50 and goal"),
+                key => bail!("`{key}` is unknown: expected throughput, cpu, p50 or goal"),
             }
         }
     }
     Ok(floors)
 }
 
-/// Runs all contests whose peer is installed, and prints a table.
+/// Runs all comparisons whose peer is installed, and prints a table.
 pub(crate) fn compare(args: &[String]) -> Result<()> {
     let args = Arguments::parse(args)?;
     let floors_text = fs::read_to_string(root().join(FLOORS)).context(FLOORS)?;
@@ -249,7 +256,7 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     let enough = if args.check { missing.is_empty() } else { missing.len() < peers.len() };
     ensure!(
         enough,
-        "not found on PATH: {}. Install them (docs/performance.md), or name them with \
+        "not found on PATH: {}. Install them (docs/performance.md), or pass \
              --etcd PATH and --redis PATH",
         missing.join(", ")
     );
@@ -279,16 +286,18 @@ pub(crate) fn compare(args: &[String]) -> Result<()> {
     }
     println!("\n{}", table.join("\n"));
     for name in missing {
-        println!("{name} is not installed, so nothing is compared with it");
+        println!("{name} is not installed, so its comparisons were skipped");
     }
     ensure!(!args.check || low.is_empty(), "below the floors: {}", low.join("; "));
     Ok(())
 }
 
-/// Builds the fastest program that this machine can.
+/// Builds with profile-guided optimization if `llvm-profdata` is installed, and without it otherwise.
 fn fastest() -> Result<PathBuf> {
     let Err(missing) = pgo::profdata() else { return pgo::build() };
-    println!("{missing}. This build is not guided by a profile, so it may miss the floors.");
+    println!(
+        "{missing}. This build has no profile-guided optimization, so it may miss the floors."
+    );
     Ok(build_with("production", &["-p", "latitude-server", "--bin", "latitude"])?.join("latitude"))
 }
 

@@ -5,12 +5,12 @@ use anyhow::{Context, Result, bail};
 use crate::cargo::{cargo, run};
 use crate::setup::setup;
 
-/// What is run, by the arguments `[--time 60s] [NAME]`.
+/// The command-line arguments: `[--time 60s] [NAME]`.
 #[derive(Debug, PartialEq, Eq)]
 struct Arguments<'a> {
-    /// For each target.
+    /// The run time of each target.
     seconds: u64,
-    /// A part of the targets' names; empty for all.
+    /// The start of the names of the selected targets; empty for all.
     name: &'a str,
 }
 
@@ -38,7 +38,8 @@ fn seconds(time: &str) -> Result<u64> {
     Ok(number.saturating_mul(unit))
 }
 
-/// Runs all targets, or some, one after another. They are tests, built as `cargo xtask test` does.
+/// Runs the selected targets one after another. They are unit tests, and share the build of `cargo xtask
+/// test`.
 pub(crate) fn fuzz(args: &[String]) -> Result<()> {
     let Arguments { seconds, name } = Arguments::parse(args)?;
     setup()?;

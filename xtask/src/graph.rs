@@ -1,12 +1,12 @@
-//! The dependencies between our crates, as a golden file: a new one shows in a diff and is discussed.
+//! Keeps the dependencies between our crates in a golden file, so that a new one shows in a diff for review.
 //!
 //! ```text
 //!   sim -> node types; dev: checker
 //!   types
 //! ```
 //!
-//! One line per crate, sorted, without the prefix `latitude-`. After `dev:` are the dependencies that only
-//! its tests use. External libraries are not shown: the root `Cargo.toml` lists those.
+//! Each crate has one line, sorted, without the prefix `latitude-`. Dependencies after `dev:` are used only
+//! by its tests. External libraries are not shown; the root `Cargo.toml` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -34,8 +34,8 @@ pub(crate) fn check() -> Result<()> {
         return Ok(());
     }
     bail!(
-        "the crates depend on each other otherwise than {PATH} says\n\n{}\n\
-         If that is meant, run `cargo xtask fix` and commit the file.",
+        "the dependencies between the crates differ from {PATH}\n\n{}\n\
+         If the change is intended, run `cargo xtask fix` and commit the file.",
         difference(&golden, &graph)
     );
 }
@@ -43,7 +43,7 @@ pub(crate) fn check() -> Result<()> {
 /// Rewrites the golden file.
 pub(crate) fn fix() -> Result<()> {
     let path = cargo::root().join(PATH);
-    fs::create_dir_all(path.parent().expect("the golden file lies in a directory"))?;
+    fs::create_dir_all(path.parent().expect("the golden file is in a directory"))?;
     if cargo::write_if_different(&path, &render(&Metadata::load()?))? {
         println!("wrote {PATH}");
     }
@@ -81,7 +81,7 @@ fn short(package: &str) -> &str {
     package.strip_prefix("latitude-").unwrap_or(package)
 }
 
-/// The lines that only one of the two has: `-` for removed lines, `+` for new ones.
+/// Returns the changed lines, with `-` before removed lines and `+` before added ones.
 fn difference(old: &str, new: &str) -> String {
     let (old, new): (BTreeSet<_>, BTreeSet<_>) = (old.lines().collect(), new.lines().collect());
     let removed = old.difference(&new).map(|line| (*line, '-'));

@@ -7,10 +7,10 @@
 //!     └────┴──▶ graph ──▶ docs/graph.txt
 //! ```
 //!
-//! It must compile in seconds, because it runs before anything else is built. So it uses none of our crates and
-//! only two libraries.
+//! This crate must compile in seconds, because it runs before anything else is built. It therefore depends on
+//! no workspace crate and on only two libraries.
 
-#![expect(clippy::print_stdout, reason = "a command-line tool talks on its standard output")]
+#![expect(clippy::print_stdout, reason = "a command-line tool prints to stdout")]
 
 mod archive;
 mod cargo;
@@ -37,46 +37,47 @@ use anyhow::{Result, ensure};
 const HELP: &str = "\
 cargo xtask <verb>
 
-  setup         Makes this machine able to build: checks for a C++ compiler and libclang
-                (installs them when root on a machine with apt-get), compiles RocksDB once into
-                ~/.cache/latitude/rocksdb and tells cargo where it is, in .cargo/rocksdb.toml.
-                The first time takes about five minutes on two cores; afterwards, no time.
-                Every verb below that compiles does this first.
+  setup         Prepare this machine for builds. Checks for a C++ compiler, make and libclang, and
+                installs them when run as root on a machine with apt-get. Compiles RocksDB into
+                ~/.cache/latitude/rocksdb and writes that path to .cargo/rocksdb.toml. The first
+                run takes about five minutes on two cores; later runs return immediately.
+                Every verb that needs RocksDB runs setup first.
 
-  test          All there is to pass before a commit: format, lints, the graph of crates, all
-                tests. Stops at the first step that fails. Never changes a tracked file; CI runs
-                this and nothing else.
-  fix           Mends what can be mended without thinking: rewrites docs/graph.txt, applies the
-                fixes clippy is sure of, formats. Look at the diff.
+  test          Run every check that a commit must pass: format, crate graph, lints and all
+                tests. Stops at the first failed step and changes no tracked file. CI runs only
+                this command.
+  fix           Apply automatic fixes: update docs/graph.txt, apply clippy's safe suggestions,
+                and format the code. Review the diff afterwards.
 
-  graph         Prints which of our crates depends on which. `test` compares it with
-                docs/graph.txt, so a new arrow between crates shows in a diff.
+  graph         Print the dependencies between our crates. `test` compares them with
+                docs/graph.txt, so a new dependency shows in a diff.
 
-  demo [args]   Builds the database and the demo in release and runs the demo; `demo --help`
-                shows its arguments.
-  bench [args]  Builds the database in release and runs `latitude bench` with the arguments.
-  pgo           Builds the fastest program, target/pgo/latitude: the profile `production`, guided by
-                a profile of the benchmark. Needs `rustup component add llvm-tools`.
-  compare       Runs the same load on the database and on etcd and Redis, if they are installed, and
-                prints ratios. `--check` fails if one is below benches/floors.toml.
+  demo [args]   Build the database and the demo in release mode, and run the demo.
+                `demo --help` lists its arguments.
+  bench [args]  Build the database in release mode, and run `latitude bench` with the arguments.
+  pgo           Build the fastest program, target/pgo/latitude, with the profile `production` and
+                profile-guided optimization. Needs `rustup component add llvm-tools`.
+  compare       Run the same workloads on Latitude and on etcd and Redis, if installed, and print
+                the ratios. `--check` fails if a ratio is below its floor in benches/floors.toml.
 
-  jepsen [args] Builds the database and the fault harness in release and runs it: without arguments
-                most faults in twelve minutes, with a report in target/jepsen.html; with `--nightly`
-                drawn runs for hours; `jepsen --help` shows the other arguments.
+  jepsen [args] Build the database and the fault harness in release mode, and run the harness.
+                Without arguments it injects most kinds of faults for twelve minutes and writes
+                target/jepsen.html. `--nightly` runs random configurations for four hours.
+                `jepsen --help` lists the other arguments.
 
-  sim [args]    Simulates clusters from seeds, in the profile of the tests: `sim --seeds 0..200`,
-                `sim --seed 17 --trace`; `sim --help` shows its arguments.
-  planted       Injects bugs, one at a time. Fails if a bug's test passes, or if the simulation does
-                not find it within 20 minutes. `--only NAME` takes that bug alone, `--minutes M` is
-                another limit.
+  sim [args]    Run deterministic cluster simulations, built with the profile of the tests:
+                `sim --seeds 0..200`, `sim --seed 17 --trace`. `sim --help` lists the arguments.
+  planted       Inject known bugs, one at a time. Fails if a bug's test passes, or if the
+                simulation does not find the bug within 20 minutes. `--only NAME` selects a bug;
+                `--minutes M` sets the time limit.
 
-  fuzz [NAME]   Runs the fuzz targets, or those with this in their names, for a minute each;
-                `--time 5m` for another time.
+  fuzz [NAME]   Run all fuzz targets, or those whose names start with NAME, for one minute each.
+                `--time 5m` sets the time per target.
 
-  upgrade       Starts a cluster of the last release and upgrades it node by node, under load. Builds
-                that release from the history first, which takes some minutes, once.
+  upgrade       Start a cluster of the last release and upgrade it node by node under load. The
+                first run builds that release from the git history, which takes some minutes.
 
-  help          This text.
+  help          Print this text.
 ";
 
 fn main() -> ExitCode {
@@ -113,7 +114,7 @@ fn dispatch(verb: &str, args: Vec<String>) -> Result<()> {
             print!("{HELP}");
             Ok(())
         }
-        _ => anyhow::bail!("no such verb; `cargo xtask help` lists them"),
+        _ => anyhow::bail!("unknown verb; `cargo xtask help` lists the verbs"),
     }
 }
 

@@ -1,5 +1,6 @@
-//! The required system packages: a C++ compiler, make, and libclang, which reads RocksDB's header to create the
-//! bindings. On Debian and its derivatives this module installs them; elsewhere it reports what is missing.
+//! The required tools: a C++ compiler, make, and libclang, which reads RocksDB's header to create the
+//! bindings. This module installs them if it runs as root on Debian or a derivative. Otherwise it reports the
+//! missing ones.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +11,7 @@ use anyhow::{Result, bail};
 use crate::archive::Compiler;
 use crate::cargo::{cargo, output, run};
 
-/// Ensures that all are installed.
+/// Ensures that the system packages are installed.
 pub(crate) fn ensure() -> Result<()> {
     let missing = missing();
     if missing.is_empty() {
@@ -21,15 +22,15 @@ pub(crate) fn ensure() -> Result<()> {
         bail!(
             "The build needs a C++ compiler, make and libclang; run\n\n  \
              sudo apt-get update && sudo apt-get install -y {packages}\n\n\
-             (or what installs them on this system) and try again"
+             (or the equivalent for this system) and try again"
         );
     }
     println!("setup: installing {packages}");
     run(&mut apt_get(&["update"]))?;
-    // Install only what they need: recommended packages can upgrade the system's C library.
+    // Skip recommended packages, because they can upgrade the system's C library.
     run(apt_get(&["install", "-y", "--no-install-recommends", "--no-upgrade"]).args(&missing))?;
     if !self::missing().is_empty() {
-        bail!("{packages} installed, but not where they are looked for; set CXX and LIBCLANG_PATH");
+        bail!("installed {packages}, but cannot find them; set CXX and LIBCLANG_PATH");
     }
     Ok(())
 }
@@ -54,7 +55,7 @@ fn missing() -> Vec<&'static str> {
     let compiler = Compiler::find().is_err().then_some("g++");
     let libclang =
         (!libclang_dirs().iter().any(|dir| contains_libclang(dir))).then_some("libclang-dev");
-    // It builds jemalloc.
+    // The build of jemalloc needs make.
     let make = (!is_on_path("make")).then_some("make");
     compiler.into_iter().chain(libclang).chain(make).collect()
 }
@@ -74,11 +75,12 @@ fn is_root() -> bool {
     output(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0")
 }
 
-/// The directories that may contain libclang: those of the crate `clang-sys` that occur in practice.
+/// The directories that may contain libclang: the common ones among those that the crate `clang-sys`
+/// searches.
 fn libclang_dirs() -> Vec<PathBuf> {
     let mut dirs = Vec::new();
     if let Some(path) = env::var_os("LIBCLANG_PATH").map(PathBuf::from) {
-        // It may name the library or its directory.
+        // The variable may name the library or its directory.
         dirs.extend(path.parent().map(Path::to_owned));
         dirs.push(path);
     }
@@ -102,7 +104,8 @@ fn contains_libclang(dir: &Path) -> bool {
     names(dir).iter().any(|name| is_libclang(name))
 }
 
-/// `libclang.so`, `libclang.so.1`, `libclang-14.so.13`; not `libclang-cpp.so.14`, another library.
+/// Matches `libclang.so`, `libclang.so.1` and `libclang-14.so.13`, but not `libclang-cpp.so.14`, which is
+/// another library.
 fn is_libclang(name: &str) -> bool {
     let Some((stem, version)) = name.split_once(".so") else { return false };
     let numeric = |text: &str| text.chars().all(|c| c.is_ascii_digit() || c == '.');

@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::cargo::{Metadata, cargo, output, run};
 use crate::setup::setup;
 
-/// The loads of the training. Code that none of them runs is optimized for size.
+/// The training workloads. Code that none of them runs is optimized for size.
 const TRAINING: [&str; 2] = [
     "--workload put,get --level strict,causal --clients 1,64 --seconds 3",
     "--workload a --level strict,sequential,causal,eventual --session yes --clients 64 --seconds 1 --ranges 8 \
@@ -54,7 +54,8 @@ pub(crate) fn build() -> Result<PathBuf> {
 }
 
 fn compile(target: &Path, phase: &str, profile: &Path) -> Result<PathBuf> {
-    // Unlike RUSTFLAGS this adds to the flags of the workspace. With `--target` build scripts do not get them.
+    // Unlike RUSTFLAGS, this setting adds to the flags of the workspace. `--target` keeps the flags away from
+    // build scripts.
     let flags = format!(
         "target.'cfg(all())'.rustflags={}",
         json!([format!("-Cprofile-{phase}={}", profile.display())])
@@ -66,9 +67,9 @@ fn compile(target: &Path, phase: &str, profile: &Path) -> Result<PathBuf> {
     Ok(target.join(host).join("production/latitude"))
 }
 
-/// Finds an `llvm-profdata` of the compiler's version of LLVM: others cannot read its profiles.
+/// Finds an `llvm-profdata` with the same LLVM version as rustc. Other versions cannot read the profiles.
 pub(crate) fn profdata() -> Result<PathBuf> {
-    let version = llvm_major(&rustc(&["-vV"])?).context("rustc names no version of LLVM")?;
+    let version = llvm_major(&rustc(&["-vV"])?).context("`rustc -vV` printed no LLVM version")?;
     let from_rustup =
         Path::new(&rustc(&["--print", "target-libdir"])?).with_file_name("bin/llvm-profdata");
     let has_version = |program: &PathBuf| {

@@ -1,15 +1,15 @@
-//! Injects bugs one after another and checks whether the general simulation finds them.
+//! Injects one bug at a time, and checks that the randomized simulation finds it.
 //!
 //! ```text
 //!   build latitude-sim once, with the feature `planted`
 //!   each bug:  PLANT=bug latitude-sim --seed 0, 1, 2, ...   until a check fails or the time limit is reached
-//!   no bug:               latitude-sim --seeds 0..most      must find nothing
+//!   no bug:               latitude-sim --seeds 0..max       must find nothing
 //! ```
 //!
-//! The seeds are the same for every bug and in the same order; none was chosen for a bug. So the table shows
+//! Every bug runs the same seeds in the same order; no seed was chosen for a bug. The table therefore shows
 //! how well the simulation finds bugs that it was not written for.
 //!
-//! The bugs of [`patches`] run first. Each has a directed test instead.
+//! The bugs in [`patches`] run first. Each of them must fail one specific test instead of the simulation.
 
 mod patches;
 
@@ -32,7 +32,8 @@ const LIMIT: Duration = Duration::from_secs(20 * 60);
 const JOBS: usize = 2;
 /// How often a run is polled for its exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The name of checks of the simulation itself, which say nothing about the database.
+/// The check name for a failure of the simulation itself. Such a failure is no evidence of a bug in the
+/// database.
 const SIMULATION: &str = "simulation";
 
 /// The command-line arguments.
@@ -52,8 +53,9 @@ impl Arguments {
             match name.as_str() {
                 "--only" => parsed.only.push(value.clone()),
                 "--minutes" => {
-                    let minutes: f64 =
-                        value.parse().with_context(|| format!("--minutes {value}"))?;
+                    let minutes: f64 = value
+                        .parse()
+                        .with_context(|| format!("--minutes {value}: expected a number"))?;
                     parsed.limit = Duration::try_from_secs_f64(minutes * 60.0)?;
                 }
                 _ => bail!("takes --only NAME and --minutes M, got `{name}`"),
@@ -95,14 +97,14 @@ pub(crate) fn planted(args: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the simulation with each of these bugs, or with each of all if none is named.
+/// Runs the simulation with each bug in `only`, or with every bug if `only` is empty.
 fn simulate(only: &[String], limit: Duration) -> Result<()> {
     let program = build()?;
     let listed = output(Command::new(&program).arg("--plants"))?;
     let bugs: Vec<String> = listed.lines().map(str::to_owned).collect();
     if let Some(unknown) = only.iter().find(|name| !bugs.contains(name)) {
         let patches: Vec<_> = patches::ALL.iter().map(|patch| patch.name).collect();
-        bail!("there is no bug `{unknown}`, only {}, {}", bugs.join(", "), patches.join(", "));
+        bail!("unknown bug `{unknown}`; the bugs are {}, {}", bugs.join(", "), patches.join(", "));
     }
     let wanted = |bug: &String| only.is_empty() || only.contains(bug);
     let bugs: Vec<_> = bugs.into_iter().filter(wanted).collect();
@@ -112,14 +114,15 @@ fn simulate(only: &[String], limit: Duration) -> Result<()> {
     let seeds = ["--seeds".to_owned(), format!("0..{seeds_max}")];
     let control = run(without_bug(&program).args(&seeds).args(["--jobs", &JOBS.to_string()]));
     println!("\n{}", table(&rows));
-    control.context("something is wrong without a planted bug")?;
+    control.context("the simulation fails even without an injected bug")?;
     let missed: Vec<_> =
         rows.iter().filter(|row| row.caught.is_none()).map(|row| row.bug.as_str()).collect();
     ensure!(missed.is_empty(), "not caught: {}", missed.join(", "));
     Ok(())
 }
 
-/// Builds the simulation with the bugs in it. Returns the path of a copy that no other build replaces.
+/// Builds the simulation with the injected bugs. Returns the path of a copy that other builds do not
+/// overwrite.
 fn build() -> Result<PathBuf> {
     let built = sim::build(&["--features", "latitude-sim/planted"])?;
     let target = Metadata::load()?.target_dir()?;
@@ -150,7 +153,7 @@ fn in_parallel(bugs: Vec<String>, search: impl Fn(&str) -> Result<Row> + Sync) -
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-/// Runs seed after seed with a bug, until a check fails or the time limit is reached.
+/// Runs the seeds from 0 with one bug, until a check fails or the time limit is reached.
 fn search(program: &Path, bug: &str, limit: Duration) -> Result<Row> {
     let started = now();
     let mut row = Row { bug: bug.into(), seeds: 0, elapsed: Duration::ZERO, caught: None };
@@ -187,18 +190,18 @@ fn output_within(command: &mut Command, limit: Duration) -> Result<Option<Vec<u8
         .context("cannot start a run")?;
     let started = now();
     // A report fits into the pipe's buffer, so the program can write it before we read.
-    while child.try_wait().context("a run")?.is_none() {
+    while child.try_wait().context("cannot poll a run")?.is_none() {
         if started.elapsed() >= limit {
-            child.kill().context("a run")?;
-            child.wait().context("a run")?;
+            child.kill().context("cannot kill a run")?;
+            child.wait().context("cannot wait for a run")?;
             return Ok(None);
         }
         pause();
     }
-    Ok(Some(child.wait_with_output().context("a run")?.stdout))
+    Ok(Some(child.wait_with_output().context("cannot read the output of a run")?.stdout))
 }
 
-/// The failed check in the report of a run. A process that died without a report has panicked.
+/// Returns the failed check in the report of a run. A missing report counts as a panic.
 fn caught(seed: u64, report: &[u8]) -> Option<Caught> {
     let Ok(report) = serde_json::from_slice::<Value>(report) else {
         return Some(Caught { seed, check: "panic".into(), simulated: Duration::ZERO });
@@ -209,10 +212,10 @@ fn caught(seed: u64, report: &[u8]) -> Option<Caught> {
     Some(Caught { seed, check, simulated })
 }
 
-/// The rows, as a table of Markdown.
+/// Formats the rows as a Markdown table.
 fn table(rows: &[Row]) -> String {
     let mut table = String::from(
-        "| bug | caught | by | seed | seeds run | simulated until then | took |\n\
+        "| bug | caught | by | seed | seeds run | simulated time | run time |\n\
          | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     for Row { bug, seeds, elapsed, caught } in rows {
@@ -235,7 +238,7 @@ fn table(rows: &[Row]) -> String {
     table
 }
 
-#[expect(clippy::disallowed_methods, reason = "shows a person how long a bug went unnoticed")]
+#[expect(clippy::disallowed_methods, reason = "measures how long it takes to find a bug")]
 fn now() -> Instant {
     Instant::now()
 }

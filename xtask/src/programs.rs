@@ -1,11 +1,12 @@
 //! Runs the test programs that `cargo test` builds, in parallel.
 //!
-//! `cargo test` runs one after the other, and many of them leave a core idle: a cluster of real processes
-//! waits for elections and timeouts, and a long simulation has one thread.
+//! `cargo test` runs one program at a time, which often leaves a core idle: a cluster of real processes waits
+//! for elections and timeouts, and a long simulation has one thread. Here the programs run in two lanes. Each
+//! program also runs its own tests on all cores.
 //!
 //! ```text
-//!   clusters   one at a time, at normal priority      ▓▓░▓░░▓▓▓░░▓    real time matters to them
-//!   the rest   one for each core, at low priority     ░░▒░▒▒░░░▒▒░    they use what the others leave
+//!   clusters   one at a time, at normal priority      ▓▓░▓░░▓▓▓░░▓    they have real timeouts
+//!   the rest   one for each core, at low priority     ░░▒░▒▒░░░▒▒░    they use the idle CPU time
 //! ```
 //!
 //! The whole output of a program is printed if it fails. A program that passes gets one line.
@@ -22,12 +23,13 @@ use serde_json::Value;
 
 use crate::cargo::{Metadata, cargo, output};
 
-/// The packages that use it test real processes.
+/// Packages that depend on this one start real processes in their tests.
 const TESTBED: &str = "latitude-testbed";
 /// The tests of this package take longest, so they start first.
 const LONGEST: &str = "latitude-sim";
 
-/// A fixed seed for property tests, so that a commit that passed passes again. `cargo test` alone tries new cases.
+/// A fixed seed for property tests, so that a commit that passed once passes again. Plain `cargo test` tries
+/// new cases.
 const PROPTEST_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 
 /// A test program.
@@ -35,7 +37,7 @@ const PROPTEST_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
 struct Program {
     package: String,
     target: String,
-    /// Its working directory: the directory of its package.
+    /// The working directory, which is the directory of the package.
     dir: PathBuf,
     executable: PathBuf,
 }
@@ -44,7 +46,7 @@ struct Program {
 struct Outcome {
     name: String,
     passed: bool,
-    /// The number of tests that passed and failed, as far as it reported them.
+    /// The numbers of passed and failed tests that the program reported.
     counts: (u64, u64),
     took: Duration,
     output: String,
@@ -52,7 +54,7 @@ struct Outcome {
 
 /// Builds and runs all tests, then the examples in the documentation.
 pub(crate) fn run() -> Result<()> {
-    // A library that no crate links: nodes under test load it.
+    // Nodes under test load this library at run time. No crate links it, so `cargo test` does not build it.
     crate::cargo::run(&mut cargo(&["build", "--package", "latitude-preload"]))?;
     // Builds everything first, including the programs that tests start as processes.
     let build = ["test", "--workspace", "--no-run", "--message-format", "json-render-diagnostics"];
@@ -104,7 +106,8 @@ fn program(message: &Value) -> Option<Program> {
     Some(Program { package, target, dir: dir.to_owned(), executable: executable.into() })
 }
 
-/// Runs several lanes of programs in parallel. A lane has a maximum number of running programs and a priority.
+/// Runs all lanes in parallel. A lane consists of its programs, the number that run concurrently, and whether
+/// they have low priority.
 fn run_lanes(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
     let (sender, outcomes) = mpsc::channel();
     let queues: Vec<_> = lanes.iter().map(|lane| Mutex::new(lane.0.iter())).collect();
@@ -129,7 +132,7 @@ fn run_lanes(lanes: &[(Vec<Program>, usize, bool)]) -> Vec<Outcome> {
 fn run_one(program: &Program, low_priority: bool) -> Outcome {
     let started = now();
     let name = format!("{}::{}", program.package, program.target);
-    let result = command(program, low_priority).output().context("cannot start it");
+    let result = command(program, low_priority).output().context("cannot start the program");
     let (passed, output) = match result {
         Ok(run) => {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -155,7 +158,7 @@ fn command(program: &Program, low_priority: bool) -> Command {
     command
 }
 
-/// The sums of the lines `test result: ok. 12 passed; 0 failed; …`.
+/// Adds up the passed and failed tests in the lines `test result: ok. 12 passed; 0 failed; …`.
 fn counts(output: &str) -> (u64, u64) {
     let number_before = |line: &str, word: &str| -> u64 {
         let before = line.split(word).next().unwrap_or_default().trim_end();
@@ -181,7 +184,7 @@ fn print_outcome(outcome: &Outcome) {
     );
 }
 
-#[expect(clippy::disallowed_methods, reason = "shows a person how long a program took")]
+#[expect(clippy::disallowed_methods, reason = "shows the duration of a program to the user")]
 fn now() -> Instant {
     Instant::now()
 }

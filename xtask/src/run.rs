@@ -23,23 +23,24 @@ pub(crate) fn bench(args: &[String]) -> Result<()> {
     exec(&release.join("latitude"), |latitude| latitude.arg("bench").args(args))
 }
 
-/// The standard run of the harness: the faults that fit into twelve minutes.
+/// The default arguments of the fault harness: as many faults as fit into twelve minutes.
 const STANDARD: &str = "--workload append,counter,mixed,register,set --time 720 --rate 40 --watch-every 0.5 \
     --nemesis kill,kill-all,rolling,pause,partition,bridge,one-way,ring,lossy,lost-replies,slow,clock,drift,jump,\
     leaders,move,wipe,flip,sync,slow-disk,power,full --split-every 10 --report target/jepsen.html";
 
-/// How long drawn runs of the harness begin.
+/// `--nightly` starts new random runs for this long.
 const NIGHTLY: Duration = Duration::from_secs(4 * 3600);
 
-/// Runs the harness on real processes: the standard run, what the arguments say, or drawn runs for hours.
-#[expect(clippy::disallowed_methods, reason = "real time, outside of any simulation")]
+/// Runs the fault harness on real processes. Without arguments it uses [`STANDARD`]; with `--nightly` it
+/// repeats random runs for hours.
+#[expect(clippy::disallowed_methods, reason = "measures real time; nothing here is simulated")]
 pub(crate) fn jepsen(args: &[String]) -> Result<()> {
-    // Without `--bins`, because the last one is a library that the nodes load.
+    // No `--bins`: `latitude-preload` is a library that the nodes load.
     let release =
         build(&["-p", "latitude-server", "-p", "latitude-jepsen", "-p", "latitude-preload"])?;
     let harness = release.join("latitude-jepsen");
     if args.first().map(String::as_str) != Some("--nightly") {
-        // For the report, also where cargo builds elsewhere.
+        // The report goes to `target`, which may not exist if cargo has another target directory.
         std::fs::create_dir_all("target").context("cannot create target")?;
         let standard = args.is_empty().then(|| STANDARD.split(' ')).into_iter().flatten();
         return exec(&harness, |harness| harness.args(standard).args(args));
@@ -56,14 +57,14 @@ pub(crate) fn build(packages: &[&str]) -> Result<PathBuf> {
     build_with("release", packages)
 }
 
-/// The same with any profile.
+/// Builds with the given profile. Returns the directory of the programs.
 pub(crate) fn build_with(profile: &str, packages: &[&str]) -> Result<PathBuf> {
     setup()?;
     run(cargo(&["build", "--profile", profile]).args(packages))?;
     Ok(Metadata::load()?.target_dir()?.join(profile))
 }
 
-/// Replaces this process by the program, which then gets the signals and sets the exit code.
+/// Replaces this process with the program, which then receives the signals and sets the exit code.
 pub(crate) fn exec(program: &Path, with: impl FnOnce(&mut Command) -> &mut Command) -> Result<()> {
     let error = with(&mut Command::new(program)).exec();
     Err(error).with_context(|| format!("cannot start {}", program.display()))

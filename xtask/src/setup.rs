@@ -1,5 +1,5 @@
-//! Prepares this machine for builds: system packages, RocksDB's archive, and the file that tells cargo where
-//! the archive is.
+//! Prepares this machine for builds: installs system packages, compiles the RocksDB archive, and writes the
+//! archive's path to `.cargo/rocksdb.toml`.
 //!
 //! With that file, every cargo call in the source tree uses the archive, including a plain `cargo build` and
 //! an editor's. Without it cargo compiles RocksDB from source: slower, but with the same result.
@@ -13,7 +13,7 @@ use crate::archive::{self, Key};
 use crate::cargo::{self, Metadata};
 use crate::packages;
 
-/// Prepares the machine. Fast if it is prepared already.
+/// Prepares the machine. Returns quickly if it is already prepared.
 pub(crate) fn setup() -> Result<()> {
     let metadata = Metadata::load()?;
     let Some(features) = archive::features(&metadata) else {
@@ -33,9 +33,9 @@ pub(crate) fn setup() -> Result<()> {
     Ok(())
 }
 
-/// The user's cache directory for files that can be created again.
+/// Latitude's directory in the user's cache.
 fn cache_dir() -> Result<PathBuf> {
-    // The XDG base directory specification says to ignore a relative path.
+    // The XDG base directory specification requires that a relative path is ignored.
     let xdg = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
     let base = xdg.or_else(home).context("neither XDG_CACHE_HOME nor HOME is set")?;
@@ -44,7 +44,10 @@ fn cache_dir() -> Result<PathBuf> {
 
 fn config_text(dir: &Path) -> Result<String> {
     let dir = dir.to_str().context("the cache directory is not UTF-8")?;
-    ensure!(!dir.contains(['"', '\\']), "quotes and backslashes cannot be in {dir}");
+    ensure!(
+        !dir.contains(['"', '\\']),
+        "the cache path {dir} contains a quote or backslash; set XDG_CACHE_HOME to another directory"
+    );
     Ok(format!(
         "# Written by `cargo xtask setup`: where this machine keeps its compiled RocksDB.\n\
          [env]\n\

@@ -1,4 +1,4 @@
-//! The two commands for a change: `test` only checks, `fix` also writes.
+//! `cargo xtask test`, which checks a change, and `cargo xtask fix`, which applies automatic fixes.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ pub(crate) fn test() -> Result<()> {
     run_steps(STEPS)
 }
 
-/// Fixes what can be fixed automatically. Formats last, because clippy's changes are not formatted.
+/// Applies all automatic fixes. Formats last, because clippy does not format its changes.
 pub(crate) fn fix() -> Result<()> {
     prepare()?;
     graph::fix()?;
@@ -58,7 +58,7 @@ fn run_steps(steps: &[Step]) -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "shows a person how long a step took")]
+#[expect(clippy::disallowed_methods, reason = "shows the duration of a step to the user")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -1,4 +1,4 @@
-//! RocksDB's source, arranged to compile in a third of the time.
+//! A unity build of RocksDB, which compiles in a third of the time.
 //!
 //! RocksDB has about 340 C++ files, and a compiler spends most of its time on the headers that all of them
 //! include. The build script of `librocksdb-sys` compiles the files listed in `rocksdb_lib_sources.txt`. We
@@ -6,8 +6,8 @@
 //! features and versions remain those of the build script and of our lock file.
 //!
 //! ```text
-//!   <dir>/Cargo.toml                      a workspace of its own: our `rocksdb`, with this source
-//!   <dir>/Cargo.lock                      ours
+//!   <dir>/Cargo.toml                      a separate workspace: our `rocksdb` with the copied source
+//!   <dir>/Cargo.lock                      a copy of our lock file
 //!   <dir>/librocksdb-sys/rocksdb/unit_*.cc   `#include "db/c.cc"` …
 //! ```
 
@@ -21,9 +21,9 @@ use anyhow::{Context, Result};
 use crate::archive::locked_version;
 use crate::cargo::{self, Metadata};
 
-/// The build script's list, in the package.
+/// The file in the package that lists the sources for the build script.
 const SOURCES: &str = "rocksdb_lib_sources.txt";
-/// The build script replaces this file by its own.
+/// The build script generates its own version of this file.
 const EXCLUDED: &str = "util/build_version.cc";
 
 /// A package that compiles RocksDB in a few units.
@@ -39,11 +39,13 @@ pub(crate) fn write(dir: &Path, features: &BTreeSet<String>, units_max: usize) -
     let source = dir.join("librocksdb-sys");
     copy(&published, &source)?;
 
-    let list = fs::read_to_string(source.join(SOURCES)).context("RocksDB's list of files")?;
+    let list = fs::read_to_string(source.join(SOURCES))
+        .context("cannot read RocksDB's list of sources")?;
     let mut files = Vec::new();
     for name in list.lines().map(str::trim).filter(|name| !name.is_empty() && *name != EXCLUDED) {
-        let bytes =
-            fs::metadata(source.join("rocksdb").join(name)).context("a file of RocksDB")?.len();
+        let bytes = fs::metadata(source.join("rocksdb").join(name))
+            .context("cannot read a source file of RocksDB")?
+            .len();
         files.push((name, bytes));
     }
     let mut names = String::new();
@@ -56,7 +58,8 @@ pub(crate) fn write(dir: &Path, features: &BTreeSet<String>, units_max: usize) -
     }
     fs::write(source.join(SOURCES), names)?;
 
-    let lock = fs::read_to_string(cargo::root().join("Cargo.lock")).context("Cargo.lock")?;
+    let lock =
+        fs::read_to_string(cargo::root().join("Cargo.lock")).context("cannot read Cargo.lock")?;
     let version = locked_version(&lock, "rocksdb").context("rocksdb is not in Cargo.lock")?;
     fs::write(dir.join("Cargo.lock"), &lock)?;
     fs::create_dir_all(dir.join("src"))?;
@@ -76,7 +79,7 @@ fn group_into_units<'a>(files: &[(&'a str, u64)], units_max: usize) -> Vec<Vec<&
     let mut units = vec![vec![]];
     let (mut offset, mut unit_start) = (0, 0);
     for (name, bytes) in files {
-        // A unit ends at the file boundary closest to its share.
+        // A unit ends at the file boundary that is closest to the target size.
         if offset + bytes / 2 >= unit_start + unit_bytes
             && offset > unit_start
             && units.len() < units_max

@@ -22,7 +22,7 @@ pub(crate) fn upgrade() -> Result<()> {
     run(cargo(&test).env("LATITUDE_RELEASED_BIN", released))
 }
 
-/// The release's program, built from the history of this repository.
+/// Returns the program of the last release. Builds it once from the history of this repository.
 fn released() -> Result<PathBuf> {
     let dir = Metadata::load()?.target_dir()?.join("released").join(RELEASE);
     let program = dir.join("latitude");
@@ -39,9 +39,9 @@ fn released() -> Result<PathBuf> {
         .arg(RELEASE)
         .status()
         .context("cannot start git")?;
-    anyhow::ensure!(git.success(), "git has no commit {RELEASE}: the clone lacks the history");
+    anyhow::ensure!(git.success(), "this clone lacks commit {RELEASE}: fetch the full history");
     run(Command::new("tar").arg("xf").arg(&archive).arg("-C").arg(&source))?;
-    // The path of this machine's compiled RocksDB.
+    // The release links this machine's RocksDB archive too.
     let rocksdb = ".cargo/rocksdb.toml";
     fs::copy(cargo::root().join(rocksdb), source.join(rocksdb)).context(rocksdb)?;
     let built = dir.join("target");

@@ -1,4 +1,4 @@
-//! People type and read these names, so they must be unique and readable.
+//! Users type and read the names of marks and bugs, so the names must be unique and readable.
 
 use std::collections::BTreeSet;
 

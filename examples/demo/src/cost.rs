@@ -15,7 +15,8 @@ use crate::world::{Range, World, round_robin};
 /// The number of tasks in each region. Each has one request in flight.
 const TASKS: usize = 4;
 
-/// Requests per task. `TASKS` times this is a multiple of the number of ranges, so that all get equally many.
+/// Requests per task. `TASKS` times this is a multiple of the number of ranges, so every range gets the same
+/// number.
 const REQUESTS_PER_TASK: usize = 27;
 
 /// The latencies of writes of new keys at one level from one region.
@@ -24,7 +25,7 @@ pub(crate) struct Row {
     level: Level,
     /// The region of the client.
     from: String,
-    /// By the index of the site whose node served the write.
+    /// The latencies, grouped by the site whose node served the write.
     by_site: BTreeMap<usize, Latencies>,
 }
 
@@ -79,7 +80,7 @@ async fn is_served(
     }
 }
 
-/// Whether the cluster does not serve the requested level.
+/// Whether the error means that the cluster does not implement the requested level.
 pub(crate) fn is_unimplemented(error: &Error) -> bool {
     error.reason == Reason::LevelUnimplemented
 }
@@ -140,11 +141,11 @@ struct Request<'a> {
     level: Level,
     site: usize,
     turn: usize,
-    /// Makes its key different from those of other requests.
+    /// A suffix that makes the key unique.
     run: String,
 }
 
-/// The reason why a write is not in the table.
+/// The reason why a write has no measurement.
 enum Failure {
     Client(Error),
     NoReceipt(anyhow::Error),
@@ -171,7 +172,7 @@ impl Request<'_> {
         let (write, result) = put(&keyspace, level, site, key, value).await;
         let result = result.map_err(Failure::Client).and_then(|answer| {
             let receipt = answer.receipt;
-            let receipt = receipt.with_context(|| format!("a {level} put came without a receipt"));
+            let receipt = receipt.with_context(|| format!("a {level} put returned no receipt"));
             Ok((receipt.map_err(Failure::NoReceipt)?, answer.latency))
         });
         (result, write)

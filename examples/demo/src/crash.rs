@@ -1,9 +1,9 @@
-//! Kills the node that leads most ranges while clients write and read, and starts it again.
+//! Kills the node that leads the most ranges while clients write and read.
 //!
 //! ```text
 //!            kill -9                      a new leader
 //!   writes  ──┤                                ├───────▶
-//!   reads   ───────────────────────────────────────────▶   sequential, from the regions that are left
+//!   reads   ───────────────────────────────────────────▶   sequential, from the surviving regions
 //! ```
 
 use std::collections::BTreeMap;
@@ -40,18 +40,18 @@ pub(crate) struct Crash {
     pub(crate) recovered: BTreeMap<RangeId, (Duration, usize)>,
     /// Writes to the other ranges, from the kill until the cluster recovered.
     pub(crate) others: Latencies,
-    /// Every write.
+    /// All writes, for the ledger.
     pub(crate) writes: Vec<Write>,
-    /// Sequential reads of the ranges that the killed node led, from each other site, which began and ended
-    /// while those ranges accepted no writes.
+    /// For each surviving site: its sequential reads of the ranges that the killed node led. Only reads that
+    /// started and finished during the write outage count.
     pub(crate) reads: BTreeMap<usize, OutageReads>,
 }
 
-/// Reads that were answered while writes were not.
+/// Reads that succeeded while writes were unavailable.
 #[derive(Default)]
 pub(crate) struct OutageReads {
     pub(crate) latencies: Latencies,
-    /// The greatest possible age of the answers, as proved by their receipts.
+    /// The staleness bounds in the receipts.
     pub(crate) ages: Latencies,
 }
 
@@ -71,7 +71,7 @@ struct Acknowledged {
     latency: Duration,
 }
 
-/// A read that was answered.
+/// A successful read.
 struct Read {
     range: usize,
     site: usize,
@@ -84,14 +84,16 @@ struct Read {
 /// all ranges, one client per range, and clients at all remaining sites read.
 ///
 /// # Errors
-/// If a range accepts no writes for too long, or a sequential read is not answered as it must be.
+/// If a range is unavailable for too long, or a sequential read fails or returns a wrong value.
 pub(crate) async fn kill(
     world: &World,
     ranges: &[Range],
     victim: usize,
     progress: impl FnMut(&str) -> std::io::Result<()>,
 ) -> Result<Crash> {
-    let writer = (0..world.sites.len()).find(|site| *site != victim).context("no site is left")?;
+    let writer = (0..world.sites.len())
+        .find(|site| *site != victim)
+        .context("the cluster has only one site")?;
     let log = Mutex::new(Vec::new());
     let stop = AtomicBool::new(false);
     let writers = (0..ranges.len()).map(|range| write(world, ranges, range, writer, &log, &stop));
@@ -134,7 +136,7 @@ pub(crate) async fn kill(
     for (site, outage) in &crash.reads {
         ensure!(
             outage.latencies.count() > 0,
-            "no sequential read was answered in {} while {} was gone",
+            "no sequential read succeeded in {} while {} was down",
             world.sites[*site].region,
             world.name(victim)
         );
@@ -172,13 +174,13 @@ async fn watch(
         let elapsed = killed_at.elapsed();
         ensure!(
             elapsed < WAIT_MAX,
-            "{} of the {} ranges that {} led take no writes {WAIT_MAX:?} after it was killed",
+            "{} of the {} ranges that {} led still accept no writes {WAIT_MAX:?} after it was killed",
             led.len() - recovered,
             led.len(),
             world.name(victim)
         );
         progress(&format!(
-            "{:.1} s since the kill: {recovered} of its {} ranges take writes again",
+            "{:.1} s since the kill: {recovered} of its {} ranges accept writes again",
             elapsed.as_secs_f64(),
             led.len()
         ))?;
@@ -188,7 +190,7 @@ async fn watch(
     Ok(killed_at)
 }
 
-/// The writes that another node than the site's acknowledged. Answers of the killed node may still arrive.
+/// Filters out the writes that the site's node acknowledged. Replies of a killed node may still be in flight.
 fn by_others<'a>(
     log: impl Iterator<Item = &'a Acknowledged>,
     world: &World,
@@ -214,7 +216,7 @@ async fn write(
     while !stop.load(Ordering::Relaxed) {
         let turn = writes.len();
         let key = format!("{}#crash/{turn}", zones[turn % zones.len()].name);
-        let value = format!("written around a kill, {turn}");
+        let value = format!("written during a failover, {turn}");
         let (write, result) = put(&keyspace, level, site, key, value).await;
         match result {
             Ok(answer) => {
@@ -234,8 +236,8 @@ async fn write(
     writes
 }
 
-/// Reads the ranges that the victim leads from another site, one after another, until `stop` is set. A
-/// replica there answers without other nodes, so no read may fail.
+/// Reads the ranges that the victim leads, in turn, from another site until `stop` is set. The local replica
+/// serves these reads without other nodes, so none may fail.
 async fn read(
     world: &World,
     ranges: &[Range],
@@ -255,7 +257,10 @@ async fn read(
         let zone = &range.zones[turn % range.zones.len()];
         let started = Instant::now();
         let answer = keyspace.get(&zone.name).await.with_context(|| {
-            format!("a sequential get of {} from {} failed around a kill", zone.name, reader.region)
+            format!(
+                "a sequential get of {} from {} failed during the failover",
+                zone.name, reader.region
+            )
         })?;
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
         ensure!(

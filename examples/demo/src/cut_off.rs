@@ -1,9 +1,9 @@
-//! Cuts a region off. Its clients go on, and read their writes there at once. Other regions see them once the
-//! region is back.
+//! Cuts a region off. Its clients continue to write, and read their writes immediately. Other regions see
+//! these writes after the partition heals.
 //!
 //! ```text
-//!   ap   ─ put (causal) ─ get ──────────────── back ──────────▶ in the log
-//!   eu         get: nothing of it, at any level   │   get ──▶ the value
+//!   ap   ─ put (causal) ─ get ─────────────── healed ─────────▶ in the log
+//!   eu         get: not found, at any level       │   get ──▶ the value
 //!              ✂ no message gets in or out of ap ─┘
 //! ```
 
@@ -18,11 +18,11 @@ use crate::world::{Range, WAIT_MAX, World};
 
 /// The region that is cut off.
 pub(crate) const REGION: &str = "ap";
-/// The pause after the cut: requests that were in flight have failed by then.
+/// The pause after the cut. Requests that were in flight have failed by its end.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(10);
 
-/// One event of the story.
+/// One row of the timeline.
 pub(crate) struct Event {
     /// The time since the region was cut off.
     pub(crate) at: Duration,
@@ -39,7 +39,7 @@ pub(crate) struct Event {
 /// Cuts the region off, lets clients write and read, and reconnects it.
 ///
 /// # Errors
-/// If an answer breaks the promise of its level, or the write is not everywhere in time.
+/// If a reply violates its consistency level, or the write does not reach the other regions in time.
 pub(crate) async fn show(
     world: &World,
     ranges: &[Range],
@@ -52,10 +52,10 @@ pub(crate) async fn show(
     };
     let (cut, far) =
         (site(REGION)?, (0..world.sites.len()).find(|at| world.sites[*at].region != REGION));
-    let far = far.context("there is one region only")?;
-    // A range that is led outside, so that strict reads there still work.
+    let far = far.context("the cluster has only one region")?;
+    // Use a range whose leader is in another region, so that strict reads still work there.
     let outside = |range: &&Range| range.leader != world.sites[cut].node;
-    let range = ranges.iter().find(outside).context("every range is led where nothing gets out")?;
+    let range = ranges.iter().find(outside).context("all leaders are in the region to cut off")?;
     let key = format!("{}#cut-off", range.zones[0].name);
     let value = format!("written in {REGION} while it was cut off");
     let keyspace = |site: usize, level: Level| -> Keyspace {
@@ -75,7 +75,7 @@ pub(crate) async fn show(
     wan.heal_all();
     result?;
     let healed = Instant::now();
-    timeline.record(None, format!("{REGION} is back"), String::new(), None);
+    timeline.record(None, format!("{REGION} reconnects"), String::new(), None);
     for (at, level) in [(far, Level::Strict), (far, Level::Causal), (cut, Level::Strict)] {
         let (answer, took) = loop {
             let sent = Instant::now();
@@ -85,12 +85,12 @@ pub(crate) async fn show(
             });
             match found {
                 Some((bytes, receipt)) => {
-                    ensure!(bytes == value.as_bytes(), "{key} holds what no client wrote");
+                    ensure!(bytes == value.as_bytes(), "{key} has a value that no client wrote");
                     break (receipt.unwrap_or_default(), sent.elapsed());
                 }
                 None => ensure!(
                     healed.elapsed() < WAIT_MAX,
-                    "{key} is not seen {level} in {} {WAIT_MAX:?} after {REGION} is back",
+                    "a {level} get in {} misses {key} {WAIT_MAX:?} after {REGION} reconnected",
                     world.sites[at].region
                 ),
             }
@@ -100,7 +100,7 @@ pub(crate) async fn show(
         timeline.record(
             Some(region),
             format!("get, {level}"),
-            format!("the value: {answer}"),
+            format!("found: {answer}"),
             Some(took),
         );
     }
@@ -122,21 +122,21 @@ async fn run_during_cut(
     let writer = keyspace(cut, Level::Causal);
     let (write, result) = put(&writer, Level::Causal, cut, key.into(), value.into()).await;
     ledger.push(write);
-    let answer = result.context("a causal write was not taken where it was asked for")?;
-    let receipt = answer.receipt.context("a receipt was asked for")?;
-    let written = format!("taken: {receipt}");
+    let answer = result.context("a causal put failed in the isolated region")?;
+    let receipt = answer.receipt.context("the reply has no receipt")?;
+    let written = format!("written: {receipt}");
     timeline.record(region(cut), "put, causal".into(), written, Some(answer.latency));
     let answer = keyspace(cut, Level::Causal).get(key).await?;
-    let found = answer.value.context("a causal read misses what was just written beside it")?;
-    ensure!(found.bytes == value.as_bytes(), "a causal read found something else");
-    let receipt = answer.receipt.context("a receipt was asked for")?;
-    let seen = format!("the value: {receipt}");
+    let found = answer.value.context("a causal get missed a put in its own region")?;
+    ensure!(found.bytes == value.as_bytes(), "a causal get returned a wrong value");
+    let receipt = answer.receipt.context("the reply has no receipt")?;
+    let seen = format!("found: {receipt}");
     timeline.record(region(cut), "get, causal".into(), seen, Some(answer.latency));
     for level in [Level::Strict, Level::Causal] {
         let answer = keyspace(far, level).get(key).await?;
-        ensure!(answer.value.is_none(), "{level} reads elsewhere see what cannot have got there");
-        let receipt = answer.receipt.context("a receipt was asked for")?;
-        let nothing = format!("nothing yet: {receipt}");
+        ensure!(answer.value.is_none(), "a {level} get saw a write from across the partition");
+        let receipt = answer.receipt.context("the reply has no receipt")?;
+        let nothing = format!("not found: {receipt}");
         timeline.record(region(far), format!("get, {level}"), nothing, Some(answer.latency));
     }
     Ok(())

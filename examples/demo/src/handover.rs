@@ -1,12 +1,13 @@
-//! Hands a session from one region to another, where it keeps its order.
+//! Moves a session from one region to another, and checks that it keeps its order.
 //!
 //! ```text
 //!   writer, its session      put photo ─ put album ─┐ token
-//!   reader elsewhere                                └─▶ get album ─ get photo      both are there
-//!   reader without the token   get album … nothing yet … get album, there ─ get photo: there as well
+//!   reader elsewhere                                └─▶ get album ─ get photo      finds both
+//!   reader without the token   get album: not found … get album: found ─ get photo: found too
 //! ```
 //!
-//! Photo and album are in ranges with different leaders: no log orders them, only the level does.
+//! The photo and the album are in ranges with different leaders. They share no Raft log, so only the
+//! consistency level orders them.
 
 use std::time::Duration;
 
@@ -31,22 +32,22 @@ pub(crate) struct Step {
     pub(crate) key: String,
     pub(crate) range: RangeId,
     pub(crate) latency: Duration,
-    /// The site whose node served it.
+    /// The site whose node served the operation.
     pub(crate) by: usize,
     pub(crate) role: Option<Role>,
 }
 
 /// The results of all handovers.
 pub(crate) struct Handovers {
-    /// The first one: two writes, and two reads with the token.
+    /// The first handover: two writes, and two reads with the token.
     pub(crate) first: [Step; 4],
     /// The length of its token, in characters.
     pub(crate) token_len: usize,
     /// The number of handovers.
     pub(crate) count: usize,
-    /// Every read with a token.
+    /// The latencies of all reads with a token.
     pub(crate) reads: Latencies,
-    /// How often readers without a token read the album before it was there.
+    /// The number of reads without a token that did not find the album yet.
     pub(crate) too_early: usize,
 }
 
@@ -102,7 +103,7 @@ impl Handover<'_> {
         let writer = self.keyspace(WRITER).with_session(session.clone());
         let photo = self.write(&writer, &self.photo, self.photo_in, ledger).await?;
         let album = self.write(&writer, &self.album, self.album_in, ledger).await?;
-        let token = session.token().context("a session that has written has no token")?;
+        let token = session.token().context("the session has no token after its writes")?;
 
         let reader = self.keyspace(READER).with_session(Session::from_token(&token)?);
         let seen_album = self.must_see(&reader, &self.album, self.album_in).await?;
@@ -110,8 +111,8 @@ impl Handover<'_> {
         Ok(([photo, album, seen_album, seen_photo], token))
     }
 
-    /// Reads the album without the token until it is there; then the photo must be there too. Returns how
-    /// often the album was missing.
+    /// Polls the album without the token until it is visible. The photo must then be visible too. Returns the
+    /// number of polls that missed the album.
     async fn read_without_token(&self) -> Result<usize> {
         let bystander = self.keyspace(BYSTANDER).with_session(Session::new());
         let (mut early, started) = (0, Instant::now());
@@ -142,16 +143,16 @@ impl Handover<'_> {
         let level = Level::Sequential;
         let (write, result) = put(writer, level, WRITER, key.to_string(), key.to_string()).await;
         ledger.push(write);
-        let answer = result.with_context(|| format!("{key} cannot be written"))?;
+        let answer = result.with_context(|| format!("cannot write {key}"))?;
         self.step(key, range, answer.latency, answer.receipt)
     }
 
     async fn must_see(&self, reader: &Keyspace, key: &str, range: RangeId) -> Result<Step> {
-        let answer = reader.get(key).await.with_context(|| format!("{key} cannot be read"))?;
+        let answer = reader.get(key).await.with_context(|| format!("cannot read {key}"))?;
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
         ensure!(
             found == Some(key.as_bytes()),
-            "a session that knows of {key} finds {:?} there",
+            "a session that depends on the write of {key} read {:?}",
             found.map(String::from_utf8_lossy)
         );
         self.step(key, range, answer.latency, answer.receipt)
@@ -164,7 +165,7 @@ impl Handover<'_> {
         latency: Duration,
         receipt: Option<Receipt>,
     ) -> Result<Step> {
-        let receipt = receipt.with_context(|| format!("the answer for {key} has no receipt"))?;
+        let receipt = receipt.with_context(|| format!("the reply for {key} has no receipt"))?;
         let by = self.world.site_of(receipt.node)?;
         Ok(Step { key: key.to_string(), range, latency, by, role: receipt.role })
     }

@@ -1,4 +1,4 @@
-//! A node joins while clients write, and gets its share of the replicas by itself.
+//! Adds a node while clients write. The cluster moves a share of the replicas to it automatically.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,11 +20,11 @@ const WRITER: usize = 1;
 const MOVED_WITHIN: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 
-/// The result.
+/// The measurements of a join.
 pub(crate) struct Joined {
-    /// From the start of the node until it had its share.
+    /// The time from the start of the node until it had its share of the replicas.
     pub(crate) took: Duration,
-    /// The replicas of each site's node, before and after.
+    /// For each site: its index, and the number of its node's replicas before and after.
     pub(crate) replicas: Vec<(usize, u32, u32)>,
     pub(crate) writes: Vec<Write>,
     pub(crate) latencies: Latencies,
@@ -54,7 +54,7 @@ pub(crate) async fn show(
                 "written while a node joins".into(),
             )
             .await;
-            let answer = result.with_context(|| format!("{key} cannot be written"))?;
+            let answer = result.with_context(|| format!("cannot write {key}"))?;
             latencies.push(answer.latency);
             writes.push(write);
         }
@@ -80,7 +80,8 @@ pub(crate) async fn show(
     Ok(joined)
 }
 
-/// Starts the node and waits until it has its share. Returns the replicas of all nodes, and the time it took.
+/// Starts the node and waits until it has its share of the replicas. Returns the number of replicas on each
+/// node, and the elapsed time.
 async fn add_and_rebalance(
     world: &mut World,
     started: Instant,
@@ -95,8 +96,12 @@ async fn add_and_rebalance(
         if in_flight == 0 && now[new].abs_diff(now[NEIGHBOUR]) <= 1 {
             return Ok((now, started.elapsed()));
         }
-        ensure!(started.elapsed() < MOVED_WITHIN, "the new node has {} replicas", now[new]);
-        progress(&format!("it has {} replicas, and {in_flight} are moving", now[new]))?;
+        ensure!(
+            started.elapsed() < MOVED_WITHIN,
+            "rebalancing timed out: the new node has {} replicas",
+            now[new]
+        );
+        progress(&format!("the new node has {} replicas, and {in_flight} are moving", now[new]))?;
         sleep(POLL).await;
     }
 }

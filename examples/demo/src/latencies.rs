@@ -1,8 +1,8 @@
-//! Latencies of requests and ages of answers.
+//! Collects durations and computes their percentiles.
 
 use std::time::Duration;
 
-/// Latencies of one kind of request, or ages of the answers.
+/// The latencies of one kind of request, or the staleness bounds of its replies.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Latencies {
     /// In the order they were added.
@@ -25,10 +25,10 @@ impl Latencies {
         self.values.len()
     }
 
-    /// The smallest latency that `percent` of a hundred requests did not exceed (nearest rank, so always a
-    /// measured one). `None` without requests. Panics above 100.
+    /// Returns a percentile by the nearest-rank method, so the result is always a measured value. Returns
+    /// `None` without samples. Panics if `percent` is above 100.
     pub(crate) fn percentile(&self, percent: usize) -> Option<Duration> {
-        assert!(percent <= 100, "there is no percentile {percent}");
+        assert!(percent <= 100, "percentile {percent} is above 100");
         let mut sorted = self.values.clone();
         sorted.sort_unstable();
         let rank = (sorted.len() * percent).div_ceil(100).max(1);
@@ -36,10 +36,10 @@ impl Latencies {
     }
 }
 
-/// Formats a latency for people: `81 ms`, `0.7 ms` below ten, `2.31 s` from a second on.
+/// Formats a latency: `0.7 ms` below 10 ms, `81 ms` below one second, and `2.31 s` above.
 pub(crate) fn text(latency: Duration) -> String {
     let ms = latency.as_secs_f64() * 1000.0;
-    // Depends on the rounded value: 9.96 ms is printed as 10 ms, not as 10.0 ms.
+    // The thresholds allow for rounding: 9.96 ms is printed as 10 ms, not as 10.0 ms.
     if ms < 9.95 {
         format!("{ms:.1} ms")
     } else if ms < 999.5 {

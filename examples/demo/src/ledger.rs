@@ -4,19 +4,19 @@
 //!
 //! ```text
 //!   Europe/Berlin                        a zone, as imported
-//!   Europe/Berlin#cost/eu/strict/put/17  a write of a later part
+//!   Europe/Berlin#cost/eu/strict/put/17  a write of a later step
 //! ```
 
 use latitude_client::{Answer, Keyspace, Level, Result, WriteTime};
 
-/// The result of a write, as its client knows it.
+/// The outcome of a write, as reported to its client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
-    /// It took effect.
+    /// The write was applied.
     Acknowledged,
-    /// It may have taken effect, or may still do so.
+    /// The write may have been applied, or may be applied later.
     Unknown,
-    /// It had no effect and never will.
+    /// The write was not applied and never will be.
     NotApplied,
 }
 
@@ -61,7 +61,7 @@ impl Write {
         }
     }
 
-    /// Whether strict reads may find it only after a while, because it did not go through the log.
+    /// Whether strict reads may miss this write for a while, because it did not go through the Raft log.
     pub(crate) fn may_appear_late(&self) -> bool {
         self.outcome == Outcome::Acknowledged && !self.level.writes_through_log()
     }

@@ -1,12 +1,14 @@
-//! Keys that one client writes again and again while others read them. The value that a read finds tells its age.
+//! Keys that one client keeps overwriting with rising numbers while others read them. The number that a read
+//! returns shows how stale it is.
 //!
 //! ```text
 //!   writer in one region    1 ─ 2 ─ 3 ─ 4 ─ 5 ─▶        one key in each range, one write after another
 //!                                   │   ▲ acknowledged
-//!   a read elsewhere finds 3 ───────┘   "at most 200 ms old": 4 was acknowledged less than that before
+//!   a read elsewhere finds 3 ───────┘   "at most 200 ms old": 4 was acknowledged in the last 200 ms
 //! ```
 //!
-//! All times are from one process's monotonic clock, so they can be compared with what a receipt proves.
+//! All times come from the monotonic clock of one process, so they can be compared with the staleness bound
+//! in a receipt.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The site of the writer.
 const WRITER: usize = 0;
 
-/// One key in each range, written again and again.
+/// One continuously written key in each range.
 pub(crate) struct LiveKeys {
     keys: Vec<Key>,
     stop: AtomicBool,
@@ -51,7 +53,7 @@ impl LiveKeys {
         Self { keys: ranges.iter().map(key).collect(), stop: AtomicBool::new(false) }
     }
 
-    /// The number of keys. They are counted from 0, in the order of the ranges.
+    /// The number of keys. Keys are indexed from 0, in the order of the ranges.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
@@ -61,11 +63,11 @@ impl LiveKeys {
         &self.keys[key].name
     }
 
-    /// Writes all keys in parallel, again and again, until [`Live::stop`]. Returns the last write of each
-    /// key, whose value the key keeps.
+    /// Writes all keys concurrently until [`LiveKeys::stop`] is called. Returns the last write of each key,
+    /// which has its final value.
     ///
     /// # Errors
-    /// If a write fails. There are no faults at this time, so none may fail.
+    /// If a write fails. No fault is injected in this step, so every write must succeed.
     pub(crate) async fn write(&self, world: &World) -> Result<Vec<Write>> {
         try_join_all(self.keys.iter().map(|key| self.write_key(world, key))).await
     }
@@ -81,7 +83,7 @@ impl LiveKeys {
             key.sent.store(number, Ordering::Relaxed);
             let (name, value) = (key.name.clone(), number.to_string());
             let (write, result) = put(&keyspace, Level::Strict, WRITER, name, value).await;
-            result.with_context(|| format!("{} cannot be written", key.name))?;
+            result.with_context(|| format!("cannot write {}", key.name))?;
             key.acknowledged.lock().expect("no reader panics").push((Instant::now(), number));
             if self.stop.load(Ordering::Relaxed) {
                 return Ok(write);
@@ -99,11 +101,11 @@ impl LiveKeys {
         }
     }
 
-    /// Checks what a read that began at `started` found against the staleness that its receipt proves. Returns
-    /// the number found, or 0 if there was none.
+    /// Checks the value of a read that started at `started` against the staleness bound in its receipt.
+    /// Returns the number that was read, or 0 if the key was missing.
     ///
     /// # Errors
-    /// If the number was never written, or is older than proved.
+    /// If the number was never written, or is older than the bound allows.
     pub(crate) fn check(
         &self,
         key: usize,
@@ -113,22 +115,27 @@ impl LiveKeys {
     ) -> Result<u64> {
         let key = &self.keys[key];
         let number: u64 = match found {
-            Some(bytes) => std::str::from_utf8(bytes)
-                .ok()
-                .and_then(|text| text.parse().ok())
-                .with_context(|| format!("{} holds what no client wrote: {bytes:?}", key.name))?,
+            Some(bytes) => {
+                std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).with_context(
+                    || format!("{} has a value that no client wrote: {bytes:?}", key.name),
+                )?
+            }
             None => 0,
         };
         let sent = key.sent.load(Ordering::Relaxed);
-        ensure!(number <= sent, "{} holds {number}, and only {sent} has been written", key.name);
+        ensure!(
+            number <= sent,
+            "{} has the value {number}, but the newest write is {sent}",
+            key.name
+        );
         let Some(staleness) = staleness else { return Ok(number) };
         let acknowledged = key.acknowledged.lock().expect("no reader panics");
         let before = acknowledged.iter().filter(|(at, _)| *at + staleness < started);
         let expected_min = before.map(|(_, number)| *number).max().unwrap_or(0);
         ensure!(
             number >= expected_min,
-            "a read of {} found {number} and was proved to be at most {staleness:?} old, but {expected_min} had \
-             been acknowledged longer ago",
+            "a read of {} returned {number} with a staleness bound of {staleness:?}, but {expected_min} had \
+             been acknowledged before that",
             key.name
         );
         Ok(number)

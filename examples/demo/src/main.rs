@@ -1,17 +1,18 @@
-//! The demo for new users: a cluster in three regions with real data. It shows the cost of requests and kills a node.
+//! The demo for new users. It runs a cluster in three regions with real data, measures request latency, and
+//! injects faults.
 //!
 //! ```text
-//!   start ─▶ import ─▶ cost of writes and reads ─▶ a session handed over ─┐
-//!     ┌───────────────────────────────────────────────────────────────────┘
-//!     └─▶ a region cut off, and back ─▶ kill -9, reads go on, writes recover ─▶ restart ─┐
-//!     ┌──────────────────────────────────────────────────────────────────────────────────┘
-//!     └─▶ a fourth node joins, and takes its share ─▶ verify all writes ─▶ exit 0
+//!   start ─▶ import ─▶ measure writes and reads ─▶ hand over a session ─┐
+//!     ┌─────────────────────────────────────────────────────────────────┘
+//!     └─▶ cut off a region and heal it ─▶ kill -9 a leader and restart it ─┐
+//!     ┌────────────────────────────────────────────────────────────────────┘
+//!     └─▶ add a fourth node ─▶ verify all writes ─▶ exit 0
 //!
-//!     3 × `latitude start`, a RocksDB each, TCP between them through the testbed's wide-area proxy
+//!     3 × `latitude start`, each with its own RocksDB, connected through the testbed's wide-area proxy
 //! ```
 //!
-//! It uses the cluster as a user would, through the client and the command line, and does not depend on the
-//! server's internals.
+//! The demo uses only the SDK and the command line, as a user would. It does not depend on the server's
+//! internals.
 
 mod cost;
 mod crash;
@@ -42,7 +43,7 @@ use tokio::time::Instant;
 use crate::screen::Screen;
 use crate::world::World;
 
-/// The directory of the cluster with `--keep`.
+/// The data directory with `--keep`.
 const KEEP_DIR: &str = ".demo";
 
 /// The number of log lines shown for a node that is not running.
@@ -51,14 +52,15 @@ const LOG_LINES: usize = 40;
 /// The exit code that a shell reports for a program ended by Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Three regions on this machine: import real data, see what requests cost, kill a node, lose nothing.
+/// Run a cluster in three regions on this machine: import data, measure latency, cut off a region, kill a
+/// node, and verify every write
 #[derive(Parser, Debug)]
 #[command(name = "latitude-demo", version, max_term_width = 100)]
 struct Args {
-    /// The program `latitude`
+    /// Path of the `latitude` program
     #[arg(long, value_name = "FILE")]
     latitude: PathBuf,
-    /// Leave the cluster up at the end, until Ctrl-C, with its stores in ./.demo
+    /// Keep the cluster running until Ctrl-C, with its stores in ./.demo
     #[arg(long)]
     keep: bool,
 }
@@ -85,7 +87,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
     let mut signals = Signals::listen()?;
     let mut screen = Screen::stdout();
     let latitude = fs::canonicalize(&args.latitude)
-        .with_context(|| format!("there is no program {}", args.latitude.display()))?;
+        .with_context(|| format!("cannot find the program {}", args.latitude.display()))?;
     let data_dir = DataDir::create(args.keep)?;
     let result = tokio::select! {
         biased;
@@ -93,7 +95,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         result = run_demo(&latitude, data_dir.path(), &mut screen) => Some(result),
     };
     match result {
-        // The running part has been dropped, which killed the nodes.
+        // Dropping the future of `run_demo` has killed the nodes.
         None => {
             data_dir.remove()?;
             Ok(ExitCode::from(EXIT_INTERRUPTED))
@@ -109,7 +111,7 @@ async fn run(args: &Args) -> Result<ExitCode> {
         }
         Some(Err(error)) => {
             let path = data_dir.keep();
-            Err(error.context(format!("stores and logs are left in {}", path.display())))
+            Err(error.context(format!("stores and logs are kept in {}", path.display())))
         }
     }
 }
@@ -126,7 +128,7 @@ async fn run_demo(latitude: &Path, dir: &Path, screen: &mut Screen) -> Result<Wo
         return Err(with_logs_of_dead_nodes(&world, error).await);
     }
     let took = started.elapsed().as_secs_f64();
-    screen.heading(&format!("Everything verified, {took:.0} s in all"))?;
+    screen.heading(&format!("All checks passed in {took:.0} s"))?;
     story::show_next_steps(latitude, screen)?;
     Ok(world)
 }
@@ -137,7 +139,10 @@ async fn with_logs_of_dead_nodes(world: &World, error: anyhow::Error) -> anyhow:
     for node in world.cluster.nodes() {
         if node.pid().await.is_none() {
             let tail = node.log_tail(LOG_LINES);
-            text.push_str(&format!("\n\n{} is not running; its log ends:\n{tail}", node.name()));
+            text.push_str(&format!(
+                "\n\n{} is not running; its log ends with:\n{tail}",
+                node.name()
+            ));
         }
     }
     anyhow::Error::msg(text)
@@ -154,15 +159,15 @@ impl DataDir {
     fn create(keep: bool) -> Result<Self> {
         if !keep {
             let dir = tempfile::Builder::new().prefix("latitude-demo-").tempdir();
-            return Ok(Self::Temporary(dir.context("cannot make a temporary directory")?));
+            return Ok(Self::Temporary(dir.context("cannot create a temporary directory")?));
         }
         let path = std::env::current_dir()?.join(KEEP_DIR);
         ensure!(
             !path.exists(),
-            "{} is there already, from an earlier demo: if none runs in it, remove it",
+            "{} exists from an earlier demo: remove it if that demo has stopped",
             path.display()
         );
-        fs::create_dir(&path).with_context(|| format!("cannot make {}", path.display()))?;
+        fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self::Kept(path))
     }
 

@@ -1,5 +1,5 @@
-//! The latency of reads, from each region and at each level, and the age of their answers, measured while
-//! another client writes the same keys.
+//! Measures the latency and staleness of reads, from each region and at each level, while another client
+//! writes the same keys.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,10 +20,11 @@ use crate::world::{Range, World};
 /// The number of tasks in each region. Each has one read in flight.
 const TASKS: usize = 4;
 
-/// Reads per task. `TASKS` times this is a multiple of the number of ranges, so that all get equally many.
+/// Reads per task. `TASKS` times this is a multiple of the number of ranges, so every range gets the same
+/// number.
 const READS_PER_TASK: usize = 27;
 
-/// A task's pause between two reads. All reads together must take long enough for keys to change.
+/// A task's pause between two reads. The measurement must last long enough for the keys to change.
 const PAUSE: Duration = Duration::from_millis(40);
 
 /// The kind of a read.
@@ -51,9 +52,9 @@ pub(crate) struct Row {
     by_site: BTreeMap<usize, usize>,
     /// The number of reads served by followers.
     by_followers: usize,
-    /// The greatest possible age of the answers, as proved by their receipts.
+    /// The staleness bounds in the receipts.
     ages: Latencies,
-    /// How far the closed timestamps of the answers lag behind. This can be measured here because all nodes share a
+    /// The lag of the closed timestamps in the receipts. The demo can measure it because all nodes share one
     /// clock.
     lags: Latencies,
 }
@@ -62,7 +63,7 @@ pub(crate) struct Row {
 /// is recorded in `ledger`.
 ///
 /// # Errors
-/// If an answer breaks a promise of its level or of its receipt.
+/// If a reply violates its consistency level or its receipt.
 pub(crate) async fn measure(
     world: &World,
     ranges: &[Range],
@@ -96,7 +97,7 @@ async fn read_all(
         for in_session in sessions {
             let mode = ReadMode { level, in_session: *in_session };
             progress(&format!("{mode} get"))?;
-            // Opens the connections before the measurement, and makes replicas refresh.
+            // Warm up: open the connections, and make the replicas refresh.
             let (sites, once) = (|| 0..world.sites.len(), live.len().div_ceil(TASKS));
             try_join_all(sites().map(|site| read_from(world, live, mode, site, once))).await?;
             let measured = sites().map(|site| read_from(world, live, mode, site, READS_PER_TASK));
@@ -154,7 +155,7 @@ async fn read_from(
     Ok(row)
 }
 
-/// A read with a correct answer.
+/// A read that passed the checks.
 struct Read {
     latency: Duration,
     node: NodeId,
@@ -163,12 +164,12 @@ struct Read {
     lag: Option<Duration>,
 }
 
-/// Reads one key after another and checks the answers.
+/// Reads one key at a time and checks each reply.
 struct Reader<'a> {
     live: &'a LiveKeys,
     keyspace: Keyspace,
     mode: ReadMode,
-    /// The newest number its session has seen, for each key.
+    /// For each key, the newest number that the session has read.
     seen: Vec<u64>,
 }
 
@@ -182,22 +183,22 @@ impl<'a> Reader<'a> {
     async fn read(&mut self, key: usize) -> Result<Read> {
         let started = Instant::now();
         let answer = self.keyspace.get(self.live.name(key)).await?;
-        let receipt = answer.receipt.context("it came without a receipt")?;
+        let receipt = answer.receipt.context("the reply has no receipt")?;
         ensure!(
             receipt.level_given == Some(self.mode.level),
-            "the receipt says it was given at {:?}",
+            "the receipt reports level {:?}",
             receipt.level_given
         );
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
         let number = self.live.check(key, found, started, receipt.staleness)?;
         if self.mode.level == Level::Strict {
-            ensure!(receipt.staleness == Some(Duration::ZERO), "it is not proved to be fresh");
+            ensure!(receipt.staleness == Some(Duration::ZERO), "the staleness bound is not zero");
         }
         let seen = &mut self.seen[key];
         if self.mode.in_session {
             ensure!(
                 number >= *seen,
-                "{} held {number}, and {} before in the same session",
+                "{} went back to {number} after {} in the same session",
                 self.live.name(key),
                 *seen
             );
@@ -209,8 +210,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// How far a time is behind the current time.
-#[expect(clippy::disallowed_methods, reason = "the demo measures, nothing is decided by it")]
+/// How far a closed timestamp is behind the wall clock.
+#[expect(clippy::disallowed_methods, reason = "only measures a lag for display")]
 fn lag(closed: Timestamp) -> Duration {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     now.saturating_sub(Duration::from_millis(closed.unix_ms()))
@@ -219,7 +220,7 @@ fn lag(closed: Timestamp) -> Duration {
 /// Renders the table. `nodes` are the names of the nodes, in the order of the sites.
 pub(crate) fn render(rows: &[Row], nodes: &[String]) -> String {
     let header = ["get", "from", "p50", "p99"].map(str::to_string).into_iter();
-    let age = ["followers", "lag p99", "age p50", "at most"].map(str::to_string);
+    let age = ["followers", "lag p99", "age p50", "age max"].map(str::to_string);
     let header: Vec<String> = header.chain(nodes.iter().cloned()).chain(age).collect();
     let mut lines = Vec::new();
     for (index, row) in rows.iter().enumerate() {
@@ -317,7 +318,7 @@ mod tests {
     #[test]
     fn a_row_shows_the_serving_nodes_and_the_staleness() {
         let expected = "\
-get             from     p50     p99  n1 eu  n2 ap  followers  lag p99  age p50  at most
+get             from     p50     p99  n1 eu  n2 ap  followers  lag p99  age p50  age max
 ────────────────────────────────────────────────────────────────────────────────────────
 strict          eu     81 ms   84 ms      2      1        0 %        –   0.0 ms   0.0 ms
                 ap    236 ms  238 ms      –      2        0 %        –   0.0 ms   0.0 ms

@@ -1,4 +1,4 @@
-//! The output for people: headings, lines below them, tables, and a progress line.
+//! The demo's output: headings, indented text, tables and a progress line.
 
 use std::io::{self, IsTerminal, Stdout, Write};
 
@@ -79,7 +79,7 @@ pub(crate) fn table<R: Into<Row>>(
         table.add_row(row);
     });
     for column in right {
-        let column = table.column_mut(column).expect("a column to align is one of the header's");
+        let column = table.column_mut(column).expect("the header has this column");
         column.set_cell_alignment(CellAlignment::Right);
     }
     let mut lines: Vec<String> = table

@@ -1,4 +1,4 @@
-//! The parts of the demo, in order. Each part is reported when it is over.
+//! The steps of the demo, in order. Each step prints its results when it finishes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::world::{Range, WAIT_MAX, World};
 use crate::zones::Zone;
 use crate::{cost, cut_off, import, join, reads, verify};
 
-/// Runs all parts except the start of the cluster.
+/// Runs all steps after the start of the cluster.
 ///
 /// # Errors
 /// If any result is wrong.
@@ -46,7 +46,7 @@ pub(crate) async fn show_nodes(world: &World, took: Duration, screen: &mut Scree
     screen.text(table(["node", "region", "address", "pid", "log"], [3], rows))?;
     screen.space()?;
     screen.text(format!(
-        "round trips      eu–us 80 ms, us–ap 150 ms, eu–ap 220 ms, by a proxy between regions\n\
+        "round trips      eu–us 80 ms, us–ap 150 ms, eu–ap 220 ms, added by a proxy\n\
          stores and logs  {}\n\
          ready after      {}",
         world.cluster.dir().display(),
@@ -61,7 +61,7 @@ async fn import(
     screen: &mut Screen,
 ) -> Result<(Vec<Range>, Vec<Write>)> {
     screen.heading("Import the world's time zones, from eu")?;
-    screen.progress("making the keyspace")?;
+    screen.progress("creating the keyspace")?;
     world.create_keyspace().await?;
     let ranges = world.settled_ranges(zones).await?;
     let started = Instant::now();
@@ -74,10 +74,10 @@ async fn import(
         let leader = world.site_of(range.leader).map_or("–".into(), |site| world.name(site));
         [range.id.to_string(), range.label(), range.zones.len().to_string(), leader]
     });
-    screen.text(table(["range", "keys", "zones", "led by"], [2], rows))?;
+    screen.text(table(["range", "keys", "zones", "leader"], [2], rows))?;
     screen.space()?;
     screen.text(format!(
-        "{} of zone1970.tab in {}; {}, each on one node of every region",
+        "Imported {} from zone1970.tab in {}. Each of the {} has a replica in every region.",
         count(writes.len(), "zone"),
         seconds(took),
         count(ranges.len(), "range"),
@@ -91,7 +91,7 @@ async fn show_cost(
     ledger: &mut Vec<Write>,
     screen: &mut Screen,
 ) -> Result<()> {
-    screen.heading("What a request costs, from each region")?;
+    screen.heading("Request latency from each region")?;
     let rows = cost::measure(world, ranges, ledger, |action| {
         screen.progress(format!("measuring {action}, from all regions at once"))
     })
@@ -100,8 +100,9 @@ async fn show_cost(
     screen.text(cost::render(&rows, &nodes))?;
     screen.space()?;
     screen.text(
-        "A write costs a round trip to the leader, and one from it to the nearest other node.\n\
-         36 × 81 ms: that node served 36 of the writes, half of them within 81 ms.",
+        "A strict or sequential write takes one round trip to the leader, and one from the leader to its\n\
+         nearest follower. A causal or eventual write is acknowledged in the client's own region.\n\
+         \"36 × 81 ms\" means that this node served 36 writes, with a median latency of 81 ms.",
     )?;
 
     screen.space()?;
@@ -115,9 +116,9 @@ async fn show_cost(
         screen.text(summary)?;
     }
     screen.text(
-        "The age of an answer is what its receipt proves. A client in eu was writing the same keys\n\
-         all the time: no answer missed a write that was acknowledged longer ago. In a session no read is\n\
-         older than what the session has read elsewhere, so some wait for a leader's word.",
+        "The age of a read is the staleness bound in its receipt. A client in eu kept writing the same\n\
+         keys, and no read missed a write older than its bound. A session never reads an older state\n\
+         than it has seen elsewhere, so some of its reads wait for the leader.",
     )?;
     Ok(())
 }
@@ -128,7 +129,7 @@ async fn hand_over(
     ledger: &mut Vec<Write>,
     screen: &mut Screen,
 ) -> Result<()> {
-    screen.heading("A session, handed from eu to ap")?;
+    screen.heading("Hand a session from eu to ap")?;
     let Handovers { first, token_len, count: handovers, reads, too_early } =
         handover::show(world, ranges, ledger, |action| screen.progress(action)).await?;
     let line = |client: &str, action: &str, step: &Step| {
@@ -148,14 +149,14 @@ async fn hand_over(
         line("reader in ap", "get", seen_album),
         line("", "get", seen_photo),
     ];
-    screen.text(table(["", "sequential", "", "by", "took"], [4], rows))?;
+    screen.text(table(["", "sequential", "", "served by", "took"], [4], rows))?;
     screen.space()?;
     screen.text(format!(
-        "The writer's token, {token_len} characters, went to the reader, which saw both at once.\n\
-         {} over pairs of ranges that different nodes lead: never missed, each read within {}.\n\
-         A reader in us without the token looked {} too early; each time it found the album,\n\
-         the photo was there as well.",
-        count(handovers, "time"),
+        "The reader received the writer's session token ({token_len} characters) and saw both writes at once.\n\
+         In {} across ranges with different leaders, no read missed a write or took over {}.\n\
+         A reader in us without the token missed the album {}. Whenever it found the album,\n\
+         it also found the photo.",
+        count(handovers, "handover"),
         reads.percentile(100).map_or("–".into(), text),
         count(too_early, "time"),
     ))?;
@@ -168,18 +169,18 @@ async fn cut_off(
     ledger: &mut Vec<Write>,
     screen: &mut Screen,
 ) -> Result<()> {
-    screen.heading(&format!("{} is cut off, and goes on", cut_off::REGION))?;
-    screen.progress("no message gets in or out")?;
+    screen.heading(&format!("{} is cut off and keeps serving", cut_off::REGION))?;
+    screen.progress("blocking all traffic to and from the region")?;
     let (key, events) = cut_off::show(world, ranges, ledger).await?;
     let rows = events.into_iter().map(|event| {
         let cut_off::Event { at, region, action, answer, took } = event;
         [seconds(at), region.unwrap_or_default(), action, took.map_or(String::new(), text), answer]
     });
-    screen.text(table(["at", "in", "", "took", ""], [0, 3], rows))?;
+    screen.text(table(["time", "client", "", "took", ""], [0, 3], rows))?;
     screen.space()?;
     screen.text(format!(
-        "The write of {key} was taken, and read, where the client was. Once the region was\n\
-         back it was folded into the range's log: from then on strict reads see it, everywhere."
+        "The client's own region accepted the write of {key} and served it. After the\n\
+         partition healed, the write entered the range's Raft log, and strict reads in all regions saw it."
     ))?;
     Ok(())
 }
@@ -194,8 +195,8 @@ async fn kill_and_restart(
     let victim = crash::leads_most(world, &ranges);
     let pid = world.process(victim).pid().await.context("the node to kill is not running")?;
     let name = world.name(victim);
-    screen.heading(&format!("kill -9 {pid}: {name}, which leads most ranges"))?;
-    screen.progress("clients write to every range")?;
+    screen.heading(&format!("kill -9 {pid}: {name}, which leads the most ranges"))?;
+    screen.progress("writing to every range")?;
     let Crash { writer, recovered, others, writes, reads } =
         crash::kill(world, &ranges, victim, |action| screen.progress(action)).await?;
     let led = ranges.iter().filter(|range| recovered.contains_key(&range.id));
@@ -203,13 +204,13 @@ async fn kill_and_restart(
         let (after, by) = recovered[&range.id];
         [range.id.to_string(), range.label(), world.name(by), seconds(after)]
     });
-    screen.text(table(["range", "keys", "now led by", "writes back after"], [3], rows))?;
+    screen.text(table(["range", "keys", "new leader", "write outage"], [3], rows))?;
     screen.space()?;
     let after = recovered.values().map(|(after, _)| *after);
     if let (Some(first), Some(last)) = (after.clone().min(), after.max()) {
         screen.text(format!(
-            "writes from {} came back after {}, on every range after {}: the other nodes have to\n\
-             miss the dead leader, and to elect another one, over up to 220 ms",
+            "Writes from {} resumed after {} on the first range, and after {} on all. The other nodes\n\
+             had to detect the failure and elect a leader, with round trips of up to 220 ms.",
             world.sites[writer].region,
             seconds(first),
             seconds(last)
@@ -219,8 +220,8 @@ async fn kill_and_restart(
         let percentile =
             |samples: &Latencies, percent| samples.percentile(percent).map_or("–".into(), text);
         screen.text(format!(
-            "until then {} of these ranges were answered in {}: half within {},\n\
-             all within {}, and at most {} old",
+            "During the outage, {} of these ranges succeeded in {}: median {},\n\
+             maximum {}, and at most {} old.",
             count(outage.latencies.count(), "sequential read"),
             world.sites[*site].region,
             percentile(&outage.latencies, 50),
@@ -230,7 +231,7 @@ async fn kill_and_restart(
     }
     if let (Some(p50), Some(max)) = (others.percentile(50), others.percentile(100)) {
         screen.text(format!(
-            "in that time {} to the other ranges: half within {}, all within {}",
+            "The other ranges served {} during the failover: median {}, maximum {}.",
             count(others.count(), "write"),
             text(p50),
             text(max)
@@ -239,12 +240,12 @@ async fn kill_and_restart(
     ledger.extend(writes);
 
     let started = Instant::now();
-    screen.progress(format!("starting {name} again"))?;
+    screen.progress(format!("restarting {name}"))?;
     world.process(victim).restart(WAIT_MAX).await?;
     world.cluster.live_within(WAIT_MAX).await?;
     world.caught_up(victim, writer).await?;
     screen.text(format!(
-        "{name} started again: live and caught up after {}",
+        "{name} was restarted, and had caught up after {}.",
         seconds(started.elapsed())
     ))?;
     Ok(())
@@ -258,7 +259,7 @@ async fn grow(
 ) -> Result<()> {
     let ranges = world.settled_ranges(zones).await?;
     let region = world.sites[join::NEIGHBOUR].region.clone();
-    screen.heading(&format!("A fourth node starts, in {region}"))?;
+    screen.heading(&format!("Add a fourth node in {region}"))?;
     let joined = join::show(world, &ranges, |action| screen.progress(action)).await?;
     let rows = joined
         .replicas
@@ -268,8 +269,8 @@ async fn grow(
     screen.space()?;
     let within = |percent| joined.latencies.percentile(percent).map_or("–".into(), text);
     screen.text(format!(
-        "it had its share {} after its start, by itself; clients went on:\n\
-         {} to all ranges, none failed, half within {}, all within {}",
+        "The new node automatically received its share of the replicas within {}. Meanwhile clients sent\n\
+         {} to all ranges, and none failed: median {}, maximum {}.",
         seconds(joined.took),
         count(joined.writes.len(), "strict write"),
         within(50),
@@ -280,7 +281,7 @@ async fn grow(
 }
 
 async fn verify_all(world: &World, ledger: &[Write], screen: &mut Screen) -> Result<()> {
-    screen.heading("Verify every write, by a strict read from another region")?;
+    screen.heading("Verify every write with a strict read from another region")?;
     let started = Instant::now();
     let differences = verify::verify(world, ledger, |done| {
         screen.progress(format!("{done} of {}", count(ledger.len(), "write")))
@@ -288,21 +289,24 @@ async fn verify_all(world: &World, ledger: &[Write], screen: &mut Screen) -> Res
     .await?;
     let count_with = |outcome| ledger.iter().filter(|write| write.outcome == outcome).count();
     screen.text(format!(
-        "{} acknowledged, {} of unknown outcome, {} refused",
+        "{} acknowledged, {} with an unknown outcome, {} rejected.",
         count(count_with(Outcome::Acknowledged), "write"),
         count_with(Outcome::Unknown),
         count_with(Outcome::NotApplied),
     ))?;
     if differences.is_empty() {
         screen.text(format!(
-            "all looked for in {}: every acknowledged write is there, no refused one is",
+            "Read them all in {}: every acknowledged write is present, and no rejected write is.",
             seconds(started.elapsed())
         ))?;
         return Ok(());
     }
-    screen.text(format!("{} not as told:", count(differences.len(), "write")))?;
+    screen.text(format!("Verification failed for {}:", count(differences.len(), "write")))?;
     screen.text(differences.join("\n"))?;
-    bail!("{} not as its client was told", count(differences.len(), "write"))
+    bail!(
+        "the stored data contradicts the reported outcome of {}",
+        count(differences.len(), "write")
+    )
 }
 
 /// Shows where the `latitude` program is, and how to start a node with it.
@@ -331,7 +335,7 @@ pub(crate) fn show_connect_commands(
     latitude: &Path,
     screen: &mut Screen,
 ) -> Result<()> {
-    screen.heading("The cluster stays up until Ctrl-C")?;
+    screen.heading("The cluster runs until Ctrl-C")?;
     let latitude = as_command(latitude)?;
     for (index, site) in world.sites.iter().enumerate() {
         let to = world.process(index).address();
@@ -345,7 +349,7 @@ pub(crate) fn show_connect_commands(
     Ok(())
 }
 
-/// Formats a duration for people: `2.3 s`.
+/// Formats a duration in seconds: `2.3 s`.
 fn seconds(span: Duration) -> String {
     format!("{:.1} s", span.as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! Checks every write with a client in another region than the writer's.
+//! Verifies every write by reading it from a region other than the writer's.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use crate::world::World;
 /// The number of reads in flight.
 const READS: usize = 96;
 
-/// How long it may take until a strict read finds a write that did not go through the log.
+/// The time within which a strict read must find a write that did not go through the Raft log.
 const LATE_MAX: Duration = Duration::from_secs(20);
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// Reads every write at level strict. Returns a line for each that differs from the result that its client got.
+/// Reads every written key at level strict. Returns a line for each value that contradicts the outcome of its
+/// write.
 pub(crate) async fn verify(
     world: &World,
     ledger: &[Write],
@@ -44,8 +45,8 @@ async fn differs(world: &World, write: &Write, late: Instant) -> Result<Option<S
     let keyspace = reader.keyspace(Level::Strict);
     loop {
         let answer = keyspace.get(&write.key).await;
-        let answer = answer
-            .with_context(|| format!("{} cannot be read from {}", write.key, reader.region))?;
+        let answer =
+            answer.with_context(|| format!("cannot read {} from {}", write.key, reader.region))?;
         let found = answer.value.as_ref().map(|value| &value.bytes[..]);
         if write.allows(found) {
             return Ok(None);
@@ -56,7 +57,7 @@ async fn differs(world: &World, write: &Write, late: Instant) -> Result<Option<S
         }
         let found = found.map_or("nothing".into(), String::from_utf8_lossy);
         return Ok(Some(format!(
-            "{}: a {} write of {:?} from {}, {:?}, and {} reads {found:?}",
+            "{}: a {} write of {:?} from {} had the outcome {:?}, but {} reads {found:?}",
             write.key,
             write.level,
             write.value,

@@ -18,27 +18,27 @@ pub(crate) const KEYSPACE: &str = "zones";
 const SPLIT_AT: [&str; 8] =
     ["America/", "America/I", "America/P", "Asia/", "Asia/M", "Atlantic/", "Europe/", "Pacific/"];
 
-/// The nodes' setting for the longest round trip: the longest published one, 220 ms, with some reserve.
+/// The value of `--round-trip-max`: the longest simulated round trip, 220 ms, plus a margin.
 const ROUND_TRIP_MAX: &str = "250ms";
 
-/// The timeout of an operation. Longer than an election, so that clients survive one.
+/// The timeout of an operation. It is longer than an election, so that operations succeed during a failover.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long to wait until leaders are where they are preferred. They may also stay elsewhere.
+/// How long to wait for the preferred replicas to become leaders. After that, the demo accepts any leader.
 const SETTLE_MAX: Duration = Duration::from_secs(15);
 
-/// The time limit of all other polling.
+/// The timeout of all other polling loops.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(45);
 
 const POLL: Duration = Duration::from_millis(100);
 
-/// A region: its node, and the client there.
+/// A node, and a client in the same region.
 pub(crate) struct Site {
     /// The region's name.
     pub(crate) region: String,
-    /// The node there.
+    /// The node's id.
     pub(crate) node: NodeId,
-    /// A client there. Its round trips to other regions are those of the region.
+    /// The client. It reaches other regions with the same latency as the node.
     pub(crate) client: Client,
 }
 
@@ -88,7 +88,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts one more node in the region of a site. Returns its own site.
+    /// Starts another node in the region of a site. Returns the index of the new site.
     pub(crate) async fn grow(&mut self, site: usize) -> Result<usize> {
         let region = self.sites[site].region.clone();
         let index = self.cluster.add_node(&region).await?;
@@ -105,7 +105,7 @@ impl World {
             ..CreateKeyspaceRequest::default()
         };
         let created = self.sites[0].client.admin().create_keyspace(request).await;
-        created.context("the keyspace cannot be made")?;
+        created.context("cannot create the keyspace")?;
         Ok(())
     }
 
@@ -121,14 +121,14 @@ impl World {
             if led && (settled || started.elapsed() > SETTLE_MAX) {
                 return ranges.iter().map(|status| Range::new(status, zones)).collect();
             }
-            ensure!(started.elapsed() < WAIT_MAX, "a range found no leader within {WAIT_MAX:?}");
+            ensure!(started.elapsed() < WAIT_MAX, "a range elected no leader within {WAIT_MAX:?}");
             sleep(POLL).await;
         }
     }
 
     /// The ranges of the keyspace as seen by the node of a site, in the order of their keys.
     pub(crate) async fn ranges(&self, site: usize) -> Result<Vec<RangeStatus>> {
-        // A new client knows no other node that it could ask.
+        // A new client knows only this node, so it cannot send the request to another one.
         let client = Client::builder()
             .seeds([self.cluster.node(site).address().to_string()])
             .region(&self.sites[site].region)
@@ -143,11 +143,11 @@ impl World {
         self.cluster.node(site)
     }
 
-    /// The site whose node this is.
+    /// Returns the site of a node.
     pub(crate) fn site_of(&self, node: NodeId) -> Result<usize> {
         match self.sites.iter().position(|site| site.node == node) {
             Some(site) => Ok(site),
-            None => bail!("a receipt names {node}, which is none of the cluster"),
+            None => bail!("a receipt names {node}, which is not in the cluster"),
         }
     }
 
@@ -193,11 +193,11 @@ impl World {
 /// A range of the keyspace with its zones; at least one.
 #[derive(Clone, Debug)]
 pub(crate) struct Range {
-    /// Its id.
+    /// The range's id.
     pub(crate) id: RangeId,
     /// The leader when the range was read.
     pub(crate) leader: NodeId,
-    /// Its zones, by name.
+    /// The zones in the range, sorted by name.
     pub(crate) zones: Vec<Zone>,
 }
 
@@ -209,7 +209,7 @@ impl Range {
         };
         let zones: Vec<Zone> = zones.iter().filter(inside).cloned().collect();
         let id = RangeId(status.range_id);
-        ensure!(!zones.is_empty(), "there is no zone in range {id}");
+        ensure!(!zones.is_empty(), "range {id} contains no zone");
         Ok(Self { id, leader: NodeId(status.leader), zones })
     }
 
@@ -220,7 +220,8 @@ impl Range {
     }
 }
 
-/// Returns the zone for a turn. Successive turns use successive ranges, so that all ranges get the same number.
+/// Returns the zone for request number `turn`. Consecutive requests go to consecutive ranges, so the load is
+/// even.
 pub(crate) fn round_robin(ranges: &[Range], turn: usize) -> &Zone {
     let zones = &ranges[turn % ranges.len()].zones;
     &zones[(turn / ranges.len()) % zones.len()]

@@ -1,5 +1,5 @@
-//! The data: `zone1970.tab` of the IANA time-zone database. Each row is a time zone whose clocks have agreed
-//! since 1970. In the public domain, as its first lines say.
+//! The demo's data: `zone1970.tab` of the IANA time zone database, which is in the public domain. Each row is
+//! a region whose clocks have agreed since 1970.
 //!
 //! ```text
 //!   DE,DK,NO,SE,SJ ⇥ +5230+01322 ⇥ Europe/Berlin ⇥ most of Germany
@@ -20,7 +20,7 @@ pub(crate) struct Zone {
     pub(crate) description: String,
 }
 
-/// Every zone of the table, by name.
+/// Returns all zones of the table, sorted by name.
 ///
 /// # Errors
 /// If the table is malformed. The error names the line.
@@ -31,7 +31,7 @@ pub(crate) fn all() -> Result<Vec<Zone>> {
 fn parse(table: &str) -> Result<Vec<Zone>> {
     let rows = table.lines().enumerate().filter(|(_, line)| !line.starts_with('#'));
     let zones = rows.map(|(index, line)| {
-        parse_row(line).with_context(|| format!("line {} of the table of zones", index + 1))
+        parse_row(line).with_context(|| format!("line {} of the zone table", index + 1))
     });
     let mut zones = zones.collect::<Result<Vec<_>>>()?;
     zones.sort_by(|a, b| a.name.cmp(&b.name));

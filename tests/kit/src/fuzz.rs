@@ -1,16 +1,18 @@
 //! Runs a parser on inputs that are nearly valid.
 //!
 //! ```text
-//!   seeds ──▶ pool ──▶ edits ──▶ parser ──▶ refused
+//!   seeds ──▶ pool ──▶ edits ──▶ parser ──▶ rejected
 //!              ▲                   │
 //!              └──── accepted ─────┘
 //! ```
 //!
-//! A target is an ordinary test in a module `fuzz`, beside its parser. It gives valid inputs and a function that parses
-//! one and checks what must hold. The function must not panic, nor take more time or memory than the input is worth.
+//! A fuzz target is an ordinary test in a module `fuzz` next to its parser. It provides valid inputs (seeds)
+//! and a function that parses one input and checks the parser's invariants. The function must not panic or
+//! exceed the limits on time and memory.
 //!
-//! `cargo test` tries a few inputs, the same each time. `cargo xtask fuzz` tries others for as long as [`TIME`] says, and
-//! only it limits the time of a parser: a test must not depend on how busy the machine is.
+//! `cargo test` tries a small, fixed sequence of inputs. `cargo xtask fuzz` tries random inputs for the
+//! duration in [`TIME`]. Only `cargo xtask fuzz` checks the parser's time limit, because a test must not
+//! depend on the machine's load.
 
 mod edit;
 mod limits;
@@ -25,26 +27,27 @@ use proptest::test_runner::{Config, TestError, TestRunner};
 use edit::Recipe;
 use pool::Pool;
 
-/// The environment variable with the seconds that each target runs.
+/// The environment variable that sets the run time of each target, in seconds.
 pub const TIME: &str = "FUZZ_SECONDS";
 
-/// What `cargo test` spends on a target at most.
+/// The maximum number of inputs and the maximum time for one target in `cargo test`.
 const INPUTS: u64 = 2000;
 const TIME_IN_TESTS: Duration = Duration::from_millis(400);
 
-/// Fuzzes a parser, which returns whether it has accepted the input.
+/// Fuzzes `parser`, which returns whether it accepted the input.
 ///
 /// # Panics
 ///
-/// If the parser panics or exceeds its limits, with the smallest input found that makes it do so. Also if it refuses a
-/// seed: then the edits would test little.
+/// If the parser panics or exceeds its limits. The message has the smallest failing input that was found.
+/// Also panics if the parser rejects a seed, because edits of an invalid seed test little.
 pub fn fuzz<S: Into<Vec<u8>>>(seeds: impl IntoIterator<Item = S>, parser: impl Fn(&[u8]) -> bool) {
     let mut pool = Pool::new(seeds.into_iter().map(Into::into).collect());
     for seed in pool.seeds() {
-        assert!(parser(seed), "a seed is refused: {}", seed.escape_ascii());
+        assert!(parser(seed), "the parser rejects a seed: {}", seed.escape_ascii());
     }
     let recipes = edit::recipes();
-    let seconds = std::env::var(TIME).ok().map(|text| text.parse().expect("a number of seconds"));
+    let seconds =
+        std::env::var(TIME).ok().map(|text| text.parse().expect("FUZZ_SECONDS must be a number"));
     let is_timed = seconds.is_some();
     let (limit, time, mut runner) = match seconds {
         Some(seconds) => {
@@ -54,7 +57,7 @@ pub fn fuzz<S: Into<Vec<u8>>>(seeds: impl IntoIterator<Item = S>, parser: impl F
     };
     let (started, mut tried, mut accepted) = (now(), 0, 0);
     while tried < limit && started.elapsed() < time {
-        let recipe = recipes.new_tree(&mut runner).expect("every recipe is one");
+        let recipe = recipes.new_tree(&mut runner).expect("the strategy rejects no recipe");
         let input = Cell::new(None);
         let tested = runner.run_one(recipe, |recipe: Recipe| {
             let edited = recipe.build(&pool);
@@ -88,7 +91,7 @@ fn now() -> Instant {
 mod tests {
     use super::*;
 
-    /// What is said of the parser's failure.
+    /// Returns the message with which `fuzz` fails for this parser.
     fn failure(parser: fn(&[u8]) -> bool) -> String {
         let failed = std::panic::catch_unwind(|| fuzz(["[1,2]"], parser)).unwrap_err();
         *failed.downcast::<String>().unwrap()
@@ -115,6 +118,6 @@ mod tests {
 
     #[test]
     fn a_rejected_seed_fails_the_test() {
-        assert!(failure(|_| false).contains("a seed is refused: [1,2]"));
+        assert!(failure(|_| false).contains("the parser rejects a seed: [1,2]"));
     }
 }

@@ -1,4 +1,4 @@
-//! The certificates of a cluster on this machine, made as an operator makes them.
+//! Creates the certificates of a test cluster with `latitude certs`, as an operator does.
 
 use std::path::{Path, PathBuf};
 
@@ -6,12 +6,13 @@ use anyhow::{Result, ensure};
 
 use crate::{Binary, ClusterBuilder};
 
-/// A directory with an authority, a certificate for all nodes, and those of clients.
+/// A directory with a certificate authority, one certificate for all nodes, and client certificates.
 #[derive(Debug)]
 pub struct Certs(PathBuf);
 
 impl Certs {
-    /// Makes them below `dir`, for `root` and for `clients`.
+    /// Creates the certificates below `dir`, including client certificates for `root` and for each of
+    /// `clients`.
     ///
     /// # Errors
     /// If the program fails.
@@ -48,7 +49,7 @@ impl Certs {
 }
 
 impl ClusterBuilder {
-    /// Makes the nodes speak TLS.
+    /// Enables TLS on the nodes.
     #[must_use]
     pub fn certs(self, certs: &Certs) -> Self {
         self.flags([Path::new("--certs"), certs.dir()])

@@ -4,9 +4,9 @@
 //!   start: claim ports ─▶ open links ─▶ spawn every node ─▶ init once ─▶ every node reports all nodes live
 //! ```
 //!
-//! A node listens on its own port. Its own region connects to that port directly. Every other region connects
-//! through a link of the [`Wan`], whose address the node gets by `--advertise-from`. On [`Hosts`] each node has
-//! an address of its own that all others use.
+//! Each node listens on its own port, and its own region connects to that port directly. Every other region
+//! connects through a link of the [`Wan`]; the node advertises the link's address with `--advertise-from`. On
+//! [`Hosts`], each node has its own IP address, which all nodes and clients use.
 
 use std::ffi::OsString;
 use std::fs;
@@ -26,10 +26,11 @@ use crate::ports::Port;
 use crate::process::Binary;
 use crate::wan::{AP, EU, RoundTrips, US, Wan};
 
-/// The time limit of one request to a node, before it is sent again.
+/// The timeout of one status request. The request is then retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The configuration of a cluster. By default: one node each in eu, us and ap, at the published distances.
+/// The configuration of a cluster. The default has one node each in eu, us and ap, with
+/// [`RoundTrips::published`].
 #[derive(Clone, Debug)]
 pub struct ClusterBuilder {
     binary: PathBuf,
@@ -41,9 +42,9 @@ pub struct ClusterBuilder {
     wan: Option<RoundTrips>,
     /// `None`: all nodes are on this host.
     hosts: Option<Hosts>,
-    /// `None`: all stores are on the disk of their directory.
+    /// The size of each store's own disk. `None`: the stores are plain directories.
     disk_megabytes: Option<u64>,
-    /// The library for defects of disks and clocks. `None`: there are none.
+    /// The library that injects disk and clock faults. `None`: these faults are unavailable.
     preload: Option<PathBuf>,
     seed: u64,
     flags: Vec<OsString>,
@@ -77,14 +78,14 @@ impl ClusterBuilder {
         self
     }
 
-    /// One node for each region named, in this order. Name a region twice for two nodes in it.
+    /// Starts one node for each entry, in this order. Repeat a region to get several nodes in it.
     #[must_use]
     pub fn nodes_in(mut self, regions: &[&str]) -> Self {
         self.regions = regions.iter().map(|&region| region.to_owned()).collect();
         self
     }
 
-    /// The zone of every node; `a` unless set.
+    /// Sets the zone of every node. The default is `a`.
     #[must_use]
     pub fn zone(mut self, zone: &str) -> Self {
         self.zone = zone.to_owned();
@@ -98,21 +99,22 @@ impl ClusterBuilder {
         self
     }
 
-    /// No links: nodes and clients connect to every node directly, and nothing can be cut.
+    /// Disables the links. Nodes and clients then connect to every node directly, and partitions are
+    /// unavailable.
     #[must_use]
     pub fn without_wan(mut self) -> Self {
         self.wan = None;
         self
     }
 
-    /// Starts each node on a host of its own, which has the node's name. Connections are direct.
+    /// Starts each node on its own host, which is named after the node. Connections are direct.
     #[must_use]
     pub fn on_hosts(mut self, hosts: &Hosts) -> Self {
         self.hosts = Some(hosts.clone());
         self.without_wan()
     }
 
-    /// Gives each store a disk of its own, which can be full and lose power. Only root can do this.
+    /// Gives each store its own disk, which can fill up and lose power. Requires root.
     #[must_use]
     pub fn disks(mut self, megabytes: u64) -> Self {
         self.disk_megabytes = Some(megabytes);
@@ -126,14 +128,14 @@ impl ClusterBuilder {
         self
     }
 
-    /// The seed for the links' jitter, if any is set.
+    /// Sets the random seed for the jitter of the links.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
         self
     }
 
-    /// Adds flags for `start`, after ours.
+    /// Appends flags to the `start` command of every node.
     #[must_use]
     pub fn flags(mut self, flags: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
         self.flags.extend(flags.into_iter().map(Into::into));
@@ -157,19 +159,20 @@ impl ClusterBuilder {
     /// Starts the nodes, forms the cluster, and waits until every node reports every node live.
     ///
     /// # Errors
-    /// If a node's store exists already, a process does not start or exits, forming the cluster fails, or the
-    /// start takes too long. The error has the end of the node's log. All started processes are killed.
+    /// If a node's store already exists, a process fails to start or exits, `init` fails, or the start times
+    /// out. The error includes the end of the node's log. All started processes are killed.
     pub async fn start(self) -> Result<Cluster> {
-        ensure!(!self.regions.is_empty(), "a cluster has at least one node");
+        ensure!(!self.regions.is_empty(), "a cluster needs at least one node");
         fs::create_dir_all(&self.dir)
-            .with_context(|| format!("cannot make {}", self.dir.display()))?;
+            .with_context(|| format!("cannot create {}", self.dir.display()))?;
         let deadline = Instant::now() + self.start_within;
 
         let mut reservations = Vec::new();
         for index in 0..self.regions.len() {
             reservations.push(self.reserve_address(index).await?);
         }
-        // The cluster numbers its first nodes by their addresses as text: so n1 is also n1 there.
+        // The cluster numbers its first nodes in the text order of their addresses. Sort them so that our
+        // names match its ids.
         reservations.sort_by_key(|reservation| reservation.address.to_string());
         let addresses: Vec<SocketAddr> =
             reservations.iter().map(|reservation| reservation.address).collect();
@@ -181,7 +184,7 @@ impl ClusterBuilder {
         let configs = self.configs(&addresses, wan.as_ref());
         for config in &configs {
             fs::create_dir(&config.store)
-                .with_context(|| format!("cannot make the store {}", config.store.display()))?;
+                .with_context(|| format!("cannot create the store {}", config.store.display()))?;
         }
 
         let mut nodes = Vec::new();
@@ -222,7 +225,7 @@ impl ClusterBuilder {
         self.regions.iter().enumerate().map(config).collect()
     }
 
-    /// An address for the node `index`.
+    /// Reserves an address for the node `index`.
     async fn reserve_address(&self, index: usize) -> Result<Reservation> {
         if let Some(hosts) = &self.hosts {
             let address = hosts.add(&format!("n{}", index + 1)).await?;
@@ -259,16 +262,16 @@ impl ClusterBuilder {
     }
 }
 
-/// The number of live nodes in an answer to `admin status --output json`: those in the array `nodes` whose
-/// `live` is true. `None` if the answer has another form.
+/// Counts the entries of `nodes` whose `live` is true in the output of `admin status --output json`. Returns
+/// `None` if the output has another format.
 fn live_nodes(status: &[u8]) -> Option<usize> {
     let status: serde_json::Value = serde_json::from_slice(status).ok()?;
     let nodes = status.get("nodes")?.as_array()?;
     Some(nodes.iter().filter(|node| node.get("live") == Some(&true.into())).count())
 }
 
-/// Whether the status of a cluster that is not healthy lacks no replica. The elections that faults have caused keep a
-/// cluster unhealthy for a minute, and tests need not wait for that.
+/// Whether the status reports no under-replicated range. Elections after a fault keep a cluster unhealthy for
+/// a minute, and tests need not wait for that.
 fn has_all_replicas(status: &[u8]) -> bool {
     let status: serde_json::Value = serde_json::from_slice(status).unwrap_or_default();
     status["health"]["under_replicated"].as_array().is_some_and(Vec::is_empty)
@@ -279,15 +282,16 @@ fn has_all_replicas(status: &[u8]) -> bool {
 pub struct Cluster {
     nodes: Vec<Node>,
     wan: Option<Wan>,
-    /// The configuration of the present nodes.
+    /// The configuration of the current nodes.
     builder: ClusterBuilder,
 }
 
 impl Cluster {
-    /// Starts one more node, in a region that has one. Returns its index, once every node reports every node live.
+    /// Starts another node in a region that already has one. Returns its index once every node reports every
+    /// node live.
     ///
     /// # Errors
-    /// As [`ClusterBuilder::start`].
+    /// The same as [`ClusterBuilder::start`].
     pub async fn add_node(&mut self, region: &str) -> Result<usize> {
         let deadline = Instant::now() + self.builder.start_within;
         let reservation = self.builder.reserve_address(self.nodes.len()).await?;
@@ -298,7 +302,7 @@ impl Cluster {
         let mut addresses: Vec<SocketAddr> = self.nodes.iter().map(Node::address).collect();
         addresses.push(reservation.address);
         let config = self.builder.configs(&addresses, self.wan.as_ref()).pop();
-        let config = config.context("there is a plan for each node")?;
+        let config = config.context("the new node has no configuration")?;
         if self.builder.disk_megabytes.is_some() {
             fs::create_dir(&config.store)?;
         }
@@ -310,7 +314,8 @@ impl Cluster {
         Ok(self.nodes.len() - 1)
     }
 
-    /// Kills the last node and deletes its store. The next node that is added gets its name, and continues its log.
+    /// Kills the last node and deletes its store. The next added node reuses its name and appends to its log
+    /// file.
     ///
     /// # Errors
     /// If there is no node, or its files cannot be deleted.
@@ -328,12 +333,12 @@ impl Cluster {
         if node.disk().is_some() {
             fs::remove_file(store.with_extension("disk"))?;
         }
-        // This unmounts its disk.
+        // Dropping the node unmounts its disk.
         drop(node);
         Ok(fs::remove_dir_all(store)?)
     }
 
-    /// Returns the node `index`, counted from 0; its name counts from 1. Panics if there is none.
+    /// Returns the node at `index`; index 0 is `n1`. Panics if there is no such node.
     pub fn node(&self, index: usize) -> &Node {
         &self.nodes[index]
     }
@@ -348,7 +353,7 @@ impl Cluster {
         self.builder.hosts.as_ref()
     }
 
-    /// The links between regions. `None` if the cluster was built without.
+    /// The links between regions. `None` if the cluster has no links.
     pub fn wan(&self) -> Option<&Wan> {
         self.wan.as_ref()
     }
@@ -368,8 +373,8 @@ impl Cluster {
         (0..self.nodes.len()).map(address).collect()
     }
 
-    /// Ends the power of some nodes, at any moment: their processes are gone, and so is all that was not synced.
-    /// A node that is not running loses what it had not synced before its end.
+    /// Simulates a power failure of these nodes: kills their processes and discards all unsynced data. A node
+    /// that has already exited also loses its unsynced data.
     ///
     /// # Errors
     /// If the cluster was built without [disks](ClusterBuilder::disks), or a command fails.
@@ -380,12 +385,12 @@ impl Cluster {
             }
         }
         for &node in nodes {
-            let disk = self.nodes[node].disk().context("the node has no disk of its own")?;
+            let disk = self.nodes[node].disk().context("the cluster was built without disks")?;
             disk.save_synced().await?;
         }
         for &node in nodes {
             self.nodes[node].kill9().await?;
-            let disk = self.nodes[node].disk().context("the node has no disk of its own")?;
+            let disk = self.nodes[node].disk().context("the cluster was built without disks")?;
             disk.restore_synced().await?;
         }
         Ok(())
@@ -394,13 +399,13 @@ impl Cluster {
     /// Waits until every node answers and reports every node live.
     ///
     /// # Errors
-    /// If a node's process has exited, or not all nodes are live within `limit`. The error has the node's last
-    /// answer and the end of its log.
+    /// If a node's process has exited, or not all nodes are live within `limit`. The error includes the
+    /// node's last reply and the end of its log.
     pub async fn live_within(&self, limit: Duration) -> Result<()> {
         self.await_live(Instant::now() + limit).await
     }
 
-    /// A command of the program, with the nodes' environment: it may name certificates.
+    /// Builds a `latitude` command with the nodes' environment, which may specify certificates.
     fn command<const N: usize>(&self, args: [&str; N]) -> Binary {
         let env = self.builder.env.clone();
         Binary { env, ..Binary::new(&self.builder.binary).args(args) }
@@ -413,7 +418,7 @@ impl Cluster {
             Ok(output) => {
                 output.with_context(|| format!("cannot run {}", self.builder.binary.display()))?
             }
-            Err(_) => return Err(first.with_log_tail(anyhow!("init did not end in time"))),
+            Err(_) => return Err(first.with_log_tail(anyhow!("init timed out"))),
         };
         if !output.status.success() {
             return Err(first.with_log_tail(anyhow!("init failed: {}", describe(&output))));
@@ -427,7 +432,9 @@ impl Cluster {
                 node.ensure_running().await?;
                 let Err(error) = self.all_live_at(node).await else { break };
                 if Instant::now() >= deadline {
-                    return Err(node.with_log_tail(error.context("not every node is live in time")));
+                    return Err(node.with_log_tail(
+                        error.context("timed out waiting for all nodes to be live"),
+                    ));
                 }
                 tokio::time::sleep(POLL).await;
             }
@@ -435,17 +442,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks a node once whether all nodes are live.
+    /// Requests the status from one node, and fails unless it reports all nodes live.
     async fn all_live_at(&self, node: &Node) -> Result<()> {
         let to = node.address().to_string();
         let status = self.command(["admin", "status", "--to", &to, "--output", "json"]);
         let output = timeout(REQUEST_TIMEOUT, status.command().output())
             .await
-            .map_err(|_| anyhow!("status did not answer"))??;
+            .map_err(|_| anyhow!("status timed out"))??;
         let is_ready = output.status.success() || has_all_replicas(&output.stdout);
         ensure!(is_ready, "status failed: {}", describe(&output));
         let live = live_nodes(&output.stdout)
-            .with_context(|| format!("status is not as expected: {}", describe(&output)))?;
+            .with_context(|| format!("status has an unexpected format: {}", describe(&output)))?;
         ensure!(live == self.nodes.len(), "{live} of {} nodes are live", self.nodes.len());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Programs of the operating system that change its network or its mounts.
+//! Runs system programs that change the network or the mounts.
 
 use std::process::Stdio;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Runs a program with this input. Its output is only shown if it fails.
+/// Runs a program with `input` on its stdin. If it fails, the error includes its stderr.
 pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> Result<()> {
     let mut child = Command::new(program)
         .args(args)
@@ -16,8 +16,8 @@ pub(crate) async fn run(program: &str, args: &[&str], input: &str) -> Result<()>
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot run {program}"))?;
-    let mut stdin = child.stdin.take().context("the input was asked for")?;
-    // A program that reads no input may have ended already.
+    let mut stdin = child.stdin.take().context("the child has no stdin")?;
+    // A program that reads no input may have exited already.
     let sent = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = child.wait_with_output().await?;

@@ -1,4 +1,4 @@
-//! What is wrong with a node's machine: its disk and its clock. The library `latitude-preload` makes it so.
+//! Disk and clock faults of a node's machine. The library `latitude-preload` injects them.
 //!
 //! ```text
 //!   this program ── writes ─▶ control file ◀── reads ── library, in the process of the node
@@ -17,7 +17,7 @@ use crate::process::Binary;
 /// The variable that names the control file.
 const VARIABLE: &str = "LATITUDE_PRELOAD";
 
-/// The places of the numbers in the control file. The library describes them.
+/// The indexes of the 64-bit fields in the control file. The library documents them.
 const SYNCS: u64 = 0;
 const SYNC_DELAY_MS: u64 = 1;
 const DRIFT_PPM: u64 = 2;
@@ -26,18 +26,18 @@ const LOADED: u64 = 4;
 const OFFSET_MS: u64 = 5;
 const FIELDS: u64 = 6;
 
-/// What happens to the syncs of a node.
+/// The behaviour of a node's sync calls.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Syncs {
-    /// They are made.
+    /// Syncs work normally.
     Made = 0,
-    /// They are not made, and fail with an I/O error.
+    /// Syncs do nothing and return an I/O error.
     Fail = 1,
-    /// They are not made, and succeed.
+    /// Syncs do nothing and report success.
     Skipped = 2,
 }
 
-/// The defects of a node's machine. They outlast restarts of the node.
+/// The disk and clock faults of a node's machine. They persist across restarts of the node.
 #[derive(Debug)]
 pub struct Defects {
     control: File,
@@ -45,25 +45,25 @@ pub struct Defects {
 }
 
 impl Defects {
-    /// A machine without defects.
+    /// Creates a control file with no active fault.
     pub(crate) fn none(path: &Path) -> Result<Self> {
         let control = File::options().read(true).write(true).create_new(true).open(path);
-        let control = control.with_context(|| format!("cannot make {}", path.display()))?;
+        let control = control.with_context(|| format!("cannot create {}", path.display()))?;
         control.set_len(FIELDS * 8)?;
         Ok(Self { control, path: path.to_owned() })
     }
 
-    /// The environment of a process on this machine.
+    /// The environment variables that load the library into a process.
     pub(crate) fn env(&self, library: &Path) -> [(OsString, OsString); 2] {
         [("LD_PRELOAD".into(), library.into()), (VARIABLE.into(), self.path.clone().into())]
     }
 
-    /// Checks that the library works in a program. Makes a file in the directory `dir`.
+    /// Checks that `program` loads the library. Creates a file in `dir`.
     ///
     /// # Errors
-    /// If there is no library, or the program does not load it.
+    /// If the library is missing, or the program does not load it.
     pub async fn probe(library: &Path, program: &Path, dir: &Path) -> Result<()> {
-        ensure!(library.is_file(), "there is no {}", library.display());
+        ensure!(library.is_file(), "{} does not exist", library.display());
         let defects = Self::none(&dir.join("probe.defects"))?;
         let mut probe = Binary::new(program).args(["--version"]);
         probe.env.extend(defects.env(library));
@@ -75,7 +75,7 @@ impl Defects {
         Ok(())
     }
 
-    /// Sets what happens to syncs from now on.
+    /// Sets the behaviour of all later syncs.
     ///
     /// # Errors
     /// If the control file cannot be written.
@@ -83,7 +83,7 @@ impl Defects {
         self.set(SYNCS, syncs as i64)
     }
 
-    /// Sets the time that each sync takes at least.
+    /// Sets the minimum duration of each sync.
     ///
     /// # Errors
     /// The same as [`set_syncs`](Self::set_syncs).
@@ -91,21 +91,24 @@ impl Defects {
         self.set(SYNC_DELAY_MS, time.as_millis() as i64)
     }
 
-    /// Makes the wall clock run fast by so many microseconds per second from now on, or slow if negative. Zero makes
-    /// it right again, at once.
+    /// Makes the wall clock gain `ppm` microseconds per second from now on, or lose them if `ppm` is
+    /// negative. Zero removes the accumulated drift immediately.
     ///
     /// # Errors
     /// The same as [`set_syncs`](Self::set_syncs).
     pub fn set_drift(&self, ppm: i64) -> Result<()> {
-        #[expect(clippy::disallowed_methods, reason = "this is the clock that will be wrong")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the drift is relative to the real wall clock"
+        )]
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-        // The clock must never drift since the moment of another drift.
+        // Clear the rate first, so that the node never combines a rate with the start time of another drift.
         self.set(DRIFT_PPM, 0)?;
         self.set(DRIFT_SINCE_NS, now.as_nanos() as i64)?;
         self.set(DRIFT_PPM, ppm)
     }
 
-    /// Sets the wall clock ahead of the true time by so many milliseconds, or behind it if negative.
+    /// Shifts the wall clock by `milliseconds`: ahead if positive, behind if negative.
     ///
     /// # Errors
     /// The same as [`set_syncs`](Self::set_syncs).

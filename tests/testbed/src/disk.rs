@@ -1,10 +1,11 @@
-//! A disk of its own for a store: a file system in a file. It can be full, and it can lose power.
+//! A separate disk for one store: a file system in an image file. It can fill up and lose power.
 //!
 //! ```text
-//!   node ─▶ file system ── sync ─▶ image        a power failure leaves what is in the image
+//!   node ─▶ file system ── sync ─▶ image        only the image survives a power failure
 //! ```
 //!
-//! The file system writes back by itself only every ten minutes, so that nearly all that was not synced is lost.
+//! The file system commits automatically only every ten minutes, so a power failure loses nearly all unsynced
+//! data.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use crate::command::run;
 /// The file that fills a disk.
 const BALLAST: &str = "ballast";
 
-/// The size of a disk that is only tried.
+/// The size of the disk that [`Disk::probe`] creates.
 const PROBE_MEGABYTES: u64 = 8;
 
 /// A mounted disk. It is unmounted when this is dropped.
@@ -28,10 +29,10 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Checks that this machine can mount such disks. Uses the new directory `dir`.
+    /// Checks that this machine can mount a disk image. Creates the directory `dir` for the attempt.
     ///
     /// # Errors
-    /// If it cannot.
+    /// If the image cannot be created or mounted.
     pub async fn probe(dir: &Path) -> Result<()> {
         let at = dir.join("mounted");
         fs::create_dir_all(&at)?;
@@ -39,7 +40,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes an empty disk and mounts it on a directory. `image` takes only as much space as is used.
+    /// Creates an empty disk and mounts it at `at`. `image` is a sparse file.
     pub(crate) async fn create(image: &Path, at: &Path, megabytes: u64) -> Result<Self> {
         let file = File::create(image)?;
         file.set_len(megabytes << 20)?;
@@ -50,14 +51,14 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Takes all remaining space.
+    /// Allocates all free space.
     ///
     /// # Errors
-    /// If the file system refuses.
+    /// If a file operation fails.
     pub fn fill(&self) -> Result<()> {
         let ballast = File::create(self.at.join(BALLAST))?;
         let mut taken = 0;
-        // The file system keeps some blocks for the file's own records, so a large piece may not fit.
+        // The file system needs some blocks for the file's metadata, so a large piece may not fit.
         for piece in [16 << 20, 1 << 20, 64 << 10, 4 << 10] {
             while statvfs(&self.at)?.f_bavail > 0
                 && fallocate(&ballast, FallocateFlags::empty(), taken, piece).is_ok()
@@ -71,18 +72,19 @@ impl Disk {
     /// Frees the space that [`fill`](Self::fill) took.
     ///
     /// # Errors
-    /// If the file system refuses.
+    /// If a file operation fails.
     pub fn free(&self) -> Result<()> {
         fs::remove_file(self.at.join(BALLAST)).context("the disk was not filled")
     }
 
-    /// Keeps a copy of what is synced. The process must be stopped, so that it writes nothing.
+    /// Copies the image, which contains the synced data. The process must be paused, so that it writes
+    /// nothing.
     pub(crate) async fn save_synced(&self) -> Result<()> {
         let copy = self.copy_path();
         run("cp", &["--sparse=always", text(&self.image)?, text(&copy)?], "").await
     }
 
-    /// Returns to the copy. No process may use the disk.
+    /// Restores the copy, which discards the unsynced data. No process may be using the disk.
     pub(crate) async fn restore_synced(&self) -> Result<()> {
         run("umount", &[text(&self.at)?], "").await?;
         fs::rename(self.copy_path(), &self.image)?;
@@ -96,11 +98,10 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Without a file system in the way, the directory can be removed. Its process is gone by now, or is being
-        // killed.
+        // Unmount, so that the directory can be removed. The node's process has exited or is being killed.
         let unmounted = std::process::Command::new("umount").arg("--lazy").arg(&self.at).status();
         if !unmounted.is_ok_and(|status| status.success()) {
-            tracing::warn!("{} stays mounted", self.at.display());
+            tracing::warn!("cannot unmount {}", self.at.display());
         }
     }
 }

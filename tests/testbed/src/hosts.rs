@@ -1,4 +1,4 @@
-//! Hosts of their own on one machine: network namespaces that a bridge joins.
+//! Separate hosts on one machine: network namespaces that are connected by a bridge.
 //!
 //! ```text
 //!   this program ── bridge ─┬─ n1  10.77.0.11
@@ -6,12 +6,12 @@
 //!                           └─ n3  10.77.0.13
 //! ```
 //!
-//! A cut drops all packets that one host sends to another, in one direction. Neither end is told, and
-//! connections stay open, as when a cable breaks somewhere on the way. The sender's neighbour entry then names
-//! a hardware address that no host has. This needs no firewall, and works on connections that exist.
+//! A cut drops all packets from one host to another, in one direction. Neither end gets an error and
+//! connections stay open, as when a cable breaks between them. The cut points the sender's neighbour entry to
+//! an unused MAC address. This needs no firewall, and also affects open connections.
 //!
-//! The program itself lives in the namespace of the bridge, so the machine's network is not touched. All of it
-//! disappears with the last process inside.
+//! This program runs in the namespace of the bridge, so it does not change the machine's network. The
+//! namespaces disappear when their last process exits.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -26,55 +26,57 @@ use anyhow::{Context, Result, ensure};
 use crate::command::run;
 use crate::process::Binary;
 
-/// Set for the program that was started again inside.
+/// This environment variable is set after the program has restarted in its own namespaces.
 const INSIDE: &str = "LATITUDE_TESTBED_INSIDE";
 
-/// Where `ip` keeps the names of namespaces.
+/// The directory in which `ip` stores named namespaces.
 const NETNS_DIR: &str = "/run/netns";
 
-/// The port of every node: each has an address of its own.
+/// The port of every node. Nodes can share it because each has its own IP address.
 const PORT: u16 = 7400;
 
-/// The last part of the first host's address. All have two digits, so that addresses sort as numbers and as text.
+/// The last octet of the first host's address. All hosts have two digits there, so numeric order and text
+/// order agree.
 const FIRST: u8 = 11;
-/// The same of the last host.
+/// The last octet of the highest possible address.
 const LAST: u8 = 99;
 
-/// A hardware address that no host has.
+/// A MAC address that no host has.
 const UNUSED_MAC: &str = "02:00:00:00:00:ff";
 
-/// Moves this program into namespaces of its own: it starts again from the beginning, with the same arguments and
-/// the same process id. Returns without an error if it is there already.
+/// Restarts this program in its own network and mount namespaces, with the same arguments and process id.
+/// Returns `Ok` if it already runs in them.
 ///
 /// # Errors
-/// If this user or this machine does not allow it. The program is then where it was.
+/// If the user or the machine does not allow namespaces. The program then continues in its original
+/// namespaces.
 pub fn enter_own_network() -> Result<()> {
     if env::var_os(INSIDE).is_some() {
         return Ok(());
     }
-    ensure!(rustix::process::geteuid().is_root(), "only root may make network namespaces");
+    ensure!(rustix::process::geteuid().is_root(), "creating network namespaces requires root");
     let unshare = || {
         let mut command = std::process::Command::new("unshare");
         command.args(["--net", "--mount", "--"]);
         command
     };
-    // Tried first, because a program that has been replaced cannot go back.
+    // Try a harmless command first, because `exec` cannot be undone.
     let trial = unshare().args(["ip", "link", "show"]).output().context("cannot run unshare")?;
     ensure!(
         trial.status.success(),
-        "no network namespace can be made: {}",
+        "cannot create a network namespace: {}",
         String::from_utf8_lossy(&trial.stderr).trim()
     );
-    let program = env::current_exe().context("this program has no path")?;
+    let program = env::current_exe().context("cannot find the path of this program")?;
     let error = unshare().arg(program).args(env::args_os().skip(1)).env(INSIDE, "1").exec();
     Err(error).context("cannot run unshare")
 }
 
-/// Hosts on one bridge. Clones are the same hosts.
+/// The hosts on one bridge. Clones refer to the same hosts.
 #[derive(Clone, Debug)]
 pub struct Hosts(Arc<Mutex<Vec<String>>>);
 
-/// The number of a host: its place, counted from 0.
+/// The IP address of the host with this index, counted from 0.
 fn address_of(number: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, FIRST + number as u8)
 }
@@ -84,14 +86,18 @@ fn mac_of(number: usize) -> String {
 }
 
 impl Hosts {
-    /// Makes the bridge. The program must be in a network of its own ([`enter_own_network`]), with no other hosts.
+    /// Creates the bridge. The program must run in its own network ([`enter_own_network`]), which must have
+    /// no hosts yet.
     ///
     /// # Errors
-    /// If it is not, or if a command fails.
+    /// If the program is not in its own network, or a command fails.
     pub async fn open() -> Result<Self> {
-        ensure!(env::var_os(INSIDE).is_some(), "the program is in the machine's network");
+        ensure!(
+            env::var_os(INSIDE).is_some(),
+            "the program is not in its own network: call enter_own_network first"
+        );
         ip(None, "link set lo up").await?;
-        fs::create_dir_all(NETNS_DIR).with_context(|| format!("cannot make {NETNS_DIR}"))?;
+        fs::create_dir_all(NETNS_DIR).with_context(|| format!("cannot create {NETNS_DIR}"))?;
         run("mount", &["-t", "tmpfs", "latitude-testbed", NETNS_DIR], "").await?;
         let bridge =
             "link add br0 type bridge\nlink set br0 up\naddress add 10.77.0.254/24 dev br0";
@@ -99,16 +105,16 @@ impl Hosts {
         Ok(Self(Arc::default()))
     }
 
-    /// Adds a host, if there is none of this name. Returns the address for a node on it.
+    /// Adds a host unless one with this name exists. Returns the address for a node on it.
     ///
     /// # Errors
-    /// If a command fails, or there are too many hosts.
+    /// If a command fails, or too many hosts.
     pub async fn add(&self, name: &str) -> Result<SocketAddr> {
         if let Ok(number) = self.number(name) {
             return Ok((address_of(number), PORT).into());
         }
         let number = self.lock().len();
-        ensure!(number <= usize::from(LAST - FIRST), "there are too many hosts");
+        ensure!(number <= usize::from(LAST - FIRST), "too many hosts");
         let (address, mac) = (address_of(number), mac_of(number));
         let outside = format!("v{number}");
         ip(
@@ -131,7 +137,8 @@ impl Hosts {
         self.lock().clone()
     }
 
-    /// Drops all packets from the first to the second host of each pair, until they are healed.
+    /// Drops all packets from the first to the second host of each pair, until [`heal`](Self::heal) is
+    /// called.
     ///
     /// # Errors
     /// If there is no such host, or a command fails.
@@ -150,7 +157,8 @@ impl Hosts {
         self.set_neighbours(&pairs, mac_of).await
     }
 
-    /// Sends packets to other hardware addresses, given by the number of the receiver.
+    /// For each pair, makes the first host address its packets for the second to the MAC address that `to`
+    /// returns for the receiver's index.
     async fn set_neighbours(
         &self,
         pairs: &[(&str, &str)],
@@ -170,10 +178,10 @@ impl Hosts {
         Ok(())
     }
 
-    /// Limits what a host sends to so many kilobits per second. `None`: no limit.
+    /// Limits a host's outgoing bandwidth, in kilobits per second. `None` removes the limit.
     ///
     /// # Errors
-    /// If there is no such host, or the kernel cannot do it.
+    /// If there is no such host, or the kernel lacks the feature.
     pub async fn limit(&self, host: &str, kilobits: Option<u32>) -> Result<()> {
         let rate = kilobits.map(|kilobits| format!("{kilobits}kbit"));
         let mut args = vec!["-netns", host, "qdisc"];
@@ -188,15 +196,16 @@ impl Hosts {
         run("tc", &args, "").await
     }
 
-    /// Drops so many percent of the packets to and from a host, at random. `None` ends that.
+    /// Randomly drops this percentage of the packets to and from a host. `None` stops the loss.
     ///
     /// # Errors
-    /// If there is no such host, or the kernel cannot do it.
+    /// If there is no such host, or the kernel lacks the feature.
     pub async fn lose(&self, host: &str, percent: Option<u8>) -> Result<()> {
-        // Packets are dropped where they arrive: a sender would be told of its own drops.
+        // Drop packets on ingress, because a drop on egress would return an error to the sender.
         let lines = |device: &str| match percent {
             Some(percent) => {
-                // Classic BPF, since small kernels lack netem: load a random number; below the bound drop, else pass.
+                // Small kernels lack netem, so use classic BPF: load a random number, and drop the packet if
+                // it is below the bound.
                 let bound = u32::MAX / 100 * u32::from(percent.min(100));
                 let program = format!("4,32 0 0 4294963256,53 1 0 {bound},6 0 0 2,6 0 0 0");
                 let filter = format!("filter add dev {device} ingress bpf da bytecode '{program}'");
@@ -208,13 +217,13 @@ impl Hosts {
         run("tc", &["-netns", host, "-batch", "-"], &lines("e0")).await
     }
 
-    /// Tries on a host whether [`lose`](Self::lose) works, and drops nothing.
+    /// Tests whether [`lose`](Self::lose) works on a host, without dropping any packet.
     pub async fn can_lose(&self, host: &str) -> bool {
         let trial = self.lose(host, Some(0)).await;
         self.lose(host, None).await.and(trial).is_ok()
     }
 
-    /// The same program, on a host. It is killed when this program ends, however that happens.
+    /// Wraps a program so that it runs on a host. The kernel kills it when this process exits for any reason.
     pub(crate) fn program_on(&self, host: &str, program: Binary) -> Binary {
         let namespace = format!("--net={NETNS_DIR}/{host}");
         let before = [&namespace[..], "--", "setpriv", "--pdeathsig", "KILL", "--"];
@@ -228,7 +237,7 @@ impl Hosts {
 
     fn number(&self, name: &str) -> Result<usize> {
         let number = self.lock().iter().position(|host| host == name);
-        number.with_context(|| format!("there is no host {name}"))
+        number.with_context(|| format!("unknown host {name}"))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
@@ -236,7 +245,7 @@ impl Hosts {
     }
 }
 
-/// Runs lines of `ip` in a namespace, or in that of this program.
+/// Runs a batch of `ip` commands in a namespace, or in this program's namespace if `namespace` is `None`.
 async fn ip(namespace: Option<&str>, lines: &str) -> Result<()> {
     let mut args = vec!["-batch", "-"];
     if let Some(namespace) = namespace {

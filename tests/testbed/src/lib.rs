@@ -3,19 +3,19 @@
 //! ```text
 //!   Cluster ── n1 (eu)   n2 (us)   n3 (ap)      each a Process: kill -9, SIGSTOP, SIGTERM, restart, log
 //!      │         ▲         ▲         ▲
-//!      └── Wan ──┴─ Link ──┴─ Link ──┘          one for each (region that looks, node of another region)
+//!      └── Wan ──┴─ Link ──┴─ Link ──┘          one from each region to each node in another region
 //!                    │
 //!                    ├─ Way forth ─▶            latency, jitter, rate, cut, heal, reset after n bytes
 //!                    └─ Way back ◀─
 //! ```
 //!
-//! With [`Hosts`] each node has a network namespace, and packets between any two can be dropped. With a [`Disk`]
-//! a store can be full, and can lose what was not synced. Both need root. With [`Defects`] syncs fail or take long, and
-//! clocks run fast or slow.
+//! With [`Hosts`], each node has a network namespace, and packets between any two nodes can be dropped. With
+//! a [`Disk`], a store can fill up and lose unsynced data. Both need root. With [`Defects`], syncs fail or
+//! are slow, and clocks drift.
 //!
-//! Used by the demo, the black-box tests and the fault harness. It reads clocks and spawns tasks and
-//! processes, and its delays are real. It controls Latitude as an operator does, by flags, signals and
-//! sockets, and must not depend on the client or on anything inside the server.
+//! The demo, the black-box tests and the fault harness use this crate. It reads clocks, spawns tasks and
+//! processes, and has real delays. It controls Latitude as an operator does, with flags, signals and sockets.
+//! It must not depend on the SDK or on the server's internals.
 
 mod certs;
 mod cluster;

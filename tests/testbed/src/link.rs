@@ -1,17 +1,17 @@
-//! A link: a TCP proxy that is as slow, or as broken, as a wide-area network.
+//! A link: a TCP proxy with the latency and the faults of a wide-area network.
 //!
 //! ```text
-//!   opener ── forth ─▶ target        the opener dials the link's address; each connection of the
-//!          ◀─ back ───               opener is one connection to the target
+//!   client ── forth ─▶ target        the client connects to the link's address; for each such
+//!          ◀─ back ───               connection, the link opens one to the target
 //! ```
 //!
-//! The kernel accepts a connection to the link at once. The link makes up for this: it connects to the target
-//! one latency later, as if the SYN had travelled, and accepts the first byte another latency later, as if
-//! the answer had. So the first reply on a new connection takes two round trips, as it should.
+//! The kernel accepts a connection to the link immediately, so the link simulates the handshake. It connects
+//! to the target after one latency, for the SYN, and reads the first byte after another latency, for the
+//! SYN-ACK. The first reply on a new connection therefore takes two round trips, as on a real network.
 //!
-//! HAZARD: an opener may give up on a connection that hangs in a cut. Over a real network none of its bytes
-//! would be delivered. Here the kernel has accepted them, and they arrive after the heal, as a very late
-//! request. Servers must tolerate those anyway.
+//! HAZARD: a client may abandon a connection that hangs during a cut. A real network would deliver none of
+//! its bytes. Here the kernel has accepted them, so they arrive after the heal as a very late request.
+//! Servers must tolerate such requests anyway.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,25 +30,25 @@ use tokio::time::Instant;
 use crate::pipe::{Broken, Pipe};
 use crate::way::{Shaper, Way, WayCounts};
 
-/// The time between two checks whether a stranded connection is closed.
+/// The polling interval for the close of a stranded connection.
 const CLOSED_POLL: Duration = Duration::from_millis(20);
 
 /// The options of a link.
 #[derive(Clone, Debug)]
 pub struct LinkOptions {
-    /// The address that openers connect to. Port 0: any free one.
+    /// The address that clients connect to. Port 0 selects any free port.
     pub listen: SocketAddr,
     /// The address that the link connects to.
     pub target: SocketAddr,
-    /// The maximum number of bytes in flight or held per connection and direction. A sender that is further
-    /// ahead of its receiver blocks. A value below one chunk (64 KiB and a little) counts as one chunk.
+    /// The maximum number of bytes in flight or buffered, per connection and direction. A sender blocks at
+    /// this limit. The minimum is one chunk, slightly more than 64 KiB; a smaller value is rounded up.
     pub in_flight_max: usize,
     /// The seed for jitter.
     pub seed: u64,
 }
 
 impl LinkOptions {
-    /// A link to `target` from any free loopback port, with room for 64 MiB in each direction.
+    /// A link to `target` from any free loopback port, with a buffer of 64 MiB in each direction.
     pub fn to(target: SocketAddr) -> Self {
         Self { listen: (Ipv4Addr::LOCALHOST, 0).into(), target, in_flight_max: 64 << 20, seed: 0 }
     }
@@ -68,9 +68,9 @@ pub struct LinkCounts {
     pub connections: u64,
     /// Accepted connections that have not ended.
     pub connections_open: u64,
-    /// Bytes from openers to the target.
+    /// Bytes from clients to the target.
     pub forth: WayCounts,
-    /// Bytes from the target to openers.
+    /// Bytes from the target to clients.
     pub back: WayCounts,
 }
 
@@ -82,7 +82,7 @@ struct Core {
     back: Way,
     /// The number of resets. Every connection ends when it changes.
     resets: watch::Sender<u64>,
-    /// The number of strandings. Every connection goes silent when it changes.
+    /// The number of calls of [`Link::strand`]. Every connection stops forwarding when it changes.
     strandings: watch::Sender<u64>,
     accepted: AtomicU64,
     ended: AtomicU64,
@@ -98,7 +98,7 @@ impl Drop for AbortOnDrop {
 }
 
 impl Link {
-    /// Opens a link, at first without latency.
+    /// Opens a link with zero latency.
     ///
     /// # Errors
     /// If it cannot listen on `options.listen`.
@@ -118,7 +118,7 @@ impl Link {
         Ok(Self { core, _accepting: Arc::new(AbortOnDrop(accepting)) })
     }
 
-    /// The address that openers connect to.
+    /// The address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.core.address
     }
@@ -128,51 +128,52 @@ impl Link {
         self.core.options.target
     }
 
-    /// The way from opener to target: requests.
+    /// The direction from the client to the target, which carries requests.
     pub fn forth(&self) -> &Way {
         &self.core.forth
     }
 
-    /// The way from target to opener: replies.
+    /// The direction from the target to the client, which carries replies.
     pub fn back(&self) -> &Way {
         &self.core.back
     }
 
-    /// Sets the latency of each way to half of `round_trip`.
+    /// Sets the latency of each direction to half of `round_trip`.
     pub fn set_round_trip(&self, round_trip: Duration) {
         let latency = round_trip / 2;
         self.core.forth.set_latency(latency);
         self.core.back.set_latency(round_trip - latency);
     }
 
-    /// Cuts both ways.
+    /// Cuts both directions.
     pub fn cut(&self) {
         self.core.forth.cut();
         self.core.back.cut();
     }
 
-    /// Heals both ways.
+    /// Heals both directions.
     pub fn heal(&self) {
         self.core.forth.heal();
         self.core.back.heal();
     }
 
-    /// Resets (RST) every connection accepted so far, at both ends and at once, even during a cut. Bytes in
-    /// flight are lost, also if a cut is healed right after.
+    /// Resets (RST) both ends of every open connection immediately, even during a cut. Bytes in flight are
+    /// lost, even if the cut is healed right afterwards.
     pub fn reset(&self) {
         self.core.forth.discard_in_flight();
         self.core.back.discard_in_flight();
         self.core.resets.send_modify(|resets| *resets += 1);
     }
 
-    /// Makes every connection accepted so far silent forever: it stays open at both ends, but neither bytes
-    /// nor its end pass any more. New connections are not affected. This happens after a long partition, when
-    /// TCP retransmits only minutes later, or when a device on the way has forgotten the connection.
+    /// Turns every open connection into a permanent black hole: it stays open at both ends, but forwards
+    /// neither data nor a close. New connections are not affected. This simulates the time after a long
+    /// partition, when TCP retransmits only minutes later, or a middlebox that has dropped the connection's
+    /// state.
     pub fn strand(&self) {
         self.core.strandings.send_modify(|strandings| *strandings += 1);
     }
 
-    /// Connections and bytes so far. A stranded connection has ended when both ends have closed it.
+    /// Returns the counters. A stranded connection counts as open until both ends have closed it.
     pub fn counts(&self) -> LinkCounts {
         let ended = self.core.ended.load(Ordering::Acquire);
         let connections = self.core.accepted.load(Ordering::Acquire);
@@ -204,7 +205,7 @@ async fn accept(listener: TcpListener, core: Arc<Core>) {
                 connections.spawn(connection(core.clone(), client, number, shapers, faults));
             }
             Err(error) => {
-                // Usually there are no file descriptors; some may be free soon.
+                // The usual cause is a lack of file descriptors, so retry after a pause.
                 tracing::warn!(%error, link = %core.address, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -254,7 +255,7 @@ async fn connection(
 /// buffers, like data that is never acknowledged.
 async fn both_closed(client: &TcpStream, target: Option<&TcpStream>) {
     for end in [Some(client), target].into_iter().flatten() {
-        // A socket with unread bytes is always ready, so poll it.
+        // A socket with unread bytes is always readable, so poll for its close.
         while !end.ready(Interest::READABLE).await.is_ok_and(|ready| ready.is_read_closed()) {
             tokio::time::sleep(CLOSED_POLL).await;
         }
@@ -279,7 +280,7 @@ async fn proxy(
     let mut seeds = SmallRng::seed_from_u64(core.options.seed ^ number.rotate_left(32));
     forth.wait_for_arrival(Instant::now(), seeds.random()).await;
     let connected = TcpStream::connect(core.options.target).await;
-    // The answer, accepted or refused, travels back.
+    // The SYN-ACK or the RST travels back.
     back.wait_for_arrival(Instant::now(), seeds.random()).await;
     let target = target.insert(connected.map_err(|_| Broken)?);
     client.set_nodelay(true).map_err(|_| Broken)?;

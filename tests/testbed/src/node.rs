@@ -32,7 +32,7 @@ pub struct Node {
     process: Mutex<Option<Process>>,
     /// `None`: the store is on the disk of its directory.
     disk: Option<Disk>,
-    /// `None`: its machine can have none.
+    /// `None` if the node does not load the fault library.
     defects: Option<Defects>,
     _reservation: Reservation,
 }
@@ -77,7 +77,7 @@ impl Node {
         &self.config.store
     }
 
-    /// The disk of the store. `None` if it has none of its own.
+    /// The store's own disk. `None` if the store is a plain directory.
     pub fn disk(&self) -> Option<&Disk> {
         self.disk.as_ref()
     }
@@ -136,7 +136,7 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until the node exits by itself.
+    /// Waits until the node exits, without sending it a signal.
     ///
     /// # Errors
     /// If the node is not running, or does not exit within `limit`.
@@ -149,14 +149,14 @@ impl Node {
                 *slot = None;
                 Ok(ended)
             }
-            Err(_) => Err(self.with_log_tail(anyhow!("it did not end by itself within {limit:?}"))),
+            Err(_) => Err(self.with_log_tail(anyhow!("the process did not exit within {limit:?}"))),
         }
     }
 
     /// Kills the node (SIGKILL) and waits until it is gone. Does nothing if it is not running.
     ///
     /// # Errors
-    /// If the operating system refuses.
+    /// If the system call fails.
     pub async fn kill9(&self) -> Result<()> {
         if let Some(mut process) = self.process.lock().await.take() {
             process.kill9().await?;
@@ -201,7 +201,8 @@ impl Node {
                 Ok(ended)
             }
             Err(_) => {
-                Err(self.with_log_tail(anyhow!("it did not end within {limit:?} of SIGTERM")))
+                Err(self
+                    .with_log_tail(anyhow!("the process did not exit within {limit:?} of SIGTERM")))
             }
         }
     }
@@ -238,7 +239,11 @@ impl Node {
             match timeout_at(deadline, TcpStream::connect(self.address())).await {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(_)) if Instant::now() < deadline => tokio::time::sleep(POLL).await,
-                _ => return Err(self.with_log_tail(anyhow!("it does not listen in time"))),
+                _ => {
+                    return Err(
+                        self.with_log_tail(anyhow!("timed out waiting for the node to listen"))
+                    );
+                }
             }
         }
     }
@@ -249,7 +254,7 @@ impl Node {
             None => bail!("{} is not running", self.name()),
         };
         match ended {
-            Some(status) => Err(self.with_log_tail(anyhow!("its process has ended ({status})"))),
+            Some(status) => Err(self.with_log_tail(anyhow!("the process has exited ({status})"))),
             None => Ok(()),
         }
     }
@@ -257,15 +262,15 @@ impl Node {
     /// Adds the node's name and the end of its log to an error.
     pub(crate) fn with_log_tail(&self, error: Error) -> Error {
         let log = self.log.display();
-        anyhow!("{}: {error:#}\n{log} ends:\n{}", self.name(), self.log_tail(LOG_LINES))
+        anyhow!("{}: {error:#}\n{log} ends with:\n{}", self.name(), self.log_tail(LOG_LINES))
     }
 }
 
-/// A node's address. It is kept across restarts.
+/// A node's address, which stays reserved across restarts.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     pub address: SocketAddr,
-    /// `None` on a host of its own.
+    /// `None` if the node has its own host.
     pub _port: Option<Port>,
 }
 
@@ -284,7 +289,7 @@ pub(crate) struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// The command line that starts a node. Only this function knows the flags.
+    /// The arguments that start a node. This is the only place with the names of the flags.
     pub(crate) fn start_args(&self) -> Vec<OsString> {
         let mut args: Vec<OsString> = vec!["start".into()];
         let mut flag = |name: &str, value: OsString| args.extend([name.into(), value]);

@@ -1,11 +1,11 @@
 //! One direction of one connection: a queue in which bytes wait until they are due.
 //!
 //! ```text
-//!   sender ──▶ take: note when each chunk left ──▶ queue, bounded in bytes ──▶ hand over when due ──▶ receiver
+//!   sender ──▶ read, record the send time ──▶ queue, bounded in bytes ──▶ write when due ──▶ receiver
 //! ```
 //!
-//! The end of the sender's data (a half-close) and a reset are queued like data. So they arrive as late as
-//! data, in order, and not during a cut.
+//! A half-close and a reset are queued like data. They therefore have the same latency, keep their order, and
+//! do not arrive during a cut.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -38,9 +38,9 @@ pub(crate) struct Pipe<'a> {
     pub(crate) shaper: Shaper,
     pub(crate) sender: ReadHalf<'a>,
     pub(crate) receiver: WriteHalf<'a>,
-    /// The other direction notifies this when it finds that the sender is gone.
+    /// Notified by the other direction when it detects that this sender has closed its socket.
     pub(crate) sender_gone: &'a Notify,
-    /// Tells the other direction that the receiver is gone.
+    /// Notifies the other direction that this receiver has closed its socket.
     pub(crate) receiver_gone: &'a Notify,
     /// Both directions wait here after they have delivered the end of their data.
     pub(crate) both_ended: &'a Barrier,
@@ -51,11 +51,11 @@ pub(crate) struct Pipe<'a> {
 
 enum Item {
     Chunk(Chunk),
-    /// The sender sends no more.
+    /// The sender has closed its writing half.
     End {
         sent_at: Instant,
     },
-    /// The sender is gone.
+    /// The sender has reset or fully closed the connection.
     Reset {
         sent_at: Instant,
     },
@@ -88,7 +88,7 @@ impl Pipe<'_> {
     }
 }
 
-/// Reads from the sender. Never returns; the receiving side handles the end.
+/// Reads from the sender into the queue. Never returns; [`write_loop`] ends the connection.
 async fn read_loop(
     mut sender: ReadHalf<'_>,
     shaper: Shaper,
@@ -106,12 +106,16 @@ async fn read_loop(
             let sent_at = Instant::now();
             if len == 0 {
                 put(Item::End { sent_at });
-                // A later write to the sender may find out that it is gone entirely.
+                // A later write to the sender may detect that it has fully closed the connection.
                 return std::future::pending().await;
             }
             shaper.count_taken(len);
             let cost = u32::try_from(len + CHUNK_OVERHEAD).expect("a chunk is small");
-            let permit = capacity.clone().acquire_many_owned(cost).await.expect("never closed");
+            let permit = capacity
+                .clone()
+                .acquire_many_owned(cost)
+                .await
+                .expect("the semaphore is never closed");
             put(Item::Chunk(Chunk { bytes: buffer[..len].to_vec(), sent_at, _permit: permit }));
         }
     };
@@ -164,8 +168,8 @@ async fn write_loop(
             }
         }
     }
-    // The receiver is gone. Its host would answer with a reset, which travels back to the sender. Data that
-    // the sender sends until then is lost.
+    // The receiver has closed its socket. Its host would respond with a reset, which travels back to the
+    // sender. Data that the sender sends in the meantime is lost.
     receiver_gone.notify_one();
     loop {
         if let Item::Reset { .. } = next(&mut queue).await {
@@ -174,7 +178,7 @@ async fn write_loop(
     }
 }
 
-/// Writes one chunk that is due. Returns whether the receiver is still there.
+/// Writes one chunk that is due. Returns `false` if the receiver has closed its socket.
 async fn deliver(
     shaper: &mut Shaper,
     chunk: &Chunk,
@@ -188,7 +192,7 @@ async fn deliver(
             if receiver.writable().await.is_err() {
                 return Ok(false);
             }
-            // Waits if the way has been cut since.
+            // Wait again if this direction has been cut in the meantime.
             shaper.wait_for_arrival(chunk.sent_at, jitter_share).await;
             match shaper.pass(&rest[..piece], receiver) {
                 Ok(WriteOutcome::Written(passed)) => {

@@ -2,13 +2,13 @@
 //!
 //! A port must stay reserved while its process is down. Two things could take it:
 //!
-//! * The kernel, for any outgoing connection, even one to that port, which then connects to itself. So ports
-//!   are drawn from below the range that the kernel uses.
-//! * Another testbed, in this process or another. So each testbed keeps a listener on the same port of a
-//!   loopback address that nothing else uses, for as long as it needs the port.
+//! * The kernel may assign it to an outgoing connection, even to one to that same port, which then connects
+//!   to itself. Ports are therefore chosen below the kernel's ephemeral range.
+//! * Another testbed, in this process or another, may choose it. Each testbed therefore listens on the same
+//!   port of an otherwise unused loopback address for as long as it needs the port.
 //!
-//! Binding the port itself would not work: a process that another thread spawns has a copy of the listener
-//! until it runs its program, so the port would not be free at once when we release it.
+//! Binding the port itself would not work. A child that another thread spawns holds a copy of the listener
+//! until its `exec`, so the port would not be free immediately after we release it.
 
 use std::fs;
 use std::io;
@@ -17,10 +17,10 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-/// The lowest port drawn: well-known services are below it.
+/// The lowest port to choose. Well-known services use lower ports.
 const PORT_MIN: u16 = 16_000;
 
-/// The smallest number of ports to draw from. With fewer, the kernel chooses.
+/// The minimum number of ports to choose from. If fewer are available, the kernel chooses.
 const PORTS_MIN: u16 = 1_000;
 
 /// The file with the range of ports that Linux uses for outgoing connections.
@@ -32,7 +32,7 @@ const EPHEMERAL_START: u16 = 32_768;
 /// The loopback address on which ports of 127.0.0.1 are claimed.
 const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
-/// The maximum number of draws: some ports are taken, but not hundreds.
+/// The maximum number of attempts. Some ports are in use, but not hundreds.
 const ATTEMPTS_MAX: u32 = 1_000;
 
 /// A port of 127.0.0.1 that no other testbed takes until this is dropped.
@@ -43,7 +43,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Draws a port on which no process listens.
+    /// Reserves a random port on which no process listens.
     ///
     /// # Errors
     /// If no port is free.

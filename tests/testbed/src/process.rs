@@ -1,8 +1,8 @@
 //! A process under test. It is signalled only by its own pid, never by a name.
 //!
-//! A process is killed when its [`Process`] is dropped, so a test that fails or panics leaves none behind. A
-//! test that is killed with SIGKILL does leave them. Linux can end a child with its parent, but that needs
-//! code between fork and exec, which is unsafe and not worth it here.
+//! A process is killed when its [`Process`] is dropped, so a test that fails or panics leaks no process. A
+//! test that is killed with SIGKILL does leak them. Linux can kill a child when its parent exits, but that
+//! requires unsafe code between fork and exec, which is not worth it here.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
-/// The time between two polls of a process that is to stop.
+/// The polling interval while a process is stopping.
 const STOP_POLL: Duration = Duration::from_millis(1);
 
 /// The maximum number of bytes read from the end of a log.
@@ -89,7 +89,7 @@ impl Process {
             .stderr(out)
             .spawn()
             .with_context(|| format!("cannot start {}", binary.path.display()))?;
-        let pid = child.id().expect("a child just started has not been waited for");
+        let pid = child.id().expect("a new child has not been reaped");
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a pid is above zero");
         Ok(Self { child, pid, log: log.to_owned() })
     }
@@ -115,7 +115,7 @@ impl Process {
     /// Kills the process (SIGKILL), paused or not, and waits until it is gone. Does nothing if it has exited.
     ///
     /// # Errors
-    /// If the operating system refuses.
+    /// If the system call fails.
     pub async fn kill9(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::KILL)?;
         self.wait().await
@@ -130,11 +130,11 @@ impl Process {
         let stopped = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         loop {
             if let Some(status) = self.exit_status()? {
-                bail!("the process {} has ended ({status})", self.pid());
+                bail!("the process {} has exited ({status})", self.pid());
             }
             match waitid(WaitId::Pid(self.pid), stopped) {
                 Ok(Some(_)) => return Ok(()),
-                // Not stopped yet, or just exited: the next poll tells.
+                // The process has not stopped yet, or has just exited. The next iteration checks both.
                 Ok(None) | Err(Errno::CHILD) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -145,7 +145,7 @@ impl Process {
     /// Resumes the process after a pause (SIGCONT).
     ///
     /// # Errors
-    /// If the operating system refuses.
+    /// If the system call fails.
     pub fn resume(&mut self) -> Result<()> {
         self.signal(Signal::CONT)
     }
@@ -153,7 +153,7 @@ impl Process {
     /// Sends SIGTERM. A paused process receives it when it resumes. Use [`wait`](Self::wait) to wait for the exit.
     ///
     /// # Errors
-    /// If the operating system refuses.
+    /// If the system call fails.
     pub fn terminate(&mut self) -> Result<()> {
         self.signal(Signal::TERM)
     }

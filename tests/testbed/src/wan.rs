@@ -1,15 +1,16 @@
-//! A wide-area network between regions: one link for each (region that looks, node of another).
+//! A wide-area network between regions. Each region has one link to each node in another region.
 //!
 //! ```text
 //!   from eu:  n1 direct            n2 by link eu▶n2      n3 by link eu▶n3
 //!   from us:  n1 by link us▶n1     n2 direct             n3 by link us▶n3     …
 //! ```
 //!
-//! Distances and partitions are between regions, because a node advertises one address to each region, for
-//! all its nodes and clients. To separate single nodes, give each its own region.
+//! Latencies and partitions apply between regions, because a node advertises one address to all nodes and
+//! clients of a region. To partition single nodes, give each its own region.
 //!
-//! The link eu▶n2 also carries the replies of n2, on connections opened in eu. So bytes from eu to us go
-//! forth on links eu▶us and back on links us▶eu, and a cut of one direction cuts both.
+//! The link eu▶n2 also carries the replies of n2 on connections that were opened in eu. Bytes from eu to us
+//! therefore travel forth on the links eu▶us and back on the links us▶eu. A one-way cut affects both sets of
+//! links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -62,12 +63,13 @@ fn unordered(a: &str, b: &str) -> (String, String) {
 #[derive(Clone, Debug)]
 pub struct Wan {
     nodes: Vec<(String, SocketAddr)>,
-    /// By the viewer's region and the target's index. There are none within a region.
+    /// The links by source region and target index. There are none within a region.
     links: BTreeMap<(String, usize), Link>,
 }
 
 impl Wan {
-    /// Opens the links between nodes, each given by its region and its address. `seed` is for jitter, if any is set.
+    /// Opens the links between nodes, each given as its region and address. `seed` is the random seed for
+    /// jitter.
     ///
     /// # Errors
     /// If a link cannot listen.
@@ -92,7 +94,7 @@ impl Wan {
         Ok(Self { nodes: nodes.to_vec(), links })
     }
 
-    /// Adds a node in a region that has one, with the links to it.
+    /// Adds a node in a region that already has one, and opens the links to it.
     ///
     /// # Errors
     /// If a link cannot listen.
@@ -139,7 +141,7 @@ impl Wan {
     /// The link from `source` to the node `target` (counted from 0). `None` within a region.
     pub fn link(&self, source: &str, target: usize) -> Option<&Link> {
         self.assert_known(source);
-        assert!(target < self.nodes.len(), "there is no node {target}");
+        assert!(target < self.nodes.len(), "unknown node {target}");
         self.links.get(&(source.to_owned(), target))
     }
 
@@ -197,12 +199,12 @@ impl Wan {
         self.links_between(a, b).into_iter().for_each(Link::reset);
     }
 
-    /// Makes every connection between two regions silent forever, but leaves it open. New ones are not affected.
+    /// [Strands](Link::strand) every open connection between two regions. New connections are not affected.
     pub fn strand(&self, a: &str, b: &str) {
         self.links_between(a, b).into_iter().for_each(Link::strand);
     }
 
-    /// The ways that carry bytes from one region to another.
+    /// The directions of all links that carry bytes from one region to another.
     fn ways(&self, from: &str, to: &str) -> Vec<&Way> {
         let requests = self.links_from(from, to).into_iter().map(Link::forth);
         let replies = self.links_from(to, from).into_iter().map(Link::back);
@@ -219,6 +221,6 @@ impl Wan {
     }
 
     fn assert_known(&self, region: &str) {
-        assert!(self.nodes.iter().any(|(known, _)| known == region), "there is no region {region}");
+        assert!(self.nodes.iter().any(|(known, _)| known == region), "unknown region {region}");
     }
 }

@@ -1,8 +1,8 @@
 //! One direction of a link: its latency, its rate, and whether it is cut.
 //!
-//! A byte that leaves at `t` arrives at `max(t, last heal) + latency + jitter`, after every earlier byte of
-//! its connection, and not while the way is cut. A cut loses nothing: TCP would retransmit what a partition
-//! drops, so bytes wait and arrive one latency after the heal.
+//! A byte that is sent at `t` arrives at `max(t, last heal) + latency + jitter`, after every earlier byte of
+//! its connection, and never during a cut. A cut loses no data: TCP would retransmit the dropped packets, so
+//! the bytes wait and arrive one latency after the heal.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -14,19 +14,21 @@ use tokio::net::tcp::WriteHalf;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A way with a rate passes bytes in pieces of this much time, so that a slow one drips.
+/// With a rate limit, bytes are delivered in this many pieces per second, so that a slow link delivers
+/// steadily.
 const PIECES_PER_SECOND: u64 = 20;
 
-/// A handle of one direction of a link, which can change it while bytes are in flight.
+/// A handle of one direction of a link. Its settings can change while bytes are in flight.
 #[derive(Clone, Debug)]
 pub struct Way(Arc<State>);
 
-/// Bytes of all connections of one way since the link was opened.
+/// The byte counts of one direction over all connections, since the link was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WayCounts {
     /// Bytes read from the senders.
     pub taken: u64,
-    /// Bytes written to the receivers. `delivered ≤ taken`; the rest is in flight, held, or lost by a reset.
+    /// Bytes written to the receivers. `delivered ≤ taken`; the rest is in flight, buffered during a cut, or
+    /// lost by a reset.
     pub delivered: u64,
 }
 
@@ -57,21 +59,21 @@ struct Gate {
     reset_after: Option<u64>,
     /// The number of resets of the whole link. Bytes of connections from before the last one are lost.
     resets: u64,
-    /// The time when the last reserved byte will have passed, on a way with a rate.
+    /// With a rate limit, the time at which the last reserved byte is delivered.
     free_at: Instant,
 }
 
-/// The result of passing bytes through the gate.
+/// The result of an attempt to write bytes to the receiver.
 pub(crate) enum WriteOutcome {
-    /// This many passed.
+    /// This many bytes were written.
     Written(usize),
-    /// None passed: the way is cut, or the receiver accepts no more for now.
+    /// Nothing was written, because the direction is cut or the receiver's buffer is full.
     Held,
-    /// None passed, and the connection must be reset.
+    /// Nothing was written, and the connection must be reset.
     Reset,
 }
 
-/// A connection's view of a way, which follows every change of it.
+/// Applies the current latency, rate limit and cuts of a [`Way`] to one connection.
 #[derive(Clone)]
 pub(crate) struct Shaper {
     way: Way,
@@ -102,8 +104,8 @@ impl Way {
         self.0.shape.send_modify(|shape| shape.latency = latency);
     }
 
-    /// Adds a random time up to `max` to the latency of each chunk, drawn uniformly from the link's seed.
-    /// Bytes keep their order: a chunk also waits for those before it.
+    /// Adds a uniformly distributed delay of up to `max` to each chunk, using the link's seed. Bytes keep
+    /// their order, because a chunk also waits for earlier chunks.
     pub fn set_jitter(&self, max: Duration) {
         self.0.shape.send_modify(|shape| shape.jitter = max);
     }
@@ -114,15 +116,15 @@ impl Way {
         self.0.shape.send_modify(|shape| shape.rate = bytes_per_second);
     }
 
-    /// Stops every byte, as a partition does. No byte passes after this returns: connections stay open, new
-    /// ones hang, and bytes wait for the heal. When a connection holds `LinkOptions::in_flight_max` bytes,
-    /// its sender's socket fills up and blocks.
+    /// Blocks all traffic, as a partition does. No byte is delivered after this returns: connections stay
+    /// open, new ones hang, and bytes wait for the heal. When a connection has buffered
+    /// `LinkOptions::in_flight_max` bytes, its sender's socket fills up and blocks.
     pub fn cut(&self) {
         let _gate = self.gate();
         self.0.shape.send_modify(|shape| shape.cut = true);
     }
 
-    /// Ends a cut: bytes that were held arrive one latency from now. Does nothing if the way is not cut.
+    /// Ends a cut. Buffered bytes arrive one latency from now. Does nothing if this direction is not cut.
     pub fn heal(&self) {
         self.0.shape.send_if_modified(|shape| {
             let was_cut = std::mem::replace(&mut shape.cut, false);
@@ -133,23 +135,23 @@ impl Way {
         });
     }
 
-    /// Whether the way is cut.
+    /// Whether this direction is cut.
     pub fn is_cut(&self) -> bool {
         self.0.shape.borrow().cut
     }
 
-    /// Passes `bytes` more bytes and then resets, once, the connection of the next one. On the way back, zero
-    /// loses the whole next reply after the request was served.
+    /// Delivers `bytes` more bytes, then resets the connection that carries the next byte. This happens once.
+    /// In the reply direction, zero drops the whole next reply after its request was served.
     pub fn reset_after_bytes(&self, bytes: u64) {
         self.gate().reset_after = Some(bytes);
     }
 
-    /// Loses every byte of the connections accepted so far: none passes after this returns.
+    /// Discards the bytes of all open connections. None is delivered after this returns.
     pub(crate) fn discard_in_flight(&self) {
         self.gate().resets += 1;
     }
 
-    /// Bytes so far.
+    /// Returns the byte counts.
     pub fn counts(&self) -> WayCounts {
         // Load `delivered` first, so that it cannot exceed `taken`.
         let delivered = self.0.delivered.load(Ordering::Acquire);
@@ -172,7 +174,8 @@ impl Shaper {
         self.way.0.taken.fetch_add(bytes as u64, Ordering::Release);
     }
 
-    /// Waits until data that left at `sent_at` arrives. `jitter_share`, in 0..1, is its share of the jitter.
+    /// Waits until data that was sent at `sent_at` arrives. `jitter_share`, in 0..1, is its fraction of the
+    /// maximum jitter.
     pub(crate) async fn wait_for_arrival(&mut self, sent_at: Instant, jitter_share: f64) {
         loop {
             let shape = *self.shape.borrow_and_update();
@@ -192,7 +195,7 @@ impl Shaper {
         }
     }
 
-    /// Waits until the next bytes, at most `bytes`, may pass on a way with a rate. Returns how many may pass.
+    /// Waits until the rate limit admits the next piece of at most `bytes` bytes. Returns its length.
     pub(crate) async fn wait_for_rate(&mut self, bytes: usize) -> usize {
         loop {
             let Some(rate) = self.shape.borrow_and_update().rate else { return bytes };
@@ -205,13 +208,13 @@ impl Shaper {
             };
             tokio::select! {
                 () = tokio::time::sleep_until(due) => return piece as usize,
-                // The rate may have changed: reserve a place again.
+                // The rate may have changed, so reserve again.
                 () = self.change() => {}
             }
         }
     }
 
-    /// Writes bytes to their receiver, unless the way is cut or must reset the connection.
+    /// Writes bytes to their receiver, unless this direction is cut or the connection must be reset.
     pub(crate) fn pass(&self, bytes: &[u8], receiver: &WriteHalf<'_>) -> io::Result<WriteOutcome> {
         let mut gate = self.way.gate();
         if gate.resets != self.resets {
@@ -243,6 +246,6 @@ impl Shaper {
     }
 
     async fn change(&mut self) {
-        self.shape.changed().await.expect("a traveller keeps its way, and so the sender, alive");
+        self.shape.changed().await.expect("a shaper keeps its way, which owns the sender, alive");
     }
 }

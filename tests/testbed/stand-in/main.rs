@@ -1,5 +1,5 @@
-//! A program with the part of `latitude`'s command line that starts and queries a cluster, but without a
-//! database. Its nodes answer three requests, one per connection: `init`, `status`, `ping`.
+//! A stand-in for `latitude` without a database. It implements the commands that start and query a cluster.
+//! Its nodes serve one request per connection: `init`, `status` or `ping`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -18,27 +18,28 @@ const LIVE_WITHIN: Duration = Duration::from_millis(500);
 async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let flag = |name: &str| {
-        let at = args.iter().position(|arg| arg == name).unwrap_or_else(|| panic!("no {name}"));
+        let at =
+            args.iter().position(|arg| arg == name).unwrap_or_else(|| panic!("missing {name}"));
         args[at + 1].clone()
     };
     match args[0].as_str() {
         "start" => {
             let store = PathBuf::from(flag("--store"));
-            fs::write(store.join("args"), args.join("\n")).expect("the store can be written");
+            fs::write(store.join("args"), args.join("\n")).expect("cannot write to the store");
             let peers = flag("--join").split(',').map(address).collect();
             serve(address(&flag("--listen")), &store, peers).await
         }
         "init" => print_reply(call(address(&flag("--to")), "init").await),
         "admin" => print_reply(call(address(&flag("--to")), "status").await),
-        other => panic!("no command {other}"),
+        other => panic!("unknown command {other}"),
     }
 }
 
 fn address(text: &str) -> SocketAddr {
-    text.parse().expect("an address")
+    text.parse().expect("invalid address")
 }
 
-#[expect(clippy::print_stdout, reason = "a command line prints its answer")]
+#[expect(clippy::print_stdout, reason = "a command-line tool prints to stdout")]
 fn print_reply(reply: std::io::Result<String>) -> ExitCode {
     match reply {
         Ok(reply) if !reply.starts_with("error") => {
@@ -62,10 +63,10 @@ async fn call(to: SocketAddr, request: &str) -> std::io::Result<String> {
 }
 
 async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> ExitCode {
-    let listener = TcpListener::bind(listen).await.expect("the port is free");
+    let listener = TcpListener::bind(listen).await.expect("cannot listen");
     eprintln!("listening on {listen}");
     loop {
-        let (mut stream, _) = listener.accept().await.expect("accepts");
+        let (mut stream, _) = listener.accept().await.expect("cannot accept");
         let (store, peers) = (store.to_owned(), peers.clone());
         tokio::spawn(async move {
             let mut request = String::new();
@@ -78,7 +79,7 @@ async fn serve(listen: SocketAddr, store: &Path, peers: Vec<SocketAddr>) -> Exit
                     "done".to_owned()
                 }
                 "status" => status(&peers).await,
-                other => format!("error: no question {other:?}"),
+                other => format!("error: unknown request {other:?}"),
             };
             stream.write_all(reply.as_bytes()).await
         });

@@ -12,10 +12,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// Long enough for bytes that may pass to arrive on an idle machine.
+/// Long enough for unblocked bytes to arrive on an idle machine.
 const SILENCE: Duration = Duration::from_millis(100);
 
-/// A server that echoes every connection's bytes, and then its end.
+/// Starts a server that echoes the data and the half-close of every connection.
 async fn echo() -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -119,7 +119,7 @@ async fn each_direction_has_its_own_latency() {
     let (mut target, _) = listener.accept().await.unwrap();
     round_trip_between(&mut client, &mut target).await;
     link.back().set_latency(Duration::from_secs(1_000));
-    // The way forth is not slowed. The way back holds its bytes for a thousand seconds.
+    // The request direction has no latency. The reply direction delays its bytes for a thousand seconds.
     client.write_all(b"quick").await.unwrap();
     expect(&mut target, b"quick").await;
     target.write_all(b"slow").await.unwrap();
@@ -232,7 +232,7 @@ async fn a_new_connection_hangs_in_a_cut_and_opens_after_the_heal() {
     let mut client = dial(&link).await;
     client.write_all(b"hello").await.unwrap();
     until(|| link.counts().connections_open == 1).await;
-    assert!(timeout(SILENCE, listener.accept()).await.is_err(), "it was opened");
+    assert!(timeout(SILENCE, listener.accept()).await.is_err(), "the link connected to the target");
     link.heal();
     let (mut target, _) = listener.accept().await.unwrap();
     expect(&mut target, b"hello").await;
@@ -248,7 +248,7 @@ async fn a_cut_buffers_a_bounded_number_of_bytes_and_loses_none() {
     let bytes: Vec<u8> = (0..32_u32 << 20).map(|i| (i % 251) as u8).collect();
     let (mut from, mut to) = stream.split();
     assert!(timeout(SILENCE, to.write_all(&bytes)).await.is_err(), "the sender never blocked");
-    // The bytes of the queue, and one chunk that was read and waits for room.
+    // The bound is the queue's capacity, plus one chunk that was read and waits for space.
     let held = link.counts().forth.taken - 4;
     assert!(held <= 200_000 + 64 * 1024, "{held} bytes are held");
     link.heal();
@@ -319,7 +319,7 @@ async fn a_stranded_connection_delivers_nothing_and_ends_when_both_sides_close()
     let (mut its_target, _) = listener.accept().await.unwrap();
     round_trip_between(&mut later, &mut its_target).await;
 
-    // The end of the connection does not reach the other side either.
+    // A close does not reach the other side either.
     drop(client);
     expect_silence(&mut target).await;
     assert_eq!(link.counts().connections_open, 2);
@@ -412,7 +412,7 @@ async fn a_sender_learns_that_its_receiver_has_closed() {
     round_trip_between(&mut client, &mut target).await;
     drop(target);
     assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
-    // The receiver's host sends a reset for data that arrives after its end.
+    // The receiver's host sends a reset for data that arrives after the close.
     while client.write_all(b"anyone there?").await.is_ok() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

@@ -1,4 +1,4 @@
-//! Tests the wide-area network: distances and partitions between regions, with an echo server in each.
+//! Tests the wide-area network: latencies and partitions between regions, with an echo server in each.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
-/// Long enough for bytes that may pass to arrive on an idle machine.
+/// Long enough for unblocked bytes to arrive on an idle machine.
 const SILENCE: Duration = Duration::from_millis(100);
 
-/// Nodes in eu, us, ap, us, each an echo server, and the network between them.
+/// Starts echo servers in eu, us, ap and us, and opens the network between them.
 async fn open() -> (Wan, Vec<SocketAddr>) {
     let mut nodes = Vec::new();
     for region in [EU, US, AP, US] {
@@ -51,7 +51,7 @@ async fn ping(stream: &mut TcpStream) {
 /// Sends a request and checks that no reply arrives for a while. The request stays in flight.
 async fn expect_no_reply(stream: &mut TcpStream) {
     stream.write_all(b"?").await.unwrap();
-    assert!(timeout(SILENCE, stream.read(&mut [0])).await.is_err(), "it answered");
+    assert!(timeout(SILENCE, stream.read(&mut [0])).await.is_err(), "a reply arrived");
 }
 
 async fn expect_reply(stream: &mut TcpStream) {
@@ -163,7 +163,7 @@ async fn latency_changes_and_resets_affect_only_the_two_regions() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "there is no region mars")]
+#[should_panic(expected = "unknown region mars")]
 async fn an_empty_region_cannot_be_cut() {
     open().await.0.partition(&[EU], &["mars"]);
 }

@@ -1,7 +1,7 @@
 //! Bugs that are injected by editing a copy of the source, each with the test that must find it.
 //!
-//! They leave no trace in production code. The test must pass on the copy, and fail after the edit. An edit that does
-//! not compile is an error, not a find.
+//! These bugs leave no trace in production code. The test must pass on the copy and fail after the edit. An
+//! edit that does not compile is an error; it does not count as caught.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::cargo::{Metadata, cargo, output, root};
 pub(super) struct Patch {
     pub(super) name: &'static str,
     file: &'static str,
-    /// Occurs exactly once in the file.
+    /// The correct code. It occurs exactly once in the file.
     right: &'static str,
     wrong: &'static str,
     /// The arguments of `cargo test` that select the test's program.

@@ -1,4 +1,4 @@
-//! Edits of valid inputs: bits turned, bytes replaced, stretches copied from one to another.
+//! Edits of valid inputs: flip a bit, replace bytes, resize a field, or copy a slice from another input.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -6,11 +6,11 @@ use proptest::sample::{Index, select};
 
 use super::pool::Pool;
 
-/// No input is edited to more bytes than this.
+/// The maximum length of an edited input, in bytes.
 const LEN_MAX: usize = 64 << 10;
 
-/// What parsers count, compare or split by: numbers at their limits, as text and in postcard and protobuf, and signs
-/// that have a meaning somewhere.
+/// Tokens that parsers treat specially: boundary values as text and as varints, delimiters, escapes and
+/// unusual Unicode.
 const SPECIAL_TOKENS: &[&[u8]] = &[
     b"0",
     b"-1",
@@ -48,7 +48,7 @@ const SPECIAL_TOKENS: &[&[u8]] = &[
     "\u{1f600}".as_bytes(),
 ];
 
-/// How to make an input from those of a pool.
+/// An input from the pool, and the edits to apply to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Recipe {
     base: Index,
@@ -61,18 +61,18 @@ enum Edit {
         at: Index,
         bit: u8,
     },
-    /// Other bytes in the place of so many.
+    /// Replaces `len` bytes with other bytes.
     Replace {
         at: Index,
         len: usize,
         with: Vec<u8>,
     },
-    /// Another length for what has its length before it, as in postcard and protobuf.
+    /// Resizes a length-prefixed field, as postcard and protobuf encode it.
     Resize {
         at: Index,
         to: usize,
     },
-    /// A stretch of an input, once or several times.
+    /// Inserts a slice of an input from the pool, once or several times.
     Copy {
         base: Index,
         from: Index,
@@ -82,7 +82,7 @@ enum Edit {
     },
 }
 
-/// Recipes of a few edits each.
+/// Generates recipes with one to five edits.
 pub(crate) fn recipes() -> impl Strategy<Value = Recipe> {
     let index = any::<Index>;
     let special = select(SPECIAL_TOKENS).prop_map(<[u8]>::to_vec);
@@ -101,7 +101,7 @@ pub(crate) fn recipes() -> impl Strategy<Value = Recipe> {
 }
 
 impl Recipe {
-    /// The input.
+    /// Builds the edited input.
     pub(crate) fn build(&self, pool: &Pool) -> Vec<u8> {
         let mut input = pool.pick(&self.base).to_vec();
         for edit in &self.edits {
@@ -114,7 +114,7 @@ impl Recipe {
 
 impl Edit {
     fn apply(&self, input: &mut Vec<u8>, pool: &Pool) {
-        // The end is a place as well.
+        // The end of the input is a valid position too.
         let position = |at: &Index, len: usize| at.index(len + 1);
         match self {
             Self::Flip { at, bit } => {
@@ -152,7 +152,7 @@ impl Edit {
     }
 }
 
-/// A length as postcard and protobuf write it.
+/// Encodes a length as a varint, as postcard and protobuf do.
 fn varint(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {

@@ -1,22 +1,23 @@
-//! The inputs that edits begin with.
+//! The inputs to which edits are applied.
 
 use proptest::sample::Index;
 
-/// So many accepted inputs are kept at a time.
+/// The maximum number of accepted inputs in the pool.
 const KEPT_MAX: usize = 64;
 
-/// The seeds, and some of the inputs that were accepted last. Those lead further with every edit.
+/// The seeds and the most recently accepted inputs. Editing accepted inputs again explores further from the
+/// seeds.
 pub(crate) struct Pool {
     seeds: Vec<Vec<u8>>,
     kept: Vec<Vec<u8>>,
-    /// The place of the next one that is kept.
+    /// The index in `kept` for the next accepted input.
     next: usize,
     len_max: usize,
 }
 
 impl Pool {
     pub(crate) fn new(seeds: Vec<Vec<u8>>) -> Self {
-        let longest = seeds.iter().map(Vec::len).max().expect("there is a seed");
+        let longest = seeds.iter().map(Vec::len).max().expect("a fuzz target needs a seed");
         Self { seeds, kept: Vec::new(), next: 0, len_max: 2 * longest + 16 }
     }
 
@@ -24,7 +25,7 @@ impl Pool {
         &self.seeds
     }
 
-    /// A seed in half of the cases.
+    /// Picks a seed in half of the cases, and an accepted input otherwise.
     pub(crate) fn pick(&self, at: &Index) -> &[u8] {
         let at = at.index(2 * self.seeds.len().max(self.kept.len()));
         let half =
@@ -32,7 +33,7 @@ impl Pool {
         &half[at / 2 % half.len()]
     }
 
-    /// Keeps an accepted input, unless it has grown long: such ones would soon be all that there is.
+    /// Adds an accepted input unless it is too long. Long inputs would soon displace all others.
     pub(crate) fn keep(&mut self, input: Vec<u8>) {
         if input.len() > self.len_max {
             return;
