@@ -1,137 +1,146 @@
-//! How the replicas of a range become those its record asks for, one step after another.
+//! Computes the steps that reconcile a range's Raft configuration with the replicas in its record.
 //!
 //! ```text
-//!   record: replicas at rest, next, leaving ──▶             ┌─▶ to the log: members, seals, admissions
-//!                                               next_steps ─┼─▶ to the record: finish, drop
-//!   log: configuration, origins; peers ───────▶             └─▶ to others: snapshots, questions, a transfer
+//!   record: current, next, leaving replicas ──▶             ┌─▶ log: configurations, seals, admissions
+//!                                               next_steps ─┼─▶ record: finish, drop
+//!   log: configuration, origins; peers ───────▶             └─▶ peers: snapshots, confirmations, a transfer
 //! ```
 //!
-//! The leader of the range compares what should be with what is, takes the steps, and compares again. No step is
-//! stored: another leader goes on from the same comparison, and a change that is taken back is one more difference.
+//! The range's leader compares the desired state with the actual state, executes the steps, and compares
+//! again. Steps are not persisted: a new leader resumes from the same comparison, and a cancelled change is
+//! just another difference.
 //!
-//! - **Data first.** A replica becomes a member when it has the range's data, and votes when it has caught up.
-//! - **Quorums.** The voters change only if the loss of one that is new cannot stop the range.
-//! - **Origins.** A node takes local writes once all other members count it, and leaves once all know that it stopped.
-//!   A member that is silent delays these two, and nothing else. One that has left for ever is sealed in its place
-//!   first.
+//! - **Data first.** A replica becomes a member once it has the range's data, and a voter once it has caught
+//!   up.
+//! - **Quorums.** The voters change only if losing a new voter cannot make the range unavailable.
+//! - **Origins.** A node accepts local writes once all other members count it as a member. It is removed once
+//!   all members know that it has stopped accepting them. An unreachable member delays only these two steps.
+//!   If a node has left the cluster permanently, the leader first seals it on its behalf.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::{NodeId, ReplicaId};
 
-/// Replicas of a range, by what they do.
+/// The replicas of a range, by role.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Replicas {
-    /// Those that vote, the preferred leader first.
+    /// The voters, with the preferred leader first.
     pub voters: Vec<ReplicaId>,
-    /// Those that follow without a vote.
+    /// The non-voting replicas.
     pub learners: Vec<ReplicaId>,
 }
 
 impl Replicas {
-    /// The voters, then the learners.
+    /// Iterates over the voters, then the learners.
     pub fn iter(&self) -> impl Iterator<Item = ReplicaId> {
         self.voters.iter().chain(&self.learners).copied()
     }
 }
 
-/// What the range's record asks for.
+/// The desired state of a range, from its record.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Desired {
-    /// The replicas at rest.
+    /// The current replicas: the result of the last finished change.
     pub at_rest: Replicas,
-    /// Those wanted, while a change is under way.
+    /// The target replicas, while a change is in progress.
     pub next: Option<Replicas>,
-    /// Those no longer wanted and not removed yet.
+    /// The replicas that are waiting to be removed.
     pub leaving: Vec<ReplicaId>,
-    /// Whether local writes are ruled out: such a range has no origins.
+    /// Whether the range rejects local writes. Such a range has no origins.
     pub log_only: bool,
 }
 
-/// What the leader knows of the range. It has applied an entry of its own term, and has read the record since.
+/// The actual state of a range, as its leader sees it. The leader must have applied an entry of its own term,
+/// and read the record after that.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Actual {
     /// The leader.
     pub leader: ReplicaId,
-    /// The voters of the applied configuration: two sets while it is joint, the older one first.
+    /// The voters of the applied configuration. A joint configuration has two sets, the older one first.
     pub voters: Vec<BTreeSet<ReplicaId>>,
-    /// Its learners.
+    /// The learners of the applied configuration.
     pub learners: BTreeSet<ReplicaId>,
-    /// The index of its entry.
+    /// The log index of the applied configuration.
     pub at: u64,
-    /// The last entry that this leader has applied and synced itself, and whose members it counts.
+    /// The last index that the leader has applied and synced. The leader counts the members as of that entry.
     pub synced: u64,
-    /// The other replicas, as far as the leader knows them.
+    /// The other replicas that the leader knows.
     pub peers: BTreeMap<ReplicaId, Peer>,
-    /// The nodes that were admitted to take local writes, until their last replica is removed.
+    /// The nodes that were admitted to accept local writes. A node is listed until its last replica is
+    /// removed.
     pub origins: BTreeMap<NodeId, OriginState>,
-    /// Whether the last admission was long enough ago for clients to have heard of it.
+    /// Whether clients have had enough time to learn of the last admission.
     pub is_settled: bool,
 }
 
-/// Another replica, as the leader knows it.
+/// The leader's view of another replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
-    /// Whether it has answered lately.
+    /// Whether the replica has responded recently.
     pub answers: bool,
-    /// Whether it has the range's data.
+    /// Whether the replica has the range's data.
     pub exists: bool,
-    /// Whether it lacks no entries but those on their way.
+    /// Whether the replica has all entries except those in flight.
     pub is_caught_up: bool,
-    /// Whether the leader may be moved to it: not soon after an attempt that failed.
+    /// Whether leadership may be transferred to the replica. False for a while after a failed transfer.
     pub may_lead: bool,
-    /// The last entry that it has told this leader to have applied and synced, and whose members it counts.
+    /// The last index that the replica has reported to this leader as applied and synced. The replica counts
+    /// the members as of that entry.
     pub applied: u64,
-    /// Whether its node has left for ever.
+    /// Whether the replica's node has left the cluster permanently.
     pub is_gone: bool,
 }
 
-/// How far an origin is.
+/// The state of an origin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OriginState {
-    /// It takes local writes.
+    /// The origin accepts local writes.
     Active,
-    /// It is to stop.
+    /// The origin must stop accepting local writes.
     Sealing,
-    /// It has stopped, and everything of it is folded, by the entry of this index.
+    /// The origin has stopped, and all its writes are folded, as of this log index.
     Sealed(u64),
 }
 
-/// What to do next.
+/// An action for the leader to execute.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Append this configuration, if the last one is still that of [`Actual`].
+    /// Append this configuration, if the latest configuration is still the one in [`Actual`].
     Configure {
-        /// Its voters: one set, or two.
+        /// The voters: one set, or two for a joint configuration.
         voters: Vec<BTreeSet<ReplicaId>>,
-        /// Its learners.
+        /// The learners.
         learners: BTreeSet<ReplicaId>,
     },
-    /// Move the leader there.
+    /// Transfer leadership to this replica.
     Transfer(ReplicaId),
-    /// Send it the range's data, and keep the log from there on.
+    /// Send a snapshot to this replica, and retain the log entries after it.
     SendSnapshot(ReplicaId),
-    /// Write into the record that `next` has been reached.
+    /// Update the record: the change to `next` is complete.
     Finish,
-    /// Ask these members, of which the leader may be one, whether they have applied an entry and synced it.
+    /// Request confirmation that these members have applied and synced an entry. They may include the leader.
     Ask {
-        /// The members that have not said so yet.
+        /// The members that have not confirmed yet.
         members: BTreeSet<ReplicaId>,
         /// The entry's index.
         at: u64,
     },
-    /// Fold every origin up to the latest clock of the members' answers, then let the node take local writes.
+    /// Fold every origin up to the latest clock in the members' replies, then let the node accept local
+    /// writes.
     Admit(NodeId),
-    /// Have the node take no more local writes. If it has left for ever it never says that it has stopped: then also
-    /// say so in its place, once each member has told how much it holds of the node's writes.
+    /// Stop the node from accepting local writes. A node that has left permanently never confirms this. The
+    /// leader then confirms on its behalf, once each member has reported how many of the node's writes it
+    /// holds.
     Seal(NodeId),
-    /// Drop a replica that is no member any more from the record. Its node then deletes it.
+    /// Drop a former member from the record. Its node then deletes the replica.
     Drop(ReplicaId),
 }
 
-/// The steps that the leader of a range can take now; none if the range is as it should be, or waits for a node.
+/// Returns the steps that a range's leader can execute now. There are none if the range matches its record or
+/// is waiting for a node.
 ///
-/// None depends on another. The caller appends one entry at a time, and asks again after it.
+/// The steps are independent of each other. The caller appends one entry at a time, then calls this function
+/// again.
 pub fn next_steps(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
     let range = Range { desired, actual, target };
@@ -157,8 +166,9 @@ struct Range<'a> {
 }
 
 impl Range<'_> {
-    /// Leaves a joint configuration, for the voters wanted. If these are in neither set, the change was replaced by
-    /// another one: then back to those at rest. Voters without a majority that answers come last.
+    /// Leaves a joint configuration for the target voters. If these match neither set, another change has
+    /// replaced this one, and the range returns to the record's current voters. A set without a reachable
+    /// majority is the last choice.
     fn end_joint(&self) -> Option<Step> {
         let sets = &self.actual.voters;
         if sets.len() < 2 {
@@ -171,8 +181,9 @@ impl Range<'_> {
         Some(self.configure(vec![voters.or_else(|| choices().next())?.clone()]))
     }
 
-    /// Moves the leader, if it is not to vote, or if it does not know what the range's origins have been told: it leads
-    /// on otherwise, as nothing in Raft ends that.
+    /// Transfers leadership if the leader is not a target voter, or if its node is not an origin yet. The
+    /// latter lacks the information that the range's origins have received, so nothing would be folded. Raft
+    /// itself would not make such a leader step down.
     fn hand_over(&self) -> Option<Step> {
         let leader = self.actual.leader;
         if self.target.voters.contains(&leader) && self.has_served(leader.node) {
@@ -190,10 +201,10 @@ impl Range<'_> {
         self.target.voters.iter().copied().find(fit).map(Step::Transfer)
     }
 
-    /// Brings the configuration to the voters and learners wanted.
+    /// Moves the configuration towards the target voters and learners.
     fn towards_target(&self) -> Vec<Step> {
         let without_data = self.target.iter().filter(|replica| {
-            // The first replicas of a range make their data themselves.
+            // The initial replicas of a range create their own data.
             let peer = self.peer(*replica);
             replica.generation.0 > 1 && peer.answers && !peer.exists
         });
@@ -220,7 +231,7 @@ impl Range<'_> {
         steps
     }
 
-    /// Whether the voters may change: those to come have caught up, and the range keeps a quorum.
+    /// Whether the voters may change: the new voters have caught up, and the range keeps a quorum.
     fn may_change_to(&self, wanted: &BTreeSet<ReplicaId>) -> bool {
         let voters = &self.actual.voters[0];
         let mut new = wanted.difference(voters);
@@ -228,8 +239,8 @@ impl Range<'_> {
             && keeps_quorum(voters, wanted, |voter| self.peer(voter).answers)
     }
 
-    /// Lets the nodes of the record take local writes. Tokens omit what all members have; so first every member counts
-    /// the new one.
+    /// Admits the record's nodes as origins. Tokens omit the writes that all members have, so every member
+    /// must count the new node first.
     fn admissions(&self) -> Vec<Step> {
         let new =
             self.desired.at_rest.iter().filter(|replica| {
@@ -239,8 +250,9 @@ impl Range<'_> {
             .collect()
     }
 
-    /// Ends the local writes of nodes that have left for ever: they serve no client that would have to go elsewhere. An
-    /// admission comes after that, because it folds all that the others take, and these would never catch up.
+    /// Seals the nodes that have left permanently. They have no clients that would need another origin.
+    /// Admissions must wait for these seals: an admission folds the writes of all other origins, and these
+    /// nodes would never catch up.
     fn seals_of_gone(&self) -> Vec<Step> {
         let gone = self.actual.peers.iter().filter(|(_, peer)| peer.is_gone);
         let gone: BTreeSet<_> = gone.map(|(replica, _)| replica.node).collect();
@@ -253,7 +265,7 @@ impl Range<'_> {
         gone.into_iter().filter(unsealed).map(Step::Seal).collect()
     }
 
-    /// Ends the local writes of nodes that leave, once those that stay can take them.
+    /// Seals the nodes that are leaving, once the remaining nodes can accept local writes.
     fn seals(&self) -> Vec<Step> {
         let all_serve = self.desired.at_rest.iter().all(|replica| self.has_served(replica.node));
         if !all_serve || !self.actual.is_settled {
@@ -267,7 +279,7 @@ impl Range<'_> {
         seals.map(|replica| Step::Seal(replica.node)).collect()
     }
 
-    /// Removes the replicas that are leaving from the configuration, if it may change, and then from the record.
+    /// Removes leaving replicas from the configuration if `may_configure` is set, and then from the record.
     fn removals(&self, may_configure: bool) -> Vec<Step> {
         let mut steps = Vec::new();
         let mut learners = self.actual.learners.clone();
@@ -285,9 +297,9 @@ impl Range<'_> {
         steps
     }
 
-    /// Whether no member counts on a replica any more; if not, what must happen first. Tokens omit what all members
-    /// have, so its node must have stopped serving causal reads, and the others must know that it takes no local
-    /// writes.
+    /// Checks that no member depends on a replica any more. The error holds the step that must come first, if
+    /// any. Tokens omit the writes that all members have. So the replica's node must have stopped serving
+    /// causal reads, and the other members must know that it accepts no local writes.
     fn may_leave(&self, replica: ReplicaId) -> Result<(), Option<Step>> {
         match self.actual.origins.get(&replica.node) {
             None => Ok(()),
@@ -299,8 +311,8 @@ impl Range<'_> {
         }
     }
 
-    /// The replicas to be removed: those that are leaving, and members that the record does not name, which a leader of
-    /// before added late. Never the leader, which is replaced first.
+    /// The replicas to remove: the leaving ones, and members that the record does not list because an earlier
+    /// leader added them late. The leader is excluded, because it transfers leadership first.
     fn unwanted(&self) -> impl Iterator<Item = ReplicaId> {
         let named = |replica: &ReplicaId| {
             self.desired.at_rest.iter().chain(self.target.iter()).any(|other| other == *replica)
@@ -309,7 +321,8 @@ impl Range<'_> {
         members.filter(move |replica| !named(replica) && *replica != self.actual.leader)
     }
 
-    /// The question to every other member that has not said yet that it has applied an entry about this replica.
+    /// Requests confirmation from the members, other than `about`, that have not yet reported entry `at` as
+    /// applied.
     fn ask(&self, about: ReplicaId, at: u64) -> Option<Step> {
         let members = self.actual.voters.iter().flatten().chain(&self.actual.learners).copied();
         let asked = members.filter(|member| *member != about);
@@ -322,7 +335,8 @@ impl Range<'_> {
         (!members.is_empty()).then_some(Step::Ask { members, at })
     }
 
-    /// A configuration of these voters in which every other member is a learner: only a removal ends a membership.
+    /// Builds a configuration with these voters. All other members become learners: only a removal ends a
+    /// membership.
     fn configure(&self, voters: Vec<BTreeSet<ReplicaId>>) -> Step {
         let members = self.actual.voters.iter().flatten().chain(&self.actual.learners);
         let learners = members.filter(|member| voters.iter().all(|set| !set.contains(member)));
@@ -334,12 +348,13 @@ impl Range<'_> {
         sets.any(|set| set.contains(&replica))
     }
 
-    /// Whether a node knows what the range's origins have been told. Where there are none, there is nothing to know.
+    /// Whether a node was admitted, and so has the information that the range's origins have received. Always
+    /// true for a range without origins.
     fn has_served(&self, node: NodeId) -> bool {
         self.desired.log_only || self.actual.origins.contains_key(&node)
     }
 
-    /// Whether a node that an old replica leaves keeps another one.
+    /// Whether the node of an old replica keeps another replica of the range.
     fn stays(&self, node: NodeId) -> bool {
         self.desired.at_rest.iter().any(|replica| replica.node == node)
     }
@@ -358,10 +373,12 @@ impl Range<'_> {
     }
 }
 
-/// Whether the voters of a range may change from `old` to `new`. The old ones have a majority that answers. The new
-/// ones have one among those that stay, or all answer: otherwise the loss of one that comes could leave no majority,
-/// and a joint configuration that is not committed cannot be taken back. The loss of one that goes is no worse than
-/// before.
+/// Whether the voters of a range may change from `old` to `new`.
+///
+/// A majority of the old voters must be reachable. In addition, the reachable voters that stay must be a
+/// majority of the new set, or all new voters must be reachable. Otherwise losing a joining voter could leave
+/// no majority, and an uncommitted joint configuration cannot be reverted. Losing a departing voter is no
+/// worse than before the change.
 pub(crate) fn keeps_quorum(
     old: &BTreeSet<ReplicaId>,
     new: &BTreeSet<ReplicaId>,
@@ -372,7 +389,7 @@ pub(crate) fn keeps_quorum(
         && (is_majority(&staying, new, answers) || new.iter().all(|voter| answers(*voter)))
 }
 
-/// Whether those of `some` that answer are a majority of `voters`.
+/// Whether the reachable replicas in `some` are a majority of `voters`.
 fn is_majority(
     some: &BTreeSet<ReplicaId>,
     voters: &BTreeSet<ReplicaId>,

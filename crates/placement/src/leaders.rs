@@ -1,4 +1,4 @@
-//! Which leaders to move now.
+//! Chooses leadership transfers.
 
 use std::collections::BTreeMap;
 
@@ -9,51 +9,51 @@ use crate::NodeInfo;
 /// A range, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeInfo {
-    /// Its id.
+    /// The range id.
     pub id: RangeId,
-    /// Its replicas, the preferred leader first.
+    /// The replicas, with the preferred leader first.
     pub replicas: Vec<ReplicaInfo>,
-    /// The node that leads it, if one does.
+    /// The leader's node, if the range has a leader.
     pub leader: Option<NodeId>,
-    /// Whether its configuration is joint.
+    /// Whether the configuration is joint.
     pub is_joint: bool,
-    /// Where its leader is being moved to, if it is. A transfer the caller has given up but whose range
-    /// should rest a while may be left in here.
+    /// The target of a leadership transfer in progress. The caller may leave an abandoned transfer here, to
+    /// keep the range unchanged for a while.
     pub transferring_to: Option<NodeId>,
 }
 
 /// A replica of a range, as the range's leader sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaInfo {
-    /// Its node.
+    /// The replica's node.
     pub node: NodeId,
-    /// Voter, else learner.
+    /// True for a voter, false for a learner.
     pub is_voter: bool,
-    /// Whether it has the leader's log, but for entries in flight.
+    /// Whether the replica has the leader's log, except for entries in flight.
     pub is_caught_up: bool,
 }
 
-/// A proposal to move a leader.
+/// A proposed leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transfer {
     /// The range.
     pub range: RangeId,
-    /// The node that leads it.
+    /// The current leader.
     pub from: NodeId,
-    /// The node that should.
+    /// The new leader.
     pub to: NodeId,
 }
 
-/// The transfers worth making now, by range id within each of two kinds:
+/// Returns the leadership transfers to start now. There are two kinds, each sorted by range id:
 ///
-/// 1. to the preferred leader, wherever it can lead;
-/// 2. where the preferred leader is down, any leader is fine; but one that leads two or more ranges above
-///    its fair share gives one to the replica with the fewest, if that makes the two more even. (The
-///    fair share: leaders per live node, rounded up.)
+/// 1. Transfers to the preferred leader, wherever it is able to lead.
+/// 2. Transfers of ranges whose preferred leader is down. Any node may lead these. A node that leads two or
+///    more ranges above its fair share gives one to the replica that leads the fewest, if that makes the two
+///    nodes more even. The fair share is the number of leaders per live node, rounded up.
 ///
-/// A node takes part in at most `per_node_max` transfers at once, those under way included, on either
-/// side: a failed transfer leaves its range without a leader for a while, and many on one node would
-/// leave much of the data without.
+/// A node is the source or target of at most `per_node_max` transfers at once, including those in progress. A
+/// failed transfer leaves its range without a leader for a while, so many transfers on one node could leave
+/// much of the data without a leader.
 pub fn rebalance_leaders(
     nodes: &[NodeInfo],
     ranges: &[RangeInfo],
@@ -87,7 +87,7 @@ pub fn rebalance_leaders(
     plan.transfers
 }
 
-/// The proposals so far and what they lead to.
+/// The transfers proposed so far, and the resulting leader counts.
 struct Plan {
     /// The live nodes.
     nodes: BTreeMap<NodeId, NodePlan>,
@@ -99,9 +99,9 @@ struct Plan {
 
 #[derive(Default)]
 struct NodePlan {
-    /// Ranges it leads once all transfers, under way and proposed, are done.
+    /// The number of ranges that the node leads after all running and proposed transfers.
     leaders: usize,
-    /// Transfers it takes part in.
+    /// The number of transfers from or to the node.
     transfers: usize,
 }
 
@@ -142,7 +142,7 @@ impl Plan {
         self.nodes.get(&node).is_some_and(|node| node.transfers < self.per_node_max)
     }
 
-    /// Proposes to move the range's leader to `to`, if it is elsewhere and may be moved now.
+    /// Proposes a leadership transfer to `to`, if another node leads the range and a transfer is allowed now.
     fn propose(&mut self, range: &RangeInfo, to: &ReplicaInfo) {
         let Some(from) = range.leader else { return };
         let rests = range.is_joint || range.transferring_to.is_some();
@@ -252,8 +252,8 @@ mod tests {
             }
         }
 
-        /// Carried out, the proposals lead to a state in which there is nothing to propose: no leader
-        /// moves to and fro.
+        /// Applying the proposals repeatedly reaches a state without proposals: no leader moves back and
+        /// forth.
         #[test]
         fn rebalancing_comes_to_rest(nodes in nodes(), mut ranges in ranges()) {
             for range in &mut ranges {
@@ -270,7 +270,7 @@ mod tests {
                 rounds += 1;
                 prop_assert!(rounds <= 2 * ranges.len(), "still moving");
             }
-            // A range that prefers a live node that can lead is led by it.
+            // A preferred leader that is live and able to lead ends up as the leader.
             for range in ranges.iter().filter(|range| !range.is_joint) {
                 let first = range.replicas[0];
                 let leads = |id| nodes.iter().any(|node| node.id == id && node.live);

@@ -1,24 +1,24 @@
-//! Where the replicas and the leaders of ranges go.
+//! Decides which nodes hold the replicas and the leaders of ranges.
 //!
 //! ```text
-//!   nodes ──▶ founders ─────────▶ holders of the meta range
+//!   nodes ──▶ founders ─────────▶ nodes of the meta range
 //!   nodes, policy ──▶ place ────▶ replica sets of new ranges, preferred leader first
-//!   count ──▶ split_points ─────▶ where new ranges of a keyspace begin
-//!   nodes, ranges ──▶ rebalance_leaders ──▶ transfers worth making now
-//!   the whole cluster ──▶ plan ─▶ changes of ranges' replicas to begin now, and what stands in the way
-//!   requests ──▶ load::Meter ───▶ rates by region, hot keys, where to split
-//!   record, log ──▶ next_steps ──▶ what a range's leader does so that its replicas become those wanted
+//!   count ──▶ split_points ─────▶ start keys of the ranges of a new keyspace
+//!   nodes, ranges ──▶ rebalance_leaders ──▶ leadership transfers to start now
+//!   the whole cluster ──▶ plan ─▶ replica changes to start now, and blocked changes
+//!   requests ──▶ load::Meter ───▶ rates by region, hot keys, split keys
+//!   record, log ──▶ next_steps ──▶ steps by which a range's leader reaches the desired replicas
 //! ```
 //!
-//! Every decision is a pure function from a snapshot of the cluster to a proposal: the same snapshot
-//! gives the same proposal, ties go to the smaller node id. Nothing here knows how a proposal is
-//! carried out, and none assumes that an earlier one was.
+//! Every decision is a pure function from a snapshot of the cluster to a proposal. The same snapshot gives
+//! the same proposal, and ties go to the smaller node id. This crate does not know how a proposal is
+//! executed, and never assumes that an earlier one was.
 //!
-//! - The nodes of a replica set, learners among them, are distinct, live and meet the policy, or there is no
-//!   set at all.
-//! - Leaders are spread: no node is given two more than another that could have had one of them.
-//! - A leader is moved only to a live voter that has every entry, never within a joint configuration,
-//!   because a failed transfer costs a time without a leader.
+//! - The nodes of a replica set, including learners, are distinct and live, and satisfy the policy. Otherwise
+//!   placement fails.
+//! - Leaders are spread evenly: no node gets two more than another node that could have taken one of them.
+//! - Leadership moves only to a live voter that has every entry, and never during a joint configuration. A
+//!   failed transfer leaves the range without a leader for a while.
 
 mod controller;
 mod leaders;
@@ -37,19 +37,19 @@ pub use split::{SPLIT_RANGES_MAX, split_points};
 
 use latitude_types::NodeId;
 
-/// A node, as far as placement cares.
+/// The properties of a node that matter for placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeInfo {
-    /// Its id.
+    /// The node id.
     pub id: NodeId,
-    /// The region it was started in, as its operator named it.
+    /// The region that the operator set when starting the node.
     pub region: String,
-    /// The zone within the region; zones of different regions are different, also with the same name.
+    /// The zone within the region. Zones in different regions are distinct even if they have the same name.
     pub zone: String,
-    /// Whether it has been heard of lately. Nothing is placed on a node that is not.
+    /// Whether the node has responded recently. Only live nodes get replicas or leaders.
     pub live: bool,
-    /// Replicas it holds.
+    /// The number of replicas on the node.
     pub replicas: usize,
-    /// Ranges it is the preferred leader of.
+    /// The number of ranges that have this node as their preferred leader.
     pub leaders: usize,
 }

@@ -1,4 +1,4 @@
-//! The load of a range: how it is measured, and when it splits the range.
+//! Measures the load of a range, and decides when the load justifies a split.
 //!
 //! ```text
 //!   request ─▶ Meter ─ each tick ───▶ Traffic: rates by region and kind ─▶ the planner
@@ -17,19 +17,19 @@ pub use meter::Meter;
 pub use traffic::{Kind, Rate, Rates, Traffic};
 pub use verdict::Verdict;
 
-/// The periods of a window.
+/// The number of periods in a window.
 const PERIODS: usize = 4;
-/// Load splits small ranges until their keyspace has so many ranges for each node.
+/// Load-based splits of small ranges stop when the keyspace has this many ranges per node.
 const SMALL_RANGES_PER_NODE: usize = 32;
 
-/// When a range is large or hot. All other thresholds and times follow from these.
+/// The limits at which a range is large or hot. All other thresholds and durations derive from these.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Thresholds {
-    /// A range is too large above so many bytes.
+    /// A range is too large above this many bytes.
     pub bytes: u64,
-    /// A range or a node is hot from so many operations a second.
+    /// A range or a node is hot from this many operations per second.
     pub hot: f64,
-    /// A range must be hot for so long before it splits.
+    /// A range must be hot for this long before it splits.
     pub window: Duration,
 }
 
@@ -45,18 +45,19 @@ impl Thresholds {
         self.window / PERIODS as u32
     }
 
-    /// How long a range stays where load has moved it.
+    /// The cooldown after a load-based move, during which the range stays in place.
     pub fn rest(&self) -> Duration {
         self.window * 10
     }
 
-    /// From this rate on a range is busy: its keys are sampled, and the planner counts its load.
+    /// The rate from which a range is busy: its keys are sampled, and the planner counts its load.
     pub fn busy(&self) -> f64 {
         self.hot / 10.0
     }
 
-    /// Whether load may split a range of `bytes`, in a keyspace of `ranges`. A single node gains nothing. Ranges never
-    /// merge, so a hot spot that wanders must not leave small ones behind without end.
+    /// Whether a load-based split is allowed for a range of size `bytes`, in a keyspace with `ranges` ranges.
+    /// A single node gains nothing from a split. Ranges never merge, so a moving hot spot must not leave an
+    /// unlimited number of small ranges behind.
     pub fn has_room(&self, bytes: u64, ranges: usize, nodes: usize) -> bool {
         nodes > 1 && (bytes >= self.bytes / 8 || ranges < nodes * SMALL_RANGES_PER_NODE)
     }

@@ -1,4 +1,4 @@
-//! Where new ranges go, and who founds the cluster.
+//! Chooses the nodes for new ranges, and the founders of the cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,22 +9,23 @@ use crate::{NodeInfo, PerRegion, Policy, REPLICAS_DEFAULT, Unsatisfiable};
 /// The nodes of one range.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaSet {
-    /// Those that vote: the preferred leader first, the others by id.
+    /// The voters: the preferred leader first, the others sorted by id.
     pub voters: Vec<NodeId>,
-    /// Those that follow without a vote, by id.
+    /// The learners, sorted by id.
     pub learners: Vec<NodeId>,
 }
 
-/// Replica sets for `ranges` new ranges.
+/// Chooses replica sets for `ranges` new ranges.
 ///
-/// Replicas are spread over regions, then over zones, then go to the nodes with the fewest. Preferred
-/// leaders are in the region that the policy names first. There, or without a policy anywhere, they are spread over
-/// the nodes that hold the voters, as evenly as their sets allow, also over regions where nodes are equal. What the
-/// nodes held before counts. Learners go to nodes of their regions that hold no voter of the same range.
+/// Replicas are spread over regions, then over zones, then go to the nodes with the fewest replicas.
+/// Preferred leaders are in the policy's first region, or in any region if the policy lists none. They are
+/// spread over the voters' nodes as evenly as the sets allow, and over regions when nodes tie. The nodes'
+/// existing replicas and leaders count too. A learner goes to a node in its region that holds no voter of the
+/// same range.
 ///
 /// # Errors
 ///
-/// If the live nodes cannot meet the policy; the message names the region that lacks nodes.
+/// Fails if the live nodes cannot satisfy the policy. The message names the region that lacks nodes.
 pub fn place(
     nodes: &[NodeInfo],
     policy: &Policy,
@@ -53,7 +54,8 @@ fn candidates(nodes: &[NodeInfo], policy: &Policy, sets: &[Vec<NodeId>]) -> Vec<
     sets.iter().map(in_region).collect()
 }
 
-/// How many voters the meta range has in a cluster of so many nodes, once that has grown: two would both have to be up.
+/// The number of voters that the meta range grows to in a cluster of `nodes` nodes. It is never two, because
+/// both would have to be up.
 pub fn meta_replicas(nodes: usize) -> usize {
     match nodes {
         0..3 => 1,
@@ -62,14 +64,14 @@ pub fn meta_replicas(nodes: usize) -> usize {
     }
 }
 
-/// The most voters that the meta range has.
+/// The maximum number of voters of the meta range.
 pub(crate) const META_REPLICAS_MAX: usize = 5;
 
-/// The nodes that hold the meta range, by id: all live ones up to three, else three or five, spread over
-/// regions and zones.
+/// Chooses the nodes of the meta range, sorted by id: all live nodes if there are at most three, otherwise
+/// three or five, spread over regions and zones.
 ///
-/// Of two nodes both hold it: then both must be up, but either disk may be lost. More than five would
-/// make every change of the cluster slower and survive hardly more.
+/// With two nodes, both hold the range. Both must then be up, but the data survives the loss of either disk.
+/// More than five voters would slow down every cluster change and add little fault tolerance.
 pub fn founders(nodes: &[NodeInfo]) -> Vec<NodeId> {
     let live = nodes.iter().filter(|node| node.live).count();
     let count = if live < REPLICAS_DEFAULT { live } else { meta_replicas(live) };
@@ -78,7 +80,7 @@ pub fn founders(nodes: &[NodeInfo]) -> Vec<NodeId> {
     founders
 }
 
-/// What each live node holds, counting what has been decided so far.
+/// The replica and leader counts of each live node, including the placements decided so far.
 struct Load<'a> {
     nodes: BTreeMap<NodeId, NodeLoad<'a>>,
 }
@@ -100,7 +102,7 @@ impl<'a> Load<'a> {
         Self { nodes: live.map(|node| (node.id, load(node))).collect() }
     }
 
-    /// The voters of one more range, counted as placed.
+    /// Chooses the voters of one more range, and adds them to the counts.
     fn voters(
         &mut self,
         nodes: &[NodeInfo],
@@ -119,7 +121,7 @@ impl<'a> Load<'a> {
         Ok(set)
     }
 
-    /// The learners of a range that has these voters, counted as placed.
+    /// Chooses the learners of a range with these voters, and adds them to the counts.
     fn learners(
         &mut self,
         nodes: &[NodeInfo],
@@ -132,7 +134,7 @@ impl<'a> Load<'a> {
         Ok(set)
     }
 
-    /// So many nodes of each region, none of them `taken`.
+    /// Chooses the required number of nodes in each region, excluding those in `taken`.
     fn in_regions(
         &self,
         nodes: &[NodeInfo],
@@ -158,8 +160,8 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Up to `count` live nodes out of `from`: each time one from the region with the fewest so far,
-    /// then the zone with the fewest, then the node with the fewest replicas, then the smallest id.
+    /// Chooses up to `count` live nodes from `from`, one at a time. Prefers the region with the fewest chosen
+    /// nodes, then the zone with the fewest, then the node with the fewest replicas, then the smallest id.
     fn spread<'n>(&self, from: impl Iterator<Item = &'n NodeInfo>, count: usize) -> Vec<NodeId> {
         let mut left: Vec<_> = from.filter(|node| self.nodes.contains_key(&node.id)).collect();
         let mut chosen: Vec<&NodeInfo> = Vec::new();
@@ -176,8 +178,8 @@ impl<'a> Load<'a> {
         chosen.into_iter().map(|node| node.id).collect()
     }
 
-    /// The preferred leader of each set, such that no node has two more than another to which it could
-    /// hand one, directly or through others.
+    /// Chooses the preferred leader of each set. In the result, no node has two more leaders than a node to
+    /// which it could pass one, directly or through other nodes.
     fn preferred_leaders(&mut self, sets: &[Vec<NodeId>]) -> Vec<NodeId> {
         let mut in_region: BTreeMap<&str, usize> = BTreeMap::new();
         for node in self.nodes.values() {
@@ -195,19 +197,20 @@ impl<'a> Load<'a> {
             *in_region.entry(load.region).or_default() += 1;
             leaders.push(leader);
         }
-        // Taking each range by itself can paint the last ones into a corner; hand over until even.
+        // The greedy choice can leave only bad options for the last ranges. Reassign leaders until the counts
+        // are even.
         while self.hand_over(sets, &mut leaders) {}
         leaders
     }
 
-    /// Finds a chain of ranges along which a node hands over one leader and another, with two fewer,
-    /// gains one; those between keep their number. Each such chain makes the counts more even, so they
-    /// end.
+    /// Reassigns leaders along a chain of ranges, so that one node loses a leader and a node with at least
+    /// two fewer gains one. The nodes in between keep their counts. Each chain makes the counts more even, so
+    /// repeating this terminates. Returns whether a chain was found.
     fn hand_over(&mut self, sets: &[Vec<NodeId>], leaders: &mut [NodeId]) -> bool {
         let mut givers: Vec<NodeId> = self.nodes.keys().copied().collect();
         givers.sort_by_key(|node| std::cmp::Reverse(self.nodes[node].leaders));
         for giver in givers {
-            // How each node can be reached: the range that would move to it.
+            // For each reachable node, the range whose leader would move to it.
             let mut reached: BTreeMap<NodeId, usize> = BTreeMap::new();
             let mut queue = VecDeque::from([giver]);
             while let Some(node) = queue.pop_front() {
@@ -236,7 +239,7 @@ impl<'a> Load<'a> {
     }
 }
 
-/// An error that names the place and its nodes, unless there are enough.
+/// Fails if too few nodes were found. The error names the region or cluster, and its nodes that are down.
 fn enough<'n>(
     found: usize,
     needed: usize,
@@ -362,7 +365,7 @@ mod tests {
             }
         }
 
-        /// Learners change nothing for the voters, and are live nodes of their regions beside them.
+        /// Learners do not affect the voters. They are on other live nodes, in the requested regions.
         #[test]
         fn learners_are_where_they_are_wanted_and_never_on_a_voter(
             nodes in nodes(), policy in policies(), learners in learners(), ranges in 1usize..10
@@ -395,7 +398,7 @@ mod tests {
             prop_assert!(most - least <= 1, "{counts:?}");
         }
 
-        /// Leaders are in the region that is named first, and no range's leader could move there and make the counts
+        /// Leaders are in the policy's first region, and no leader could move within it to make the counts
         /// more even.
         #[test]
         fn no_leader_is_on_a_node_with_two_more_than_another_of_its_set(

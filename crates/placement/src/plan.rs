@@ -1,25 +1,25 @@
-//! Which replicas of which ranges to move next, and what stands in the way.
+//! Plans the next replica moves, and reports the changes that are blocked.
 //!
 //! ```text
-//!   nodes, keyspaces, ranges ──▶ plan ──▶ next: changes to begin now
-//!              ▲                      └─▶ blocked: what should change and cannot, in words
-//!              └── carried out ◀── next   again and again, until there is nothing to change
+//!   nodes, keyspaces, ranges ──▶ plan ──▶ next: changes to start now
+//!              ▲                      └─▶ blocked: required changes that cannot start, with explanations
+//!              └─── executed ◀─── next   repeated until there is nothing to change
 //! ```
 //!
 //! | reason | proposal |
 //! | --- | --- |
-//! | repair | rebuild a damaged replica; replace one on a dead node, then one on a leaving node |
-//! | policy | as many voters and learners in each region as the keyspace demands |
-//! | spread | fewer replicas of a range in one region, then in one zone |
-//! | space | off a disk that is nearly full |
-//! | readers | a learner in a region that reads much and has no replica |
-//! | load | the leader or a replica of a busy range, from a hot node to a cooler one |
-//! | balance | from a node with many replicas and bytes to one with few |
-//! | lead | leaders in the preferred region; fewer on the node that has the most |
+//! | repair | rebuild a damaged replica; replace a replica on a dead node, then one on a leaving node |
+//! | policy | reach the number of voters and learners that the keyspace requires in each region |
+//! | spread | reduce the replicas of a range that share a region, then those that share a zone |
+//! | space | move a replica off a disk that is nearly full |
+//! | readers | add a learner in a region with many reads and no replica |
+//! | load | move the leader or a replica of a busy range from a hot node to a cooler one |
+//! | balance | move a replica from a node with many replicas and bytes to one with few |
+//! | lead | move leaders to the preferred region, and off the node that has the most |
 //!
-//! The reasons are asked in this order, and a later one never undoes an earlier one. Each proposal brings the cluster
-//! nearer to what its reason asks for, so that the proposals end. Two planners at once do no harm: a change begins only
-//! while there is none.
+//! The planner considers the reasons in this order, and a later reason never undoes an earlier one. Each
+//! proposal brings the cluster closer to the goal of its reason, so planning converges. Two concurrent
+//! planners are harmless, because a change starts only if its range has none in progress.
 
 mod board;
 mod cluster;
@@ -42,12 +42,12 @@ pub use quorum::meta_lacks_quorum;
 use crate::Replicas;
 use board::Board;
 
-/// How much may change at once.
+/// Limits on concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Ranges whose replicas change.
+    /// The maximum number of ranges whose replicas are changing.
     pub changes: usize,
-    /// Replicas that a node gets or gives away.
+    /// The maximum number of replicas that are moving to or from one node.
     pub per_node: usize,
 }
 
@@ -57,43 +57,44 @@ impl Default for Limits {
     }
 }
 
-/// What to do now.
+/// The result of one planning round.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Plan {
-    /// The changes to begin, at most one of each range.
+    /// The changes to start, at most one per range.
     pub next: Vec<Proposal>,
-    /// What cannot be done.
+    /// The required changes that cannot start.
     pub blocked: Vec<Blocked>,
 }
 
-/// A change worth making.
+/// A proposed change.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Proposal {
     /// The range.
     pub range: RangeId,
-    /// What for.
+    /// The reason for the change.
     pub reason: Reason,
-    /// The change of the range's record.
+    /// The update to the range's record.
     pub action: Action,
-    /// The node that loses a replica, and the one that gets one.
+    /// The node that loses a replica.
     pub from: Option<NodeId>,
-    /// See `from`.
+    /// The node that gets a replica.
     pub to: Option<NodeId>,
-    /// What it wins, in the measure of its reason: replicas, bytes off a full disk, load or leaders that two nodes
-    /// differ less by.
+    /// The benefit, in the unit of the reason: replicas, bytes moved off a full disk, or the reduction of the
+    /// difference in load or leaders between two nodes.
     pub gain: f64,
     /// The bytes to copy.
     pub bytes: u64,
-    /// In a preview: proposals of one round happen together, after those of the rounds before. Else 0.
+    /// The round in a preview, otherwise 0. The proposals of a round run concurrently, after those of earlier
+    /// rounds.
     pub round: usize,
 }
 
-/// A change of a range's record.
+/// An update to a range's record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Want these replicas. At most one is new; it has the range's next generation.
+    /// Start a change to these replicas. At most one is new, and it has the range's next generation.
     Begin(Replicas),
-    /// Take back the change that is under way.
+    /// Cancel the change in progress.
     Cancel,
     /// Make the voter on this node the preferred leader.
     Prefer(NodeId),
@@ -104,19 +105,20 @@ pub enum Action {
 pub enum Reason {
     /// A replica is damaged, or on a node that is dead or leaving.
     Repair,
-    /// The keyspace demands other replicas.
+    /// The keyspace's policy requires different replicas.
     Policy,
-    /// Replicas are in one region or zone that could be in several.
+    /// Replicas share a region or zone, and could be spread over several.
     Spread,
     /// A disk is nearly full.
     Space,
-    /// A region reads much and has no replica.
+    /// A region has many reads and no replica.
     Readers,
     /// A node serves many more operations than another.
     Load,
-    /// A node holds much more than another.
+    /// A node holds many more replicas or bytes than another.
     Balance,
-    /// A node is the preferred leader of more ranges than another, or is in the wrong region.
+    /// A node is the preferred leader of more ranges than another, or a preferred leader is in the wrong
+    /// region.
     Lead,
 }
 
@@ -135,18 +137,18 @@ impl fmt::Display for Reason {
     }
 }
 
-/// A change that is needed and cannot begin.
+/// A required change that cannot start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Blocked {
     /// The range.
     pub range: RangeId,
-    /// What the change is for.
+    /// The reason for the change.
     pub reason: Reason,
-    /// What is missing, for an operator.
+    /// The obstacle, explained for an operator.
     pub why: String,
 }
 
-/// What to change now. The same cluster gives the same plan.
+/// Plans the changes to start now. The same cluster always gives the same plan.
 pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     let mut board = Board::new(cluster, limits);
     required::propose(&mut board);
@@ -165,7 +167,8 @@ pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
     board.into_plan()
 }
 
-/// Every change until the cluster is at rest, if nothing else happens; and what then is still blocked.
+/// Simulates all changes until the cluster is stable, assuming that nothing else happens. The result also
+/// lists the changes that remain blocked at the end.
 pub fn preview(mut cluster: Cluster, limits: &Limits) -> Plan {
     let mut all = Vec::new();
     let mut blocked = Vec::new();
@@ -182,7 +185,7 @@ pub fn preview(mut cluster: Cluster, limits: &Limits) -> Plan {
     Plan { next: all, blocked }
 }
 
-/// A preview ends after so many rounds: a cluster comes to rest long before.
+/// The maximum number of rounds in a preview. A cluster becomes stable much sooner.
 const ROUNDS_MAX: usize = 10_000;
 
 #[cfg(test)]

@@ -1,22 +1,23 @@
-//! What a keyspace asks of the places of its replicas.
+//! The placement policy of a keyspace.
 
 use std::fmt;
 use std::str::FromStr;
 
 use latitude_types::{Error, Reason};
 
-/// Replicas of a range unless the policy says otherwise.
+/// The default number of replicas of a range.
 pub const REPLICAS_DEFAULT: usize = 3;
 
-/// So many replicas of each range in each region; written `eu=1,us=1,ap=1`. No region twice, no count zero.
+/// The number of replicas of each range per region, written as `eu=1,us=1,ap=1`. Regions are distinct, and no
+/// count is zero.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PerRegion(Vec<(String, u32)>);
 
 impl PerRegion {
-    /// In the order in which they are given.
+    /// Creates the list, keeping the order of the regions.
     ///
     /// # Errors
-    /// A region named twice, or with no replica.
+    /// Fails if a region is listed twice or has a count of zero.
     pub fn new(regions: Vec<(String, u32)>) -> Result<Self, Unsatisfiable> {
         for (at, (region, count)) in regions.iter().enumerate() {
             if *count == 0 {
@@ -29,7 +30,7 @@ impl PerRegion {
         Ok(Self(regions))
     }
 
-    /// Each region with its count.
+    /// Iterates over the regions and their counts.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u32)> {
         self.0.iter().map(|(region, count)| (region.as_str(), *count))
     }
@@ -42,19 +43,19 @@ impl fmt::Display for PerRegion {
     }
 }
 
-/// Where the voters of a keyspace's ranges must be.
+/// The placement policy for the voters of a keyspace's ranges.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Policy {
-    /// [`REPLICAS_DEFAULT`] replicas, spread over regions, then over zones. One in a cluster of fewer
-    /// nodes; never two, which would need both to be up.
+    /// [`REPLICAS_DEFAULT`] replicas, spread over regions, then over zones. A cluster with fewer nodes gets
+    /// one replica. It never gets two, because both would have to be up.
     #[default]
     Spread,
-    /// So many in each region.
+    /// A fixed number of replicas in each region.
     PerRegion(PerRegion),
 }
 
 impl Policy {
-    /// The region that leaders should be in: the first that is named.
+    /// The preferred region for leaders: the first one in the list.
     pub fn leads_in(&self) -> Option<&str> {
         match self {
             Self::Spread => None,
@@ -111,11 +112,11 @@ impl FromStr for PerRegion {
     }
 }
 
-/// The nodes there are cannot meet what was asked.
+/// The available nodes cannot satisfy the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Unsatisfiable {
-    /// What is lacking, and where.
+    /// Describes the unmet requirement, and the region it applies to.
     pub message: String,
 }
 

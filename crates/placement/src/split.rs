@@ -1,23 +1,24 @@
-//! Where the ranges of a new keyspace begin.
+//! Chooses the initial range boundaries of a new keyspace.
 
 use crate::Unsatisfiable;
 
-/// The most ranges a keyspace can be created with: one per prefix of two letters or digits.
+/// The maximum number of ranges in a new keyspace: one per prefix of two letters or digits.
 pub const SPLIT_RANGES_MAX: usize = SYMBOLS.len() * SYMBOLS.len();
 
-/// Letters and digits in the order of their bytes.
+/// The digits and letters, in byte order.
 const SYMBOLS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The keys at which `ranges` ranges are cut: `ranges − 1` of them, strictly ascending, each of two
-/// bytes. One range has none.
+/// Returns the `ranges − 1` boundaries between `ranges` ranges, in strictly ascending order. Each boundary is
+/// two bytes long. A single range has none.
 ///
-/// They cut the prefixes `00` to `zz` of two letters or digits into equal parts, which suits keys that
-/// begin with a hash or a random id in hexadecimal, base 32 or base 62 roughly, and other keys not at
-/// all. Real keys show only later where to cut; until then this is better than one range.
+/// The boundaries divide the two-character alphanumeric prefixes `00` to `zz` into equal parts. This roughly
+/// suits keys that start with a hash or a random id in hexadecimal, base 32 or base 62, and does not suit
+/// other keys. The best boundaries are known only once there is data. Until then, this is better than one
+/// range.
 ///
 /// # Errors
 ///
-/// For no range, or more than [`SPLIT_RANGES_MAX`].
+/// Fails if `ranges` is zero or above [`SPLIT_RANGES_MAX`].
 pub fn split_points(ranges: usize) -> Result<Vec<Vec<u8>>, Unsatisfiable> {
     if ranges == 0 || ranges > SPLIT_RANGES_MAX {
         return Err(Unsatisfiable {
@@ -27,7 +28,7 @@ pub fn split_points(ranges: usize) -> Result<Vec<Vec<u8>>, Unsatisfiable> {
         });
     }
     let point = |i| {
-        // i < ranges, so the prefix is one of them; ranges ≤ prefixes, so no two i share one.
+        // i < ranges, so the prefix is valid. ranges ≤ prefixes, so each i gets a different prefix.
         let prefix = i * SPLIT_RANGES_MAX / ranges;
         vec![SYMBOLS[prefix / SYMBOLS.len()], SYMBOLS[prefix % SYMBOLS.len()]]
     };

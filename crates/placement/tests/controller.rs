@@ -1,5 +1,5 @@
-//! A range whose leader crashes between any two steps, and whose nodes die and return, becomes what its record asks
-//! for.
+//! Tests that a range converges to its record, although its leader crashes between any two steps and its
+//! nodes die and return.
 
 use latitude_placement::{Replicas, Step};
 use latitude_types::{NodeId, ReplicaId};
@@ -11,7 +11,7 @@ const NODES: u32 = 6;
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// The leader takes one of the steps it could take.
+    /// The leader executes one of its possible steps.
     Step(usize),
     Crash {
         keeps_pending: bool,
@@ -19,12 +19,12 @@ enum Event {
     Elect(usize),
     Down(u32),
     Up(u32),
-    /// Never to return.
+    /// The node leaves permanently.
     Forget(u32),
     CatchUp(u32),
-    /// The leader hears of changes of the record.
+    /// The leader reads the current record.
     Read,
-    /// The record wants replicas on these nodes, and so many of them as learners.
+    /// Starts a change to replicas on these nodes, of which this many are learners.
     Begin(Vec<u32>, usize, Option<u32>),
     Cancel,
 }
@@ -76,7 +76,8 @@ fn happen(range: &mut Range, event: Event) {
     range.retry();
 }
 
-/// Wants these nodes, with one new replica at most, and none where an old one is still leaving.
+/// Starts a change to these nodes. It adds at most one replica, and none on a node whose old replica is still
+/// leaving.
 fn begin(range: &mut Range, nodes: &[u32], learners: usize, renewed: Option<u32>) {
     let rests = |node: &u32| range.record.at_rest.iter().any(|old| old.node.0 == *node);
     let leaves = |node: &u32| range.record.leaving.iter().any(|old| old.node.0 == *node);
@@ -91,7 +92,8 @@ fn begin(range: &mut Range, nodes: &[u32], learners: usize, renewed: Option<u32>
     }
 }
 
-/// Wants other replicas in place of those that are gone. A change that cannot end without these is taken back.
+/// Starts a change that replaces the replicas of departed nodes. Cancels a change that cannot finish without
+/// them.
 fn replace_gone(range: &mut Range) {
     let gone = range.gone.clone();
     let is_gone = |replica: &ReplicaId| gone.contains(&replica.node);
@@ -123,7 +125,8 @@ fn replace_gone(range: &mut Range) {
     }
 }
 
-/// Pitfall M8: a leader proposes to admit n4 and is deposed. The next one has that entry, and must remove n4.
+/// Pitfall M8: a leader proposes to admit n4 and is deposed. The next leader has that entry, and must remove
+/// n4.
 fn remove_while_an_admission_is_pending(ignores_pending: bool) {
     let admit = Step::Admit(NodeId(4));
     let advance = |range: &mut Range| {
@@ -148,7 +151,7 @@ fn remove_while_an_admission_is_pending(ignores_pending: bool) {
     range.begin(&[1, 2, 3], &[], None);
     assert!(range.elect(range.record.at_rest.voters[1]));
     range.take(&Step::Finish);
-    // What the new leader decides now follows the admission in the log.
+    // The steps that the new leader chooses now come after the admission in the log.
     let decided = range.steps();
     range.retry();
     assert!(range.origins.contains_key(&NodeId(4)));

@@ -1,4 +1,4 @@
-//! The planner in its simulator, at a small size. `examples/scale.rs` runs it at any.
+//! Runs the planner in its simulator on a small cluster. `examples/scale.rs` runs it at any size.
 
 use crate::world::{SPOT_RANGES, SPOT_RATE, World};
 

@@ -1,6 +1,6 @@
-//! Runs the golden scripts: what placement decides for small clusters.
+//! Runs the golden scripts, which show the placement decisions for small clusters.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-placement` writes the outputs again.
+//! `UPDATE_GOLDENFILES=1 cargo test -p latitude-placement` updates the expected output.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -14,7 +14,7 @@ use latitude_types::{NodeId, RangeId};
 
 #[derive(goldenscript::Command)]
 enum Command {
-    /// Nodes join, or are described again.
+    /// Adds nodes, or redefines existing ones.
     Nodes {
         ids: Vec<u32>,
         #[arg(key)]
@@ -26,9 +26,9 @@ enum Command {
         #[arg(key, optional)]
         leaders: usize,
     },
-    /// Nodes are not heard of any more.
+    /// Marks nodes as down.
     Down { ids: Vec<u32> },
-    /// Nodes are heard of again.
+    /// Marks nodes as live.
     Up { ids: Vec<u32> },
     /// Places new ranges.
     Place {
@@ -38,11 +38,11 @@ enum Command {
         #[arg(key)]
         learners: Option<PerRegion>,
     },
-    /// Cuts a new keyspace.
+    /// Computes the split points of a new keyspace.
     Split { ranges: usize },
-    /// Chooses the holders of the meta range.
+    /// Chooses the nodes of the meta range.
     Founders,
-    /// Describes a range: its replicas, the preferred leader first.
+    /// Defines a range by its replicas, with the preferred leader first.
     Range {
         id: u64,
         replicas: Vec<u32>,
@@ -57,7 +57,7 @@ enum Command {
         #[arg(key)]
         to: Option<u32>,
     },
-    /// Proposes transfers and, unless `dry`, carries them out.
+    /// Proposes leadership transfers, and executes them unless `dry` is set.
     Rebalance {
         #[arg(key)]
         per_node: usize,

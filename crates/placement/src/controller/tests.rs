@@ -1,4 +1,4 @@
-//! Situations in which a rule that looks right as well does harm.
+//! Cases in which a plausible alternative rule would do harm.
 
 use latitude_types::Generation;
 
@@ -8,7 +8,7 @@ fn r(node: u32, generation: u32) -> ReplicaId {
     ReplicaId { node: NodeId(node), generation: Generation(generation) }
 }
 
-/// The first replicas of a range, on these nodes.
+/// The initial replicas of a range, on these nodes.
 fn old<const N: usize>(nodes: [u32; N]) -> [ReplicaId; N] {
     nodes.map(|node| r(node, 1))
 }
@@ -17,17 +17,17 @@ fn voters(voters: impl IntoIterator<Item = ReplicaId>) -> Replicas {
     Replicas { voters: voters.into_iter().collect(), learners: Vec::new() }
 }
 
-/// A record that names n1, n2 and n3.
+/// A record that lists n1, n2 and n3.
 fn desired() -> Desired {
     Desired { at_rest: voters(old([1, 2, 3])), ..Desired::default() }
 }
 
-/// A record in which the third replica is to be replaced by one on n4.
+/// A record that replaces the third replica with one on n4.
 fn moving() -> Desired {
     Desired { next: Some(voters([r(1, 1), r(2, 1), r(4, 2)])), ..desired() }
 }
 
-/// A range of n1, which leads, n2 and n3. All answer, have everything and take local writes.
+/// A range on n1 (the leader), n2 and n3. All are reachable and caught up, and accept local writes.
 fn actual() -> Actual {
     let healthy =
         Peer { answers: true, exists: true, is_caught_up: true, may_lead: true, ..Peer::default() };
@@ -44,7 +44,7 @@ fn actual() -> Actual {
 }
 
 impl Actual {
-    /// The same with n4, as another replica of this state.
+    /// Adds a healthy replica on n4, then applies `peer` to it.
     fn with_n4(mut self, peer: impl FnOnce(&mut Peer)) -> Self {
         let mut n4 = self.peers[&r(2, 1)];
         peer(&mut n4);
@@ -58,7 +58,7 @@ impl Actual {
         self
     }
 
-    /// The node does not answer.
+    /// Makes the node unreachable.
     fn without(mut self, node: u32) -> Self {
         let peers = self.peers.iter_mut().filter(|(replica, _)| replica.node.0 == node);
         peers.for_each(|(_, peer)| peer.answers = false);
@@ -72,7 +72,7 @@ impl Actual {
         self
     }
 
-    /// All members have said that they have applied the entry.
+    /// Makes all peers report the entry as applied.
     fn told(mut self, entry: u64) -> Self {
         self.peers.values_mut().for_each(|peer| peer.applied = entry);
         self
@@ -107,7 +107,7 @@ fn a_new_replica_gets_the_data_then_follows_then_votes() {
     assert_eq!(next_steps(&moving(), &ready), [configure(&[&old([1, 2, 3]), &new], &[])]);
 }
 
-/// The founder of a range makes its first rows itself, also when the range changes before it has started.
+/// An initial replica creates its own first rows, even if the range changes before the replica has started.
 #[test]
 fn a_first_replica_that_does_not_exist_yet_is_sent_nothing() {
     let mut actual = actual();
@@ -126,7 +126,7 @@ fn a_leader_that_is_to_go_hands_over_before_anything_else() {
     let mut strange = actual.clone();
     strange.origins.remove(&NodeId(2));
     assert_eq!(next_steps(&desired, &strange), [Step::Transfer(r(3, 1))], "n2 is no origin yet");
-    // Not to one that could fail, nor again soon after it has.
+    // The leader skips a replica to which a transfer could fail, or has just failed.
     for spoil in [
         |peer: &mut Peer| peer.answers = false,
         |peer: &mut Peer| peer.is_caught_up = false,
@@ -135,7 +135,7 @@ fn a_leader_that_is_to_go_hands_over_before_anything_else() {
         let mut actual = actual.clone();
         spoil(actual.peers.get_mut(&r(2, 1)).unwrap());
         assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(3, 1))]);
-        // Without another node, n1 leads on, even as a learner.
+        // Without another candidate, n1 remains the leader, even as a learner.
         spoil(actual.peers.get_mut(&r(3, 1)).unwrap());
         assert!(!matches!(next_steps(&desired, &actual)[..], [Step::Transfer(_)]));
     }
@@ -150,7 +150,7 @@ fn a_voter_that_is_no_origin_yet_leads_no_longer_than_it_must() {
     assert_eq!(next_steps(&log_only, &actual), [], "there is nothing that it does not know");
 }
 
-/// C is dead and B is to be replaced by N: if N dies too, {A, N, C} has no quorum.
+/// C is dead and N is replacing B. If N dies too, {A, N, C} has no quorum.
 #[test]
 fn voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum() {
     let next = [r(1, 1), r(3, 1), r(4, 2)];
@@ -162,7 +162,7 @@ fn voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum() {
     assert_eq!(next_steps(&desired, &actual.without(3)), []);
 }
 
-/// Of a single voter that moves nothing stays: it moves while both answer.
+/// When a single voter moves, no voter stays. The move proceeds while both nodes are reachable.
 #[test]
 fn voters_of_which_none_stays_change_while_all_answer() {
     let at_rest = voters(old([1]));
@@ -178,7 +178,7 @@ fn voters_of_which_none_stays_change_while_all_answer() {
     assert_eq!(next_steps(&shrunk, &actual.without(2)), [], "it could not be committed");
 }
 
-/// Three of five stay and answer: that n5 is dead delays nothing.
+/// Three of the five voters stay and are reachable, so the dead n5 delays nothing.
 #[test]
 fn a_silent_voter_among_many_does_not_keep_another_from_moving() {
     let five = old([1, 2, 3, 5, 6]);
@@ -190,7 +190,7 @@ fn a_silent_voter_among_many_does_not_keep_another_from_moving() {
     assert_eq!(next_steps(&desired, &actual.without(5)), [configure(&[&five, &next], &[])]);
 }
 
-/// A change from five voters to three is taken back when it was nearly done, because n4 has died.
+/// A change from five voters to three is almost complete when n4 dies, and is cancelled.
 #[test]
 fn the_way_back_is_open_although_a_voter_that_goes_is_silent() {
     let five = old([1, 2, 3, 5, 6]);
@@ -204,7 +204,8 @@ fn the_way_back_is_open_although_a_voter_that_goes_is_silent() {
     assert_eq!(next_steps(&desired, &actual.without(5)), []);
 }
 
-/// The leader may have died between the two configurations: any other goes on, also after the change was taken back.
+/// The leader may die between the two configurations. Any other leader resumes, even if the change was
+/// cancelled.
 #[test]
 fn any_leader_ends_a_joint_configuration() {
     let new = [r(1, 1), r(2, 1), r(4, 2)];
@@ -212,7 +213,7 @@ fn any_leader_ends_a_joint_configuration() {
     assert_eq!(next_steps(&moving(), &actual), [configure(&[&new], &old([3]))]);
     let cancelled = Desired { leaving: vec![r(4, 2)], ..desired() };
     assert_eq!(next_steps(&cancelled, &actual), [configure(&[&old([1, 2, 3])], N4)]);
-    // A later change wants voters that are in neither set.
+    // The target voters of a later change are in neither set.
     let next = Some(voters([r(1, 1), r(2, 1), r(5, 3)]));
     let replaced = Desired { next, ..cancelled };
     assert_eq!(next_steps(&replaced, &actual), [configure(&[&old([1, 2, 3])], N4)]);
@@ -220,7 +221,7 @@ fn any_leader_ends_a_joint_configuration() {
     assert_eq!(next_steps(&replaced, &on_its_way_back), [configure(&[&old([1, 2, 3])], N4)]);
 }
 
-/// n3 and n4 are silent: two of four answer, and two of three in each set.
+/// n3 and n4 are unreachable. Only two of the four voters respond, but they are two of three in each set.
 #[test]
 fn the_voters_of_a_joint_configuration_are_counted_set_by_set() {
     let new = [r(1, 1), r(2, 1), r(4, 2)];
@@ -229,7 +230,8 @@ fn the_voters_of_a_joint_configuration_are_counted_set_by_set() {
     assert_eq!(next_steps(&moving(), &actual), [configure(&[&new], &old([3]))]);
 }
 
-/// Back, if those wanted would have no quorum: nothing could be committed.
+/// The range reverts to the old voters if the target voters have no quorum, because they could commit
+/// nothing.
 #[test]
 fn a_joint_configuration_ends_with_voters_that_answer() {
     let new = [r(4, 2)];
@@ -258,7 +260,8 @@ fn moved() -> (Desired, Actual) {
     (desired, actual().with_n4(|_| {}).has(&[&new], &old([3])))
 }
 
-/// Tokens omit what all members have. A member that does not count n4 could call stable what n4 lacks.
+/// Tokens omit the writes that all members have. A member that does not count n4 could treat a write as
+/// stable that n4 lacks.
 #[test]
 fn a_node_takes_local_writes_once_all_other_members_count_it() {
     let (desired, actual) = moved();
@@ -280,7 +283,8 @@ fn a_node_takes_local_writes_once_all_other_members_count_it() {
     assert_eq!(next_steps(&desired, &behind), [], "all its streams would stand still");
 }
 
-/// The local writes of a node may be on its disk alone, and it may serve sessions until it learns that it must not.
+/// A node's local writes may exist only on its own disk, and the node may serve sessions until it learns of
+/// its seal.
 #[test]
 fn a_replica_is_removed_once_its_node_has_stopped_and_all_know() {
     let (desired, mut actual) = moved();
@@ -310,7 +314,7 @@ fn a_replica_that_took_no_local_writes_is_removed_at_once() {
     let cancelled = Desired { leaving: N4.to_vec(), ..desired() };
     let actual = actual().with_n4(|_| {}).has(&[&old([1, 2, 3])], N4).without(2);
     assert_eq!(next_steps(&cancelled, &actual), [configure(&[&old([1, 2, 3])], &[])]);
-    // One entry at a time: here another replica joins first.
+    // Only one entry is appended at a time. Here another replica joins first.
     let next = Some(voters([r(1, 1), r(2, 1), r(5, 3)]));
     let mut actual = actual;
     actual.peers.insert(r(5, 3), actual.peers[&r(4, 2)]);
@@ -318,7 +322,7 @@ fn a_replica_that_took_no_local_writes_is_removed_at_once() {
     assert_eq!(next_steps(&Desired { next, ..cancelled }, &actual), [joins]);
 }
 
-/// Who leads is replaced before it is removed.
+/// A leader transfers leadership before it is removed.
 #[test]
 fn a_leader_is_not_removed() {
     let desired = Desired { at_rest: voters(old([2, 3])), leaving: old([1]).into(), ..desired() };
@@ -328,7 +332,7 @@ fn a_leader_is_not_removed() {
     assert_eq!(next_steps(&desired, &actual), []);
 }
 
-/// A damaged replica is replaced on its node, which goes on taking local writes.
+/// A damaged replica is replaced on the same node, which keeps accepting local writes.
 #[test]
 fn a_node_with_a_newer_replica_is_not_sealed() {
     let new = [r(1, 1), r(2, 1), r(3, 2)];
@@ -338,7 +342,7 @@ fn a_node_with_a_newer_replica_is_not_sealed() {
     assert_eq!(next_steps(&desired, &actual), [configure(&[&new], &[])]);
 }
 
-/// n3 is dead and waits to be sealed, perhaps for days. Now n2 dies.
+/// n3 is dead and is waiting to be sealed, perhaps for days. Then n2 dies.
 #[test]
 fn a_replica_that_cannot_leave_yet_delays_no_other_change() {
     let (mut desired, mut actual) = moved();

@@ -7,11 +7,13 @@ use latitude_types::Key;
 use super::verdict::{self, Period, Verdict};
 use super::{Kind, PERIODS, Rate, Rates, Thresholds, Traffic};
 
-/// The keys kept of a period. A share measured with them has a standard error below 5 points.
+/// The number of keys sampled per period. A share estimated from them has a standard error below 5 percentage
+/// points.
 const SAMPLE: usize = 128;
-/// Clients name their own regions. Further ones count as unknown.
+/// The maximum number of regions to track, because clients choose their region names. Further regions count
+/// as unknown.
 const REGIONS_MAX: usize = 32;
-/// A region that sends less than this in a second is forgotten.
+/// A region with fewer requests per second than this is dropped.
 const IDLE: f64 = 0.02;
 
 /// The load of a replica.
@@ -19,19 +21,19 @@ const IDLE: f64 = 0.02;
 pub struct Meter {
     senders: Vec<Sender>,
     is_busy: bool,
-    /// The requests of this period, and those of them that were offered to the sample.
+    /// The number of requests in this period, and how many of them were offered to the sample.
     count: u64,
     offered: u64,
     sample: Vec<Key>,
     random: u64,
-    /// The last periods, the oldest first.
+    /// The most recent periods, oldest first.
     periods: Vec<Period>,
 }
 
 #[derive(Debug, Default)]
 struct Sender {
     region: String,
-    /// Since the last tick.
+    /// The requests since the last tick, by kind.
     counts: [u64; Kind::ALL.len()],
     rates: Rates,
 }
@@ -44,7 +46,8 @@ impl Meter {
         if !self.is_busy {
             return;
         }
-        // A reservoir: every request of the period is as likely to stay. Every n-th would miss keys that take turns.
+        // Reservoir sampling keeps every request of the period with equal probability. Sampling every n-th
+        // request would miss keys that alternate.
         self.offered += 1;
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let place = (u128::from(self.random) * u128::from(self.offered)) >> 64;
@@ -68,7 +71,7 @@ impl Meter {
         self.senders.push_mut(Sender { region: region.into(), ..Sender::default() })
     }
 
-    /// Turns the counts of the time since the last tick, which is not zero, into rates.
+    /// Converts the counts since the last tick into rates. `elapsed` must not be zero.
     pub fn tick(&mut self, elapsed: Duration, thresholds: &Thresholds) {
         let windows = elapsed.div_duration_f64(thresholds.window);
         let (fast, slow) = (1.0 - (-windows * 6.0).exp(), 1.0 - (-windows / 5.0).exp());
@@ -84,12 +87,12 @@ impl Meter {
         self.is_busy = all.recent >= thresholds.busy();
     }
 
-    /// The requests of this period so far.
+    /// The number of requests in this period so far.
     pub fn requests(&self) -> u64 {
         self.count
     }
 
-    /// Ends a period in which the whole node has served `of_node` requests.
+    /// Ends a period. `of_node` is the number of requests that the whole node served in it.
     pub fn end_period(&mut self, elapsed: Duration, of_node: u64) {
         let count = std::mem::take(&mut self.count) as f64;
         let mut keys = std::mem::take(&mut self.sample);
@@ -102,7 +105,8 @@ impl Meter {
         self.periods.push(Period { rate, share, keys });
     }
 
-    /// The range has split. It keeps about half of its load, and must be hot for a whole window again.
+    /// Records a split. The range keeps about half of its load, and must be hot for a whole window before it
+    /// splits again.
     pub fn halve(&mut self) {
         let mut senders = std::mem::take(&mut self.senders);
         for rate in senders.iter_mut().flat_map(|sender| &mut sender.rates) {
@@ -111,7 +115,7 @@ impl Meter {
         *self = Self { senders, is_busy: self.is_busy, ..Self::default() };
     }
 
-    /// Whether nothing is left to remember.
+    /// Whether the meter tracks no traffic.
     pub fn is_idle(&self) -> bool {
         self.senders.is_empty()
     }
@@ -132,12 +136,12 @@ impl Meter {
         traffic
     }
 
-    /// The keys that were busy by themselves in the last period, with their rates: eight at most.
+    /// Up to eight keys that each reached the busy threshold in the last period, with their rates.
     pub fn hot_keys(&self, thresholds: &Thresholds) -> Vec<(Key, f64)> {
         self.periods.last().map(|period| period.hot_keys(thresholds)).unwrap_or_default()
     }
 
-    /// Whether the last window asks for a split.
+    /// Decides from the last window whether the range should split.
     pub fn verdict(&self, thresholds: &Thresholds) -> Verdict {
         verdict::of(&self.periods, thresholds)
     }

@@ -6,7 +6,7 @@ fn key(number: u64) -> Key {
     Key::new(format!("{number:09}").as_bytes()).unwrap()
 }
 
-/// A meter on a node that serves `others` requests for each one of this range.
+/// A meter on a node that serves `others` requests to other ranges for each request to this range.
 #[derive(Default)]
 struct Run {
     meter: Meter,
@@ -33,7 +33,7 @@ impl Run {
 
 #[test]
 fn a_hot_range_splits_after_a_whole_window_at_the_key_that_halves_its_load() {
-    // Three quarters go to the keys below 300, so half goes to those below 200.
+    // Three quarters of the requests go to keys below 300, so half go to keys below 200.
     let skewed = |n| if n % 4 == 0 { 1000 + n % 9973 } else { n / 4 % 300 };
     let mut run = Run::default();
     assert_eq!(run.send(3, 3000, skewed), Verdict::Calm);

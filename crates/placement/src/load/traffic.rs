@@ -1,39 +1,41 @@
-//! The operations of a range in a second, by the region of their clients.
+//! The operations per second of a range, by client region.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::Add;
 
-/// Operations, by the replicas that work for them. The order is that of reports between nodes.
+/// The kinds of operation, by which replicas do the work. Reports between nodes depend on the order of the
+/// variants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// The leader orders it, and every replica applies it.
+    /// A write that the leader orders and every replica applies.
     LogWrite,
-    /// The leader serves it.
+    /// A read that the leader serves.
     StrictRead,
-    /// The nearest replica accepts it, and every replica applies it.
+    /// A write that the nearest replica accepts and every replica applies.
     LocalWrite,
-    /// The nearest replica serves it.
+    /// A read that the nearest replica serves.
     LocalRead,
 }
 
 impl Kind {
     /// Every kind.
     pub const ALL: &[Self] = &[Self::LogWrite, Self::StrictRead, Self::LocalWrite, Self::LocalRead];
-    /// What needs the leader.
+    /// The operations that need the leader.
     pub const LED: &[Self] = &[Self::LogWrite, Self::StrictRead];
-    /// What every replica applies.
+    /// The operations that every replica applies.
     pub const WRITES: &[Self] = &[Self::LogWrite, Self::LocalWrite];
-    /// What another replica would take over.
+    /// The operations that another replica could serve instead.
     pub const LOCAL_READS: &[Self] = &[Self::LocalRead];
 }
 
-/// Operations a second, as two exponential means. The rates of several replicas add up, also over a change of leader.
+/// Operations per second, as two exponential moving averages. The rates of several replicas can be added,
+/// even across a leader change.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Rate {
-    /// Its time constant is a sixth of the window.
+    /// The fast average. Its time constant is a sixth of the window.
     pub recent: f64,
-    /// Its time constant is five windows.
+    /// The slow average. Its time constant is five windows.
     pub mean: f64,
 }
 
@@ -43,12 +45,12 @@ impl Rate {
         Self { recent: rate, mean: rate }
     }
 
-    /// The load that has lasted and is still there. Only that is worth a move.
+    /// The sustained load: the lower of the two averages. Only sustained load justifies a move.
     pub fn steady(self) -> f64 {
         self.recent.min(self.mean)
     }
 
-    /// The load that is there now, or was until lately.
+    /// The current or recent load: the higher of the two averages.
     pub fn peak(self) -> f64 {
         self.recent.max(self.mean)
     }
@@ -71,33 +73,34 @@ impl Sum for Rate {
 /// A rate for each [`Kind`].
 pub type Rates = [Rate; Kind::ALL.len()];
 
-/// Rates by region. The empty name stands for clients of an unknown region.
+/// Rates by region. The empty name represents clients in an unknown region.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Traffic(BTreeMap<String, Rates>);
 
 impl Traffic {
-    /// Adds to what a region sends.
+    /// Adds to the rate of a region.
     pub fn add(&mut self, region: &str, kind: Kind, rate: Rate) {
         let sum = &mut self.0.entry(region.into()).or_default()[kind as usize];
         *sum = *sum + rate;
     }
 
-    /// The regions that send something.
+    /// The regions that have traffic.
     pub fn regions(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }
 
-    /// What a region sends of these kinds.
+    /// The rate of these kinds of operation from one region.
     pub fn sent_by(&self, region: &str, kinds: &[Kind]) -> Rate {
         self.0.get(region).map(|rates| sum(rates, kinds)).unwrap_or_default()
     }
 
-    /// What all regions send of these kinds.
+    /// The rate of these kinds of operation from all regions.
     pub fn total(&self, kinds: &[Kind]) -> Rate {
         self.0.values().map(|rates| sum(rates, kinds)).sum()
     }
 
-    /// The region that sends 60 % of what needs the leader, both lately and in the mean, and once a second at least.
+    /// The region that sends at least 60 % of the operations that need the leader, by both averages, and at
+    /// least one per second.
     pub fn dominant(&self) -> Option<&str> {
         let all = self.total(Kind::LED);
         self.regions().filter(|region| !region.is_empty()).find(|region| {

@@ -1,36 +1,38 @@
-//! Whether a split would relieve a range. A split cannot be undone, so every period of the window must agree.
+//! Decides whether a split would spread the load of a range. A split cannot be undone, so every period of the
+//! window must support it.
 
 use latitude_types::Key;
 
 use super::{PERIODS, Thresholds};
 
-/// A range has more than its share above this part of its node's requests. So an even load stops at a few ranges.
+/// A range splits only above this share of its node's requests. A uniform load therefore stops splitting at a
+/// few ranges.
 const SHARE: f64 = 0.25;
-/// Each side of a split must have had this part of the requests.
+/// The minimum share of the requests on each side of a split.
 const SIDE_MIN: f64 = 0.2;
-/// Fewer keys than this say nothing.
+/// The minimum number of sampled keys from which to draw a conclusion.
 const KEYS_MIN: usize = 8;
 
-/// What the load of a range asks for.
+/// Whether and where to split a range because of its load.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It has not been hot for a whole window.
+    /// The range has not been hot for a whole window.
     Calm,
-    /// This key halves its load. It is the first of the upper half, and never the range's first.
+    /// This key halves the load. It is the first key of the upper half, and never the first key of the range.
     SplitAt(Key),
-    /// One key has half of its load or more, and a key cannot be split.
+    /// One key has at least half of the load, and a key cannot be split.
     OneKey,
-    /// Its load moves through the keys, as appends do. One side of a split would get all of it.
+    /// The load moves through the keys, as with appends. One side of a split would get all of it.
     Moving,
 }
 
-/// What a replica has served in a part of the window.
+/// The requests that a replica served in one period of the window.
 #[derive(Debug)]
 pub(super) struct Period {
     pub(super) rate: f64,
-    /// Its part of the node's requests.
+    /// The replica's share of the node's requests.
     pub(super) share: f64,
-    /// A sample, in key order.
+    /// The sampled keys, sorted.
     pub(super) keys: Vec<Key>,
 }
 

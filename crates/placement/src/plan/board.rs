@@ -1,4 +1,4 @@
-//! What has been decided so far, and what each node holds once it is done.
+//! The state of a planning round: the decisions so far, and each node's contents once they are executed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,45 +7,45 @@ use latitude_types::{NodeId, RangeId, ReplicaId};
 use super::{Action, Blocked, Cluster, Health, Limits, Node, Plan, Proposal, Range, Reason, heat};
 use crate::Replicas;
 
-/// A disk is nearly full above this part of its size, in percent.
+/// A disk is nearly full above this usage, in percent.
 pub(super) const DISK_FULL: u64 = 85;
-/// A disk gets no replica that would fill it further than this, in percent.
+/// A disk gets no replica that would raise its usage above this, in percent.
 const DISK_TARGET: u64 = 75;
-/// While ranges have less than this, their sizes say little: what was written a moment ago may not count yet, and
-/// replicas would move back and forth with it.
+/// The lower limit for the mean range size. Smaller sizes are unreliable: recent writes may not be counted
+/// yet, and replicas would move back and forth as the numbers change.
 const BYTES_LITTLE: f64 = (64 << 20) as f64;
 
 pub(super) struct Board<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) limits: &'a Limits,
     pub(super) nodes: BTreeMap<NodeId, Tally<'a>>,
-    /// How many nodes are not to leave.
+    /// The number of nodes that are not leaving.
     pub(super) staying: usize,
     bytes_mean: f64,
-    /// Ranges that change, or wait for room to do so.
+    /// The ranges that are changing, or are waiting for capacity to change.
     busy: BTreeSet<RangeId>,
     changes: usize,
-    /// Whether a change that must be made waits for room.
+    /// Whether a required change is waiting for capacity.
     pub(super) waits: bool,
     plan: Plan,
 }
 
-/// What a node holds, once all that has been decided is done.
+/// The contents of a node once all decisions so far are executed.
 pub(super) struct Tally<'a> {
     pub(super) node: &'a Node,
-    /// Equal numbers for nodes of the same region.
+    /// A number that identifies the region.
     pub(super) region: usize,
-    /// Equal numbers for nodes of the same zone of the same region.
+    /// A number that identifies the region and zone.
     pub(super) zone: usize,
-    /// 1 for a replica with little data; 2 for one that has the mean.
+    /// The weighted replica count: a nearly empty replica counts as 1, a replica of mean size as 2.
     pub(super) load: f64,
-    /// The operations of busy ranges that it works for in a second.
+    /// The operations per second that the node handles for busy ranges.
     pub(super) heat: f64,
-    /// Ranges that it is the preferred leader of.
+    /// The number of ranges that have this node as their preferred leader.
     pub(super) leaders: usize,
     pub(super) disk_used: u64,
     pub(super) ranges: BTreeSet<RangeId>,
-    /// Replicas that come or go.
+    /// The number of replicas that are moving to or from the node.
     moves: usize,
 }
 
@@ -56,7 +56,7 @@ pub(super) enum Refusal {
     Silent,
     HasOne,
     Full,
-    /// Others are on their way: it can soon.
+    /// The node is at its limit of concurrent moves, and can take the replica soon.
     Busy,
 }
 
@@ -109,12 +109,12 @@ impl<'a> Board<'a> {
         self.plan
     }
 
-    /// What a replica of the range adds to its node.
+    /// The load that a replica of the range adds to its node.
     pub(super) fn load(&self, range: &Range) -> f64 {
         1.0 + range.bytes as f64 / self.bytes_mean
     }
 
-    /// How many of these replicas are in the region of a node, and how many in its zone.
+    /// Counts the `replicas` that are in the region of `node`, and those that are in its zone.
     pub(super) fn neighbours(
         &self,
         node: NodeId,
@@ -130,7 +130,7 @@ impl<'a> Board<'a> {
         )
     }
 
-    /// Whether another change may begin.
+    /// Whether the limits allow another change to start.
     pub(super) fn has_room(&self) -> bool {
         self.changes < self.limits.changes
     }
@@ -139,7 +139,7 @@ impl<'a> Board<'a> {
         self.busy.contains(&id)
     }
 
-    /// Leaves the range as it is until there is room for its change.
+    /// Leaves the range unchanged until there is capacity for its change.
     pub(super) fn wait(&mut self, id: RangeId) {
         self.waits = true;
         self.busy.insert(id);
@@ -169,7 +169,7 @@ impl<'a> Board<'a> {
         });
     }
 
-    /// Takes back the change that is under way.
+    /// Cancels the change in progress.
     pub(super) fn cancel(&mut self, range: RangeId) {
         self.propose(range, Reason::Repair, Action::Cancel, 1.0);
     }
@@ -182,13 +182,14 @@ impl<'a> Board<'a> {
         self.propose(id, reason, Action::Prefer(node), gain);
     }
 
-    /// A change that moves no replica.
+    /// Proposes a change that moves no replica.
     fn propose(&mut self, range: RangeId, reason: Reason, action: Action, gain: f64) {
         let (from, to, bytes, round) = (None, None, 0, 0);
         self.plan.next.push(Proposal { range, reason, action, from, to, gain, bytes, round });
     }
 
-    /// Counts a change as done, and those that take part as busy.
+    /// Updates the node statistics as if a change were complete, and counts it against the limits of its
+    /// range and nodes.
     fn shift(&mut self, id: RangeId, before: &Replicas, after: &Replicas) {
         let range = &self.cluster.ranges[&id];
         let load = self.load(range);
@@ -215,7 +216,8 @@ impl<'a> Board<'a> {
         self.changes += 1;
     }
 
-    /// Adds the heat and the leader of these replicas to their nodes, or takes them away.
+    /// Adds the heat and the leader of these replicas to their nodes if `change` is 1, or subtracts them if
+    /// it is -1.
     fn count(&mut self, range: &Range, replicas: &Replicas, change: isize) {
         for (node, heat) in heat::shares(self.cluster, range, replicas) {
             self.nodes.entry(node).and_modify(|node| node.heat += heat * change as f64);
@@ -232,7 +234,8 @@ impl<'a> Board<'a> {
         there.map(|(id, _)| *id).collect()
     }
 
-    /// Whether a node may give a replica away now. One that is dead does nothing for it.
+    /// Whether a replica may move off the node now. A dead node has no limit, because it does no work for the
+    /// move.
     pub(super) fn can_give(&self, node: NodeId) -> bool {
         let node = self.nodes.get(&node);
         node.is_none_or(|node| {
@@ -240,7 +243,8 @@ impl<'a> Board<'a> {
         })
     }
 
-    /// Whether a node can take a replica of the range now. Its own, if that is damaged, gives way to the new one.
+    /// Checks that a node can take a replica of the range now. The new replica may replace a damaged one on
+    /// that node.
     pub(super) fn can_take(&self, id: NodeId, range: &Range) -> Result<(), Refusal> {
         let tally = &self.nodes[&id];
         let is_there = |replica: &ReplicaId| replica.node == id;
@@ -268,7 +272,8 @@ impl<'a> Board<'a> {
         }
     }
 
-    /// Whether a range may change although it need not: it is sound, and every member answers.
+    /// Whether an optional change of the range is allowed: all its replicas are healthy, and every member is
+    /// reachable.
     pub(super) fn may_improve(&self, id: RangeId) -> bool {
         let range = &self.cluster.ranges[&id];
         let record = &range.record;
@@ -279,7 +284,7 @@ impl<'a> Board<'a> {
             && record.at_rest.iter().all(|replica| self.answers(replica))
     }
 
-    /// Whether a replica need not be replaced.
+    /// Whether a replica is healthy, meaning that it needs no replacement.
     pub(super) fn is_sound(&self, range: &Range, replica: ReplicaId) -> bool {
         let node = self.cluster.nodes.get(&replica.node);
         node.is_some_and(|node| !node.is_leaving && node.health != Health::Dead)

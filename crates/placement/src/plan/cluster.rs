@@ -1,4 +1,4 @@
-//! The cluster as the planner sees it, and what becomes of it on paper.
+//! The planner's model of the cluster, and the simulation of changes in that model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,92 +8,93 @@ use super::{Action, Proposal};
 use crate::load::{Thresholds, Traffic};
 use crate::{Desired, PerRegion, Policy, Replicas};
 
-/// Nodes, keyspaces and ranges. A node that has left for ever is not among them.
+/// The nodes, keyspaces and ranges. Nodes that have left permanently are not included.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Cluster {
     /// The nodes.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// What is asked of the places of replicas.
+    /// The placement requirements of each keyspace.
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The ranges that may move.
     pub ranges: BTreeMap<RangeId, Range>,
-    /// What counts as hot.
+    /// The thresholds for hot ranges and nodes.
     pub thresholds: Thresholds,
 }
 
 /// A node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Node {
-    /// Its region.
+    /// The region.
     pub region: String,
-    /// Its zone within the region.
+    /// The zone within the region.
     pub zone: String,
-    /// Whether it answers.
+    /// Whether the node is reachable.
     pub health: Health,
-    /// Whether an operator wants it to leave.
+    /// Whether an operator has requested that the node leave.
     pub is_leaving: bool,
-    /// The bytes in use on its disk.
+    /// The used disk space, in bytes.
     pub disk_used: u64,
-    /// The bytes its disk can hold; 0 if that is not known.
+    /// The disk capacity in bytes, or 0 if it is unknown.
     pub disk_size: u64,
 }
 
-/// Whether a node answers.
+/// The reachability of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Health {
-    /// It does.
+    /// The node is reachable.
     #[default]
     Answers,
-    /// It has not answered for longer than a restart takes. Nothing is moved to it.
+    /// The node has been unreachable for longer than a restart takes. Nothing is moved to it.
     Silent,
-    /// It has been silent for so long that its replicas are to be replaced.
+    /// The node has been unreachable for so long that its replicas must be replaced.
     Dead,
-    /// It was dead and has just returned: its replicas need not be replaced.
+    /// The node was dead and has just returned. Its replicas need no replacement.
     Back,
 }
 
-/// What a keyspace asks of the places of its replicas.
+/// The placement requirements of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Keyspace {
-    /// It is that of the meta range, which has more voters in a cluster of five nodes.
+    /// Whether this is the keyspace of the meta range, which has more voters in a cluster of five or more
+    /// nodes.
     pub is_meta: bool,
-    /// Its voters. Leaders should be in the region that is named first.
+    /// The policy for voters. Leaders should be in its first region.
     pub voters: Policy,
-    /// Its learners.
+    /// The number of learners per region.
     pub learners: PerRegion,
-    /// Where its leaders should be, in place of the first region of `voters`.
+    /// The preferred location of leaders. Overrides the first region of `voters`.
     pub prefer: Option<Prefer>,
-    /// Whether its ranges get learners in regions that read much.
+    /// Whether ranges get learners in regions with many reads.
     pub follows_readers: bool,
 }
 
-/// Where leaders should be.
+/// The preferred location of leaders.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Prefer {
     /// In this region.
     Region(String),
-    /// For each range, in the region that sends most of what needs the leader.
+    /// For each range, in the region that sends most of the operations that need the leader.
     FollowLoad,
 }
 
 /// A range.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Range {
-    /// Its keyspace.
+    /// The range's keyspace.
     pub keyspace: KeyspaceId,
-    /// What its record asks for.
+    /// The desired state, from the range's record.
     pub record: Desired,
-    /// The generation of its next new replica.
+    /// The generation of the next new replica.
     pub next_generation: Generation,
     /// Replicas whose data cannot be used.
     pub damaged: BTreeSet<ReplicaId>,
-    /// The bytes of a replica.
+    /// The size of one replica, in bytes.
     pub bytes: u64,
-    /// Its operations at all replicas together.
+    /// The operation rates, summed over all replicas.
     pub traffic: Traffic,
-    /// Whether `traffic` may lack much: the range has just split off, or a node has not reported.
+    /// Whether `traffic` may be far too low, because the range has just split off or a node has not reported.
     pub is_unmeasured: bool,
-    /// Whether it is changed only if it must be: it has just moved, or is about to split.
+    /// Whether only required changes are allowed, because the range has just moved or is about to split.
     pub rests: bool,
 }
 
@@ -120,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Carries out every change that is under way, unless its new node does not answer.
+    /// Completes every change in progress, except those whose new node is unreachable.
     pub fn finish_changes(&mut self) {
         for range in self.ranges.values_mut() {
             let answers = |replica: ReplicaId| {
@@ -157,12 +158,13 @@ impl Health {
 }
 
 impl Range {
-    /// The replicas wanted.
+    /// The target replicas of the change in progress, or else the current replicas.
     pub(super) fn target(&self) -> &Replicas {
         self.record.next.as_ref().unwrap_or(&self.record.at_rest)
     }
 
-    /// The replicas at rest with a new one in place of an old one: the last, so that a voter that is there leads.
+    /// The current replicas with `old` replaced by `new`. The new replica comes last, so that an existing
+    /// voter leads.
     pub(super) fn with_moved(&self, old: ReplicaId, new: ReplicaId) -> Replicas {
         let mut next = self.record.at_rest.clone();
         for kind in [&mut next.voters, &mut next.learners] {
@@ -174,7 +176,8 @@ impl Range {
         next
     }
 
-    /// The replicas at rest with a new one at the very place of an old one, so it leads if that did.
+    /// The current replicas with the one on `old` replaced by one on `new`. The new replica takes the same
+    /// position, so it leads if the old one did.
     pub(super) fn with_replaced(&self, old: NodeId, new: NodeId) -> Replicas {
         let mut next = self.record.at_rest.clone();
         let all = next.voters.iter_mut().chain(&mut next.learners);
@@ -182,7 +185,7 @@ impl Range {
         next
     }
 
-    /// The replicas at rest with another preferred leader.
+    /// The current replicas with `node` as the preferred leader.
     pub(super) fn led_by(&self, node: NodeId) -> Replicas {
         let mut next = self.record.at_rest.clone();
         next.voters.sort_by_key(|voter| voter.node != node);

@@ -1,6 +1,7 @@
-//! Changes that make the cluster more even: over regions and zones, disks, and nodes.
+//! Optional moves that balance replicas across regions and zones, disks, and nodes.
 //!
-//! Each moves one replica of a sound range to another node, for the same part in the same or a less crowded place.
+//! Each change moves one replica of a healthy range to another node. The replica keeps its role, and its new
+//! region and zone hold no more replicas of the range than the old ones did.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use super::board::{Board, DISK_FULL, Refusal};
 use super::{Range, Reason, heat, lead, readers};
 use crate::{Policy, Replicas};
 
-/// How many neighbours a replica loses by a move: in its region, and in its zone.
+/// How many fewer replicas of the same range share a replica's region, and its zone, after a move.
 type Relief = (isize, isize);
 
-/// Moves replicas out of regions, then zones, with several of the same range.
+/// Moves replicas out of regions, then zones, that hold several replicas of one range.
 pub(super) fn spread(board: &mut Board<'_>) {
     let mut zones: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
     for (id, tally) in &board.nodes {
@@ -28,7 +29,7 @@ pub(super) fn spread(board: &mut Board<'_>) {
             continue;
         }
         let mut best: Option<(Relief, ReplicaId, NodeId)> = None;
-        // Out of equal ones, the replica on the node with the most load goes; the preferred leader stays.
+        // On a tie, move the replica on the most loaded node, and keep the preferred leader.
         let mut olds: Vec<_> =
             range.record.at_rest.iter().filter(|old| board.can_give(old.node)).collect();
         olds.reverse();
@@ -50,7 +51,8 @@ pub(super) fn spread(board: &mut Board<'_>) {
     }
 }
 
-/// The node with the least load that can take a replica of the range; none while it is busy, as it is the best one.
+/// The least loaded node that can take a replica of the range. Returns `None` while that node is busy, to
+/// wait for the best node.
 pub(super) fn emptiest(board: &Board<'_>, range: &Range, nodes: &[NodeId]) -> Option<NodeId> {
     let fit = nodes.iter().filter_map(|node| match board.can_take(*node, range) {
         Ok(()) => Some((*node, true)),
@@ -70,7 +72,7 @@ pub(super) fn space(board: &mut Board<'_>) {
         while board.nodes[from].disk_used > full && board.can_give(*from) && board.has_room() {
             let over = board.nodes[from].disk_used - full;
             let mut ranges: Vec<_> = board.nodes[from].ranges.iter().copied().collect();
-            // The smallest that is enough, else the largest.
+            // Prefer the smallest replica that frees enough space, or else the largest.
             ranges.sort_by_key(|id| match board.cluster.ranges[id].bytes {
                 bytes if bytes < over => (1, u64::MAX - bytes),
                 bytes => (0, bytes),
@@ -87,8 +89,8 @@ pub(super) fn space(board: &mut Board<'_>) {
     }
 }
 
-/// Moves replicas from nodes with much load to those with little. Replicas that wait for a new place go first, to the
-/// nodes with the least load too.
+/// Moves replicas from heavily loaded nodes to lightly loaded ones. Does nothing while required changes are
+/// waiting: they have priority, and also go to the least loaded nodes.
 pub(super) fn balance(board: &mut Board<'_>) {
     let mut has_moved = !board.waits;
     while has_moved {
@@ -105,7 +107,7 @@ pub(super) fn balance(board: &mut Board<'_>) {
     }
 }
 
-/// The nodes that take part, the one with the least load first.
+/// The nodes that take part in balancing, least loaded first.
 fn by_load(board: &Board<'_>) -> Vec<NodeId> {
     let takes_part = |node: &super::Node| node.health.answers() && !node.is_leaving;
     let nodes = board.nodes.iter().filter(|(_, tally)| takes_part(tally.node));
@@ -114,14 +116,15 @@ fn by_load(board: &Board<'_>) -> Vec<NodeId> {
     nodes.into_iter().map(|(id, _)| id).collect()
 }
 
-/// A replica that a node should give to the emptiest one that can take it. One has more than its fair share and the
-/// other one less, or the replica would move on later.
+/// Finds a replica to move from a node to the least loaded node that can take it. The source must be above
+/// its fair share and the target below it, or the replica would move again later.
 fn relieve(board: &Board<'_>, from: NodeId) -> Option<(RangeId, Replicas, f64)> {
     if !board.can_give(from) {
         return None;
     }
     let takers = by_load(board);
-    // By region, the load, also of nodes that are to lose it, and the nodes that share it.
+    // For each region: the total load, including that of nodes that will lose it, and the number of nodes
+    // that share it.
     let mut regions: BTreeMap<usize, (f64, f64)> = BTreeMap::new();
     for tally in board.nodes.values() {
         regions.entry(tally.region).or_default().0 += tally.load;
@@ -138,7 +141,8 @@ fn relieve(board: &Board<'_>, from: NodeId) -> Option<(RangeId, Replicas, f64)> 
         if gap <= mean / 10.0 || giver.load <= mean || taker.load >= mean {
             return None;
         }
-        // A node that is too busy to give is too busy to take, and the search through all replicas is saved.
+        // A node that is too busy to give a replica is also too busy to take one. This skips the search
+        // through all replicas.
         if !board.can_give(to) {
             return None;
         }
@@ -148,8 +152,8 @@ fn relieve(board: &Board<'_>, from: NodeId) -> Option<(RangeId, Replicas, f64)> 
     })
 }
 
-/// The replica whose move leaves the least gap between two nodes. It must be so small that neither wants to move it
-/// back.
+/// Finds the replica whose move leaves the smallest gap between two nodes. It must be small enough that the
+/// planner will not move it back.
 fn fit(board: &Board<'_>, from: NodeId, to: NodeId, gap: f64) -> Option<(RangeId, Replicas)> {
     let mut best: Option<((f64, bool), RangeId, Replicas)> = None;
     for id in &board.nodes[&from].ranges {
@@ -169,7 +173,7 @@ fn fit(board: &Board<'_>, from: NodeId, to: NodeId, gap: f64) -> Option<(RangeId
     best.map(|(_, id, next)| (id, next))
 }
 
-/// The range's replicas with one moved, if that leaves it sound and no more crowded.
+/// Returns the range's replicas with one moved, if the range stays healthy and its spread gets no worse.
 pub(super) fn may_move(
     board: &Board<'_>,
     id: RangeId,
@@ -182,13 +186,13 @@ pub(super) fn may_move(
         && board.may_improve(id)
         && board.can_take(to, range).is_ok();
     is_fit.then(|| match heat::is_busy(board.cluster, range) {
-        // The work of its leader must not fall to a third node.
+        // The leader's work must not shift to a third node.
         true => range.with_replaced(from, to),
         false => range.with_moved(old, range.new_on(to)),
     })
 }
 
-/// How much less crowded a replica is elsewhere; none if it may not leave its region.
+/// How much the spread improves if `old` moves to `to`. `None` if the replica may not leave its region.
 fn relief(board: &Board<'_>, range: &Range, old: ReplicaId, to: NodeId) -> Option<Relief> {
     let Replicas { voters, learners } = &range.record.at_rest;
     let votes = voters.contains(&old);
@@ -199,7 +203,7 @@ fn relief(board: &Board<'_>, range: &Range, old: ReplicaId, to: NodeId) -> Optio
     let kind = if votes { voters } else { learners };
     let others = || kind.iter().copied().filter(|other| *other != old);
     let (now, then) = (board.neighbours(old.node, others()), board.neighbours(to, others()));
-    // The last voter of a region stays if it would be called back.
+    // The last voter of a region stays if another rule would move a replica back there.
     let here = board.nodes[&old.node].node.region.as_str();
     let is_wanted = || {
         lead::region(board.cluster, range) == Some(here)
@@ -211,7 +215,7 @@ fn relief(board: &Board<'_>, range: &Range, old: ReplicaId, to: NodeId) -> Optio
     Some((now.0 as isize - then.0 as isize, now.1 as isize - then.1 as isize))
 }
 
-/// Whether no two replicas of a kind share a region. This is the common case, and quick to see.
+/// Whether no two replicas with the same role share a region. This is a fast check for the common case.
 fn is_spread(board: &Board<'_>, range: &Range) -> bool {
     let Replicas { voters, learners } = &range.record.at_rest;
     [voters, learners].into_iter().all(|kind| {

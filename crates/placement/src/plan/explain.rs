@@ -1,4 +1,4 @@
-//! Why a range is where it is, in words for an operator.
+//! Explains the placement of a range to an operator.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use super::{Action, Cluster, Limits, Prefer, Proposal, Range, lead, plan, reader
 use crate::Policy;
 use crate::load::Kind;
 
-/// Sentences about one range.
+/// The explanation for one range, as sentences.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Explanation {
-    /// Why its replicas and its leader are where they are.
+    /// The reasons for the current placement of the replicas and the leader.
     pub reasons: Vec<String>,
-    /// What the planner does next, and what an operator could do.
+    /// The planner's next steps, and advice for the operator.
     pub improvements: Vec<String>,
 }
 
-/// Explains a range of the keyspace `name`; `None`: there is no such range.
+/// Explains a range of the keyspace `name`. Returns `None` if the range does not exist.
 pub fn explain(cluster: &Cluster, id: RangeId, name: &str) -> Option<Explanation> {
     let range = cluster.ranges.get(&id)?;
     let plan = plan(cluster, &Limits::default());

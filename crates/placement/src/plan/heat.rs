@@ -1,9 +1,11 @@
-//! Moves work off hot nodes. The heat of a node is the operations of busy ranges that it works for in a second.
+//! Moves work off hot nodes. The heat of a node is the number of operations per second that it handles for
+//! busy ranges.
 //!
-//! Heat and bytes are balanced apart. In one sum, a hot range would drive the idle replicas off its node, which
-//! relieves nothing, and they would return when the hot spot moves on.
+//! Heat and bytes are balanced separately. With one combined score, a hot range would push the idle replicas
+//! off its node. That would not reduce the heat, and the replicas would return when the hot spot moves on.
 //!
-//! Each change here lowers the sum of the squares of heat, and changes for even shares never raise it. So they end.
+//! Each change here lowers the sum of the squared heat of all nodes, and the changes that balance replicas
+//! and leaders never raise it. So planning converges.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,8 @@ use super::{Cluster, Range, Reason, lead, readers};
 use crate::Replicas;
 use crate::load::Kind;
 
-/// The busiest range goes first. Its leader moves if that helps, because that copies nothing.
+/// Proposes moves for busy ranges, the busiest first. Prefers a leadership transfer, because that copies no
+/// data.
 pub(super) fn propose(board: &mut Board<'_>) {
     let cluster = board.cluster;
     let mut busy: Vec<_> =
@@ -48,7 +51,7 @@ fn cooler_leader(board: &Board<'_>, range: &Range) -> Option<(NodeId, f64)> {
     gains.min_by(|(a, _), (b, _)| board.nodes[a].heat.total_cmp(&board.nodes[b].heat))
 }
 
-/// A replica stays in its region, where its clients are.
+/// Finds a move of a replica to a cooler node. The replica stays in its region, near its clients.
 fn cooler_replica(board: &Board<'_>, id: RangeId, range: &Range) -> Option<(Replicas, f64)> {
     let givers = shares(board.cluster, range, &range.record.at_rest).into_iter();
     let moves = givers.filter(|(from, _)| board.can_give(*from)).filter_map(|(from, moved)| {
@@ -65,8 +68,8 @@ fn cooler_replica(board: &Board<'_>, id: RangeId, range: &Range) -> Option<(Repl
     moves.max_by(|(_, a), (_, b)| a.total_cmp(b))
 }
 
-/// How much less two nodes differ after a move. The gap must be well above what moves: otherwise a hot range only makes
-/// the next node hot, or noise moves it back.
+/// How much a move reduces the heat gap between two nodes. The gap must be well above the moved heat.
+/// Otherwise a hot range would only make the next node hot, or noise would move it back.
 fn gain(board: &Board<'_>, from: NodeId, to: NodeId, moved: f64) -> Option<f64> {
     let (thresholds, heat) = (&board.cluster.thresholds, board.nodes[&from].heat);
     let gap = heat - board.nodes[&to].heat;
@@ -74,7 +77,7 @@ fn gain(board: &Board<'_>, from: NodeId, to: NodeId, moved: f64) -> Option<f64> 
     (matters && gap > 1.5 * moved).then(|| gap - (gap - 2.0 * moved).abs())
 }
 
-/// Whether other replicas would make the heat of nodes less even.
+/// Whether changing the replicas to `next` would make the heat of the nodes less even.
 pub(super) fn grows(board: &Board<'_>, range: &Range, next: &Replicas) -> bool {
     let mut changes: BTreeMap<_, _> = shares(board.cluster, range, next).into_iter().collect();
     for (node, heat) in shares(board.cluster, range, &range.record.at_rest) {
@@ -82,11 +85,11 @@ pub(super) fn grows(board: &Board<'_>, range: &Range, next: &Replicas) -> bool {
     }
     let heat = |node| board.nodes.get(node).map_or(0.0, |tally| tally.heat);
     let squares = changes.iter().map(|(node, by)| by * (2.0 * heat(node) + by));
-    // Rounding must not forbid a move between equals.
+    // A rounding error must not prevent a move between equal nodes.
     squares.sum::<f64>() > 1e-3
 }
 
-/// The heat that a range with these replicas gives to each of their nodes; nothing unless it is busy.
+/// The heat that a range with these replicas adds to each of their nodes. Empty unless the range is busy.
 pub(super) fn shares(cluster: &Cluster, range: &Range, replicas: &Replicas) -> Vec<(NodeId, f64)> {
     if !is_busy(cluster, range) {
         return Vec::new();

@@ -1,4 +1,5 @@
-//! Who should lead: a record names the preferred leader first, and the balancer of leaders obeys it.
+//! Chooses preferred leaders. A record lists the preferred leader first, and the leader balancer transfers
+//! leadership to it.
 
 use std::cmp::Reverse;
 
@@ -10,14 +11,14 @@ use super::{Cluster, Prefer, Range, Reason, heat};
 use crate::load::Kind;
 use crate::{Policy, Replicas};
 
-/// A leader that follows load stays in its region while it serves so many operations a second.
+/// A leader that follows load stays in its region while it serves at least this many operations per second.
 const IN_USE: f64 = 0.1;
 
-/// Prefers leaders in the region that the keyspace asks for, and as many on one node as on another.
+/// Moves preferred leaders to the keyspace's preferred region, and spreads them evenly over the nodes.
 pub(super) fn propose(board: &mut Board<'_>) {
     let mut left = board.limits.changes;
     let mut ranges: Vec<_> = board.cluster.ranges.iter().collect();
-    // From the node that has the most, first.
+    // Start with the ranges of the node that has the most leaders.
     ranges.sort_by_cached_key(|(_, range)| {
         Reverse(range.leader().and_then(|leader| Some(board.nodes.get(&leader)?.leaders)))
     });
@@ -39,7 +40,7 @@ pub(super) fn propose(board: &mut Board<'_>) {
     }
 }
 
-/// The region that should lead a range; `None`: any.
+/// The region in which the range's leader should be, or `None` for any region.
 pub(super) fn region<'a>(cluster: &'a Cluster, range: &'a Range) -> Option<&'a str> {
     let keyspace = &cluster.keyspaces[&range.keyspace];
     match &keyspace.prefer {
@@ -54,7 +55,7 @@ pub(super) fn region<'a>(cluster: &'a Cluster, range: &'a Range) -> Option<&'a s
     }
 }
 
-/// The voters in the region that should lead, or all if it has none.
+/// The voters in the preferred region, or all voters if that region has none.
 pub(super) fn candidates<'a>(
     cluster: &'a Cluster,
     range: &'a Range,
@@ -79,8 +80,9 @@ fn better_leader(board: &Board<'_>, range: &Range) -> Option<(NodeId, f64)> {
     Some((best, most.saturating_sub(leaders(best)) as f64))
 }
 
-/// Moves a voter into the region that should lead, if it has none and voters may be anywhere. A learner there gets the
-/// vote. Only a busy range is copied to follow its load.
+/// Moves a voter into the preferred region, if it has none and the policy allows voters in any region. An
+/// existing learner in that region is promoted. When leaders follow load, only a busy range is worth the
+/// copy.
 fn voter_for_region(board: &Board<'_>, range: &Range) -> Option<Replicas> {
     let cluster = board.cluster;
     let region = region(cluster, range).filter(|region| !votes_in(cluster, range, region))?;

@@ -1,10 +1,11 @@
-//! Ranges that have lost their quorum. Their replicas cannot change, so the plan tells the operator what helps.
+//! Ranges that have lost their quorum. Their replicas cannot change, so the plan reports a remedy to the
+//! operator.
 
 use latitude_types::ReplicaId;
 
 use super::{Cluster, Range};
 
-/// Whether a replica is undamaged and its node answers.
+/// Whether a replica is undamaged and its node is reachable.
 pub(super) fn can_vote(cluster: &Cluster, range: &Range, replica: ReplicaId) -> bool {
     cluster.nodes.get(&replica.node).is_some_and(|node| node.health.answers())
         && !range.damaged.contains(&replica)
@@ -16,14 +17,15 @@ pub fn meta_lacks_quorum(cluster: &Cluster) -> bool {
     ranges.any(|range| cluster.keyspaces[&range.keyspace].is_meta && is_lost(cluster, range))
 }
 
-/// During a change the log may name the old voters or the new ones, so both must lack a majority.
+/// Whether a range has lost its quorum. During a change, the log may have the old or the new voters, so both
+/// sets must lack a majority.
 fn is_lost(cluster: &Cluster, range: &Range) -> bool {
     [&range.record.at_rest.voters, &range.target().voters].into_iter().all(|voters| {
         voters.iter().filter(|voter| can_vote(cluster, range, **voter)).count() * 2 <= voters.len()
     })
 }
 
-/// Why a range has no quorum, and what to do; `None` if it has one.
+/// Explains why a range has no quorum and how to recover. Returns `None` if the range has a quorum.
 pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
     if !is_lost(cluster, range) {
         return None;

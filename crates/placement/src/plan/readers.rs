@@ -1,7 +1,7 @@
-//! Learners for regions that read a range much and have no replica of it.
+//! Adds learners in regions that read a range often and have no replica of it.
 //!
-//! No record marks such a learner. The keyspace's policy removes it as one too many, once its readers do not
-//! [`remain`].
+//! The record does not mark these learners. Once [`remain`] returns false for the region, the keyspace's
+//! policy removes the learner as surplus.
 
 use super::board::Board;
 use super::even::emptiest;
@@ -26,7 +26,8 @@ pub(super) fn propose(board: &mut Board<'_>) {
     }
 }
 
-/// The regions that are worth a learner, with their reads. A learner gets every write, so it must save more than that.
+/// The regions that justify a learner, with their read rates. A learner receives every write, so the region's
+/// reads must exceed the range's writes.
 pub(super) fn far<'a>(
     cluster: &'a Cluster,
     range: &'a Range,
@@ -40,7 +41,8 @@ pub(super) fn far<'a>(
     })
 }
 
-/// Whether a region keeps its replica for its readers. A quarter of what earns one is enough.
+/// Whether a region keeps its replica for its readers. A quarter of the read rate that adds a learner is
+/// enough to keep it.
 pub(super) fn remain(cluster: &Cluster, range: &Range, region: &str) -> bool {
     let reads = range.traffic.sent_by(region, Kind::LOCAL_READS).peak();
     cluster.keyspaces[&range.keyspace].follows_readers

@@ -1,4 +1,4 @@
-//! Changes that must be made: replicas that are lost, and those that a keyspace demands.
+//! Required changes: replacing lost replicas, and satisfying a keyspace's policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use super::{Health, Range, Reason, quorum, readers};
 use crate::controller::{keeps_quorum, set};
 use crate::{Policy, REPLICAS_DEFAULT, Replicas, meta_replicas};
 
-/// Ranges with a lost voter come first, then those with another replica to replace.
+/// Proposes the required changes. Ranges with a lost voter come first, then ranges with another replica to
+/// replace.
 pub(super) fn propose(board: &mut Board<'_>) {
     let cluster = board.cluster;
     let mut available = Vec::new();
@@ -32,7 +33,7 @@ pub(super) fn propose(board: &mut Board<'_>) {
         propose_for(board, *id, range, Reason::Repair);
     }
     for (id, range) in sound {
-        // The common case is quick to see.
+        // A fast check for the common case.
         let (keyspace, record) = (&cluster.keyspaces[&range.keyspace], &range.record);
         if keyspace.voters == Policy::Spread
             && keyspace.learners.iter().next().is_none()
@@ -60,7 +61,7 @@ fn propose_for(board: &mut Board<'_>, id: RangeId, range: &Range, reason: Reason
         _ => None,
     };
     let step = wanted.as_ref().ok().map(|wanted| need.first_step(wanted));
-    // One replacement may be possible although the step towards the wanted replicas is not.
+    // Replacing one replica may be possible even if the step towards the desired replicas is not.
     let is_urgent = blocked.is_some() || need.lost_voters(&range.record.at_rest) > 0;
     let replacement = is_urgent.then(|| need.replace_one()).flatten();
     let next = step
@@ -89,11 +90,11 @@ fn propose_for(board: &mut Board<'_>, id: RangeId, range: &Range, reason: Reason
     }
 }
 
-/// Why a range cannot have the replicas it needs.
+/// Why a range cannot get the replicas that it needs.
 enum Lack {
-    /// For now: the nodes that could take them are busy.
+    /// The suitable nodes are temporarily busy.
     Room,
-    /// Until an operator does something.
+    /// There is no suitable node. An operator must act.
     Nodes(String),
 }
 
@@ -103,8 +104,8 @@ struct Need<'a> {
 }
 
 impl Need<'_> {
-    /// Whether the change that is under way should be taken back: its new replica is silent or damaged, the node that
-    /// it replaces has returned, or another replica is lost, without which it cannot end.
+    /// Whether to cancel the change in progress: its new replica is unreachable or damaged, the replaced node
+    /// has returned, or the change cannot finish because another replica is lost.
     fn is_vain(&self) -> bool {
         let (old, new) = (&self.range.record.at_rest, self.range.target());
         let is_in = |replicas: &Replicas, one: ReplicaId| replicas.iter().any(|other| other == one);
@@ -115,7 +116,7 @@ impl Need<'_> {
         };
         let joining = new.iter().find(|replica| !is_in(old, *replica));
         if let Some(rebuilt) = joining.filter(|new| old.iter().any(|old| old.node == new.node)) {
-            // The node may have deleted the old replica already, so there is nothing to go back to.
+            // The node may already have deleted the old replica, so there is nothing to revert to.
             return !self.exists(rebuilt);
         }
         joining.is_some_and(|new| !self.board.answers(new) || !self.exists(new))
@@ -123,13 +124,14 @@ impl Need<'_> {
             || self.is_stuck(&set(&old.voters), &set(&new.voters))
     }
 
-    /// Whether the voters cannot change because one is lost, and can stay as they are.
+    /// Whether a lost voter prevents the change, while the old voters still have a quorum.
     fn is_stuck(&self, old: &BTreeSet<ReplicaId>, new: &BTreeSet<ReplicaId>) -> bool {
         let exists = |voter| self.exists(voter);
         keeps_quorum(old, old, exists) && !keeps_quorum(old, new, exists)
     }
 
-    /// The nearest replicas that are sound and that the keyspace wants. New ones have the next generation.
+    /// The healthy replica set that satisfies the keyspace and is closest to the current one. New replicas
+    /// have the next generation.
     fn replicas(&self) -> Result<Replicas, Lack> {
         let keyspace = &self.board.cluster.keyspaces[&self.range.keyspace];
         let Replicas { voters, learners } = &self.range.record.at_rest;
@@ -158,7 +160,7 @@ impl Need<'_> {
                 next.learners.push(*learner);
             }
         }
-        // Those that stay keep their order, so the preferred leader does.
+        // Keep the order of the remaining replicas, so that the preferred leader stays the same.
         let order = |new: &mut Vec<ReplicaId>, old: &[ReplicaId]| {
             let place = |replica: &ReplicaId| old.iter().position(|other| other == replica);
             new.sort_by_key(|replica| place(replica).unwrap_or(usize::MAX));
@@ -168,7 +170,8 @@ impl Need<'_> {
         Ok(next)
     }
 
-    /// One in a cluster of fewer than three nodes. When nodes leave, replicas stay as many as they were, up to three.
+    /// The number of voters under the `spread` policy. A cluster of fewer than three nodes starts with one. A
+    /// cluster that shrinks below three nodes keeps the number that it had, up to three.
     fn spread_over(&self) -> usize {
         let now = self.range.record.at_rest.voters.len();
         if self.board.staying < REPLICAS_DEFAULT {
@@ -180,8 +183,8 @@ impl Need<'_> {
         }
     }
 
-    /// So many sound replicas in a region, or anywhere: out of `present`, then of `others`, then new ones, and none
-    /// that is `taken`.
+    /// Chooses `count` healthy replicas in a region, or in any region for `None`. Takes them from `present`,
+    /// then from `others`, then creates new ones. Excludes the nodes in `taken`.
     fn choose(
         &self,
         region: Option<&str>,
@@ -216,8 +219,9 @@ impl Need<'_> {
         Ok(chosen)
     }
 
-    /// A new replica where there are the fewest: on the node of a damaged one, if there is one. While the best node is
-    /// busy, only the loss of a replica is a reason to take another one: that costs a second move.
+    /// Chooses the node for a new replica: the node of a damaged replica if there is one, otherwise the least
+    /// crowded node. If the best node is busy, waits for it unless a replica is lost, because another node
+    /// costs a second move later.
     fn newcomer(
         &self,
         region: Option<&str>,
@@ -253,7 +257,7 @@ impl Need<'_> {
         free.map(|(node, _)| self.range.new_on(node)).ok_or(Lack::Room)
     }
 
-    /// Whether a replica is not lost: its node may be silent for a while, or is to leave.
+    /// Whether a replica still exists. Its node may be temporarily unreachable, or leaving.
     fn exists(&self, replica: ReplicaId) -> bool {
         let node = self.board.cluster.nodes.get(&replica.node);
         node.is_some_and(|node| node.health != Health::Dead)
@@ -264,14 +268,15 @@ impl Need<'_> {
         replicas.voters.iter().filter(|voter| !self.exists(**voter)).count()
     }
 
-    /// The order of replacement, lowest first. While a lost or silent voter remains, replacing a working one would
-    /// risk the quorum.
+    /// The sort key for replacements, lowest first. While a lost or unreachable voter remains, replacing a
+    /// working one would risk the quorum.
     fn urgency(&self, old: ReplicaId) -> (bool, bool, bool) {
         (self.exists(old), self.board.answers(old), self.board.is_sound(self.range, old))
     }
 
-    /// The way there, one new replica at a time: it takes the place of one that goes. If none does, it first follows
-    /// without a vote, so that voters never become an even number on the way.
+    /// The first step towards `wanted`, which adds at most one replica. The new replica replaces a departing
+    /// one. If none departs, it first joins as a learner, so that the number of voters never becomes even on
+    /// the way.
     fn first_step(&self, wanted: &Replicas) -> Replicas {
         let at_rest = &self.range.record.at_rest;
         let is_new = |one: &ReplicaId| at_rest.iter().all(|old| old != *one);
@@ -289,7 +294,7 @@ impl Need<'_> {
         };
         let goes = kind.iter().filter(|old| wanted.iter().all(|kept| kept != **old));
         let goes = goes.min_by_key(|old| rank(old)).copied();
-        // A damaged replica on the same node goes in any case.
+        // A damaged replica on the same node is always the one to replace.
         if let Some(old) = at_rest.iter().find(|old| old.node == first.node).or(goes) {
             return self.range.with_moved(old, first);
         }
@@ -298,7 +303,7 @@ impl Need<'_> {
         next
     }
 
-    /// Replaces the most urgent replica for which there is a node now.
+    /// Replaces the most urgent replica for which a node is available now.
     fn replace_one(&self) -> Option<Replicas> {
         let at_rest = &self.range.record.at_rest;
         let mut unsound: Vec<_> =
@@ -312,7 +317,7 @@ impl Need<'_> {
         })
     }
 
-    /// The regions in which a replica may be replaced; `None` stands for any region.
+    /// The regions in which a replica may be replaced. `None` means any region.
     fn regions_to_replace(&self, old: ReplicaId) -> Vec<Option<&str>> {
         let keyspace = &self.board.cluster.keyspaces[&self.range.keyspace];
         let at_rest = &self.range.record.at_rest;
@@ -332,7 +337,7 @@ impl Need<'_> {
         lacking.map(|(region, _)| Some(region)).collect()
     }
 
-    /// Why the voters cannot become these now, if they cannot.
+    /// Explains why the voters cannot change to `next` now. Returns `None` if they can.
     fn lacks_quorum(&self, next: &Replicas) -> Option<String> {
         let answers = |replica| quorum::can_vote(self.board.cluster, self.range, replica);
         let old = &self.range.record.at_rest.voters;
@@ -351,7 +356,7 @@ impl Need<'_> {
         &self.board.nodes[&replica.node].node.region
     }
 
-    /// How crowded it is around a node, then its load.
+    /// The sort key for a node: the number of chosen replicas in its region and in its zone, then its load.
     fn crowd(&self, id: NodeId, chosen: &[ReplicaId]) -> Crowd {
         let others = chosen.iter().copied().filter(|other| other.node != id);
         (self.board.neighbours(id, others), self.board.nodes[&id].load)

@@ -10,7 +10,7 @@ mod repair;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(16);
 
-/// Nodes by number and region; each is a zone of its own.
+/// Builds a cluster from node ids and regions. Each node is in its own zone.
 fn nodes(nodes: &[(u32, &str)]) -> Cluster {
     let node = |(id, region): &(u32, &str)| {
         let node = Node { region: (*region).into(), zone: id.to_string(), ..Node::default() };
@@ -58,13 +58,13 @@ impl Cluster {
         self.ranges.get_mut(&RangeId(id)).unwrap()
     }
 
-    /// What is planned now, a line each.
+    /// The current plan, with one line per entry.
     fn plan(&self) -> Vec<String> {
         told(&plan(self, &Limits::default()))
     }
 }
 
-/// `r1 repair 1 2 4 +3`: the voters, then the learners.
+/// Formats a plan as lines such as `r1 repair 1 2 4 +3`: the voters, then the learners.
 fn told(plan: &Plan) -> Vec<String> {
     let next = plan.next.iter().map(|proposal| {
         let what = match &proposal.action {
@@ -82,7 +82,7 @@ fn told(plan: &Plan) -> Vec<String> {
     next.chain(blocked.map(|one| format!("{} {} {}", one.range, one.reason, one.why))).collect()
 }
 
-/// A single voter gets its first follower without a vote: of two voters both would have to be up.
+/// A single voter's first follower is a learner, because two voters would both have to be up.
 #[test]
 fn a_cluster_grows_from_one_node() {
     let one = nodes(&[(1, "eu")]).with_ranges(1, &[1]);
@@ -94,7 +94,7 @@ fn a_cluster_grows_from_one_node() {
     assert_eq!(told(&plan), ["r1 policy 1 +2", "r1 policy 1 2 3"]);
 }
 
-/// Losing it costs the most, and it is small.
+/// The meta range is the most costly range to lose, and it is small.
 #[test]
 fn the_meta_range_has_five_replicas_where_there_are_five_nodes() {
     let all = [(1, "eu"), (2, "eu"), (3, "eu"), (4, "eu"), (5, "eu")];
@@ -149,7 +149,7 @@ fn a_change_is_taken_back_if_its_node_falls_silent_or_the_lost_one_returns() {
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
     (cluster.node(3).health, cluster.node(4).health) = (Health::Answers, Health::Answers);
     assert_eq!(cluster.plan(), [""; 0]);
-    // If n2 is lost, 1 2 3 cannot become 1 2 4, and n2 is the one to replace.
+    // If n2 is lost, 1 2 3 cannot become 1 2 4, and n2 must be replaced first.
     cluster.node(2).health = Health::Dead;
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
 }
@@ -162,7 +162,7 @@ fn what_is_blocked_says_what_is_missing() {
     cluster.node(5).health = Health::Dead;
     let ap = "r1 repair no node in region ap can take a replica (1 silent): start another one";
     assert_eq!(cluster.plan(), [ap]);
-    // Another region need not wait for that.
+    // The blocked region does not delay a repair in another region.
     cluster.node(4).is_leaving = true;
     assert_eq!(cluster.plan(), ["r1 repair 1 2 3 5 6", ap]);
     cluster.node(5).health = Health::Silent;
@@ -219,7 +219,7 @@ fn load_moves_only_if_the_gap_is_wide() {
     let mut hot = three().with_ranges(1, &[1]);
     hot.range(2).traffic.add("eu", Kind::LogWrite, Rate::constant(1e6));
     assert_eq!(hot.plan(), [""; 0]);
-    // Nothing of the sort happens to a range that has just changed, or one of whose nodes is silent.
+    // A range that has just changed, or has an unreachable node, is not moved for balance.
     let mut resting = three().with_ranges(3, &[1]);
     (2..=4).for_each(|id| resting.range(id).rests = true);
     assert_eq!(resting.plan(), [""; 0]);

@@ -1,6 +1,6 @@
-//! A range on paper: its record, its log and its nodes, as far as the steps of its leader see them.
+//! A model of a range: the parts of its record, log and nodes that the leader's steps depend on.
 //!
-//! Each step checks what it must not do, for every caller.
+//! Each step asserts its safety conditions, so every test that uses the model checks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,26 +12,26 @@ type Voters = Vec<BTreeSet<ReplicaId>>;
 #[derive(Clone, Default)]
 pub(crate) struct Range {
     pub(crate) record: Desired,
-    /// The record as the leader has read it last.
+    /// The record as the leader last read it.
     seen: Desired,
     pub(crate) voters: Voters,
     pub(crate) learners: BTreeSet<ReplicaId>,
-    /// The index of the configuration.
+    /// The log index of the configuration.
     at: u64,
-    /// The last committed entry.
+    /// The index of the last committed entry.
     last: u64,
-    /// An entry of the leader for which there was no majority.
+    /// An entry that the leader appended but could not commit without a majority.
     pending: Option<Step>,
-    /// The replicas that have data, and up to which entry.
+    /// The replicas that have data, with the index of their last entry.
     stored: BTreeMap<ReplicaId, u64>,
     pub(crate) origins: BTreeMap<NodeId, OriginState>,
     pub(crate) leader: Option<ReplicaId>,
-    /// What members have told this leader.
+    /// The applied indexes that members have reported to this leader.
     told: BTreeMap<ReplicaId, u64>,
     pub(crate) down: BTreeSet<NodeId>,
     pub(crate) gone: BTreeSet<NodeId>,
     generation: u32,
-    /// An injected bug (pitfall M8): the leader decides while an earlier entry is not applied.
+    /// An injected bug (pitfall M8): the leader chooses steps before an earlier entry is applied.
     pub(crate) ignores_pending: bool,
 }
 
@@ -40,7 +40,7 @@ fn set(replicas: &[ReplicaId]) -> BTreeSet<ReplicaId> {
 }
 
 impl Range {
-    /// A new range on the first nodes.
+    /// Creates a range on the first `voters` nodes.
     pub(crate) fn new(voters: u32, log_only: bool) -> Self {
         let replica = |node| ReplicaId { node: NodeId(node), generation: Generation(1) };
         let voters: Vec<_> = (1..=voters).map(replica).collect();
@@ -59,7 +59,8 @@ impl Range {
         }
     }
 
-    /// Wants replicas on these nodes. One that has none gets one; `renewed` gets another one.
+    /// Starts a change to these nodes. A node without a replica gets one, and `renewed` gets a new
+    /// generation.
     pub(crate) fn begin(&mut self, voters: &[u32], learners: &[u32], renewed: Option<u32>) {
         assert!(self.record.next.is_none(), "a change is under way");
         self.generation += 1;
@@ -76,7 +77,7 @@ impl Range {
         });
     }
 
-    /// Takes a change back.
+    /// Cancels the change in progress.
     pub(crate) fn cancel(&mut self) {
         let Some(next) = self.record.next.take() else { return };
         let new: Vec<_> = next.iter().filter(|new| !self.rests(*new)).collect();
@@ -87,7 +88,7 @@ impl Range {
         self.record.at_rest.iter().any(|other| other == replica)
     }
 
-    /// Has a node leave for ever, unless that would end the range.
+    /// Removes a node permanently, unless the range would lose its quorum.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.gone.insert(node);
         let left = |set: &BTreeSet<ReplicaId>| {
@@ -109,7 +110,7 @@ impl Range {
         voters.iter().all(|set| answer(set) * 2 > set.len())
     }
 
-    /// Lets a voter lead, if it has every committed entry and a majority could elect it.
+    /// Makes a voter the leader, if it has every committed entry and a majority could elect it.
     pub(crate) fn elect(&mut self, replica: ReplicaId) -> bool {
         let votes = self.voters.iter().any(|set| set.contains(&replica));
         let is_fit = votes && self.is_up(replica) && self.stored.get(&replica) == Some(&self.last);
@@ -126,7 +127,7 @@ impl Range {
         self.seen = self.record.clone();
     }
 
-    /// Ends the leader's term. An entry that was not committed may live on or not.
+    /// Ends the leader's term. An uncommitted entry may or may not survive.
     pub(crate) fn depose(&mut self, keeps_pending: bool) {
         self.leader = None;
         if !keeps_pending {
@@ -134,14 +135,14 @@ impl Range {
         }
     }
 
-    /// Whether there is a leader, or can be: elects the first that can.
+    /// Returns whether there is a leader. If there is none, first tries to elect each voter in turn.
     pub(crate) fn has_leader(&mut self) -> bool {
         self.leader = self.leader.filter(|leader| self.is_up(*leader));
         let voters: Vec<_> = self.voters.iter().flatten().copied().collect();
         self.leader.is_some() || voters.into_iter().any(|voter| self.elect(voter))
     }
 
-    /// Lets a node apply every entry; one that was to stop then has.
+    /// Applies every entry on a node. If the node is being sealed, this completes the seal.
     pub(crate) fn catch_up(&mut self, node: NodeId) {
         if self.down.contains(&node) || self.gone.contains(&node) {
             return;
@@ -158,7 +159,7 @@ impl Range {
         }
     }
 
-    /// Commits one entry; those that are up and had the last one have it.
+    /// Commits one entry, and replicates it to the replicas that are up and have the previous entry.
     fn append(&mut self) -> u64 {
         let current = self.last;
         self.last += 1;
@@ -175,7 +176,7 @@ impl Range {
         self.voters.iter().flatten().chain(&self.learners).copied()
     }
 
-    /// The steps that the leader would take now.
+    /// The steps that the leader would execute now.
     pub(crate) fn steps(&self) -> Vec<Step> {
         let Some(leader) = self.leader.filter(|_| self.pending.is_none() || self.ignores_pending)
         else {
@@ -207,7 +208,8 @@ impl Range {
         next_steps(&self.seen, &actual)
     }
 
-    /// Takes a step. An entry without a majority waits for one; a record that has changed is read again instead.
+    /// Executes a step. An entry without a majority stays pending. If the record has changed, the leader
+    /// reads it again instead of updating it.
     pub(crate) fn take(&mut self, step: &Step) {
         if let Step::Configure { voters, .. } = step {
             self.check_voters(voters);
@@ -242,7 +244,7 @@ impl Range {
             }
             Step::SendSnapshot(to) => {
                 assert!(self.is_up(*to) && !self.stored.contains_key(to));
-                // Its node has the last word on what it is to hold.
+                // The receiving node decides which replicas it accepts.
                 if self.record.next.iter().flat_map(Replicas::iter).any(|next| next == *to) {
                     self.stored.insert(*to, self.last);
                 }
@@ -257,7 +259,7 @@ impl Range {
         }
     }
 
-    /// Commits what waited for a majority, if there is one.
+    /// Commits the pending entry, if a majority is available.
     pub(crate) fn retry(&mut self) {
         if let Some(step) = self.pending.take() {
             self.carry_out(&step);
@@ -274,7 +276,7 @@ impl Range {
         self.read_record();
     }
 
-    /// What a member calls stable must be stable at the new node too.
+    /// Admits a node. A write that any member treats as stable must be stable on the new node too.
     fn admit(&mut self, node: NodeId) {
         self.check_all_have(self.at);
         let can_catch_up = |(node, state): (&NodeId, &OriginState)| {
@@ -320,8 +322,9 @@ impl Range {
         }
     }
 
-    /// Changing its voters, the range can lose all that are new; or any one, if there are three or more. It never goes
-    /// to voters without a quorum while there are others.
+    /// Checks that a change of voters survives the loss of all new voters, or of any one voter if there are
+    /// three or more. Also checks that a joint configuration never ends with a set that lacks a quorum while
+    /// the other set has one.
     fn check_voters(&self, voters: &Voters) {
         assert!(voters.iter().any(|set| self.voters.contains(set)), "Raft would refuse it");
         if voters.len() > self.voters.len() {

@@ -1,4 +1,5 @@
-//! A cluster on paper for the planner: nodes join and die, and hot spots wander. Every move takes one round.
+//! A simulated cluster for the planner, in which nodes join and die and hot spots move. Every move takes one
+//! round.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +10,11 @@ use latitude_types::{Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const KEYSPACE: KeyspaceId = KeyspaceId(16);
-/// Sixteen times those of a node, so a round here stands for sixteen there.
+/// Sixteen times the limits that a node uses, so one simulated round represents sixteen real ones.
 const LIMITS: Limits = Limits { changes: 256, per_node: 32 };
-/// The ranges of a hot spot. They are on one node, as after splits.
+/// The number of ranges in a hot spot. They are on one node, as they would be after splits.
 pub(crate) const SPOT_RANGES: usize = 8;
-/// The strict reads of each in a second, give or take 15 %.
+/// The strict reads per second of each hot range, give or take 15 %.
 pub(crate) const SPOT_RATE: f64 = 2000.0;
 
 pub(crate) struct World {
@@ -22,7 +23,7 @@ pub(crate) struct World {
     random: u64,
 }
 
-/// What it took to come to rest.
+/// The work that the cluster needed to become stable.
 #[derive(Default, Debug)]
 pub(crate) struct Cost {
     pub(crate) rounds: usize,
@@ -31,7 +32,7 @@ pub(crate) struct Cost {
 }
 
 impl World {
-    /// Ranges of 256 to 512 MiB, with a voter in each of three regions.
+    /// Creates a cluster with ranges of 256 to 512 MiB, each with a voter in each of three regions.
     pub(crate) fn new(nodes: u32, ranges: u64) -> Self {
         let mut world = Self { cluster: Cluster::default(), hot: Vec::new(), random: 1 };
         world.cluster.keyspaces.insert(KEYSPACE, Keyspace::default());
@@ -72,7 +73,7 @@ impl World {
         before - self.replicas().values().sum::<usize>()
     }
 
-    /// Ends the hot spots, and begins others.
+    /// Replaces the hot spots with new ones.
     pub(crate) fn wander(&mut self, spots: usize) {
         for id in std::mem::take(&mut self.hot) {
             self.cluster.ranges.entry(id).and_modify(|range| range.traffic = Traffic::default());
@@ -86,7 +87,7 @@ impl World {
         self.measure();
     }
 
-    /// Plans until nothing is left to do. Each round measures the load anew, and no range rests.
+    /// Plans until nothing is left to do. Each round measures the load again, and ranges have no cooldown.
     pub(crate) fn settle(&mut self) -> Cost {
         let mut cost = Cost::default();
         loop {
@@ -106,7 +107,7 @@ impl World {
         }
     }
 
-    /// The replicas of each live node.
+    /// The number of replicas on each live node.
     pub(crate) fn replicas(&self) -> BTreeMap<NodeId, usize> {
         let live = self.cluster.nodes.iter().filter(|(_, node)| node.health != Health::Dead);
         let mut held: BTreeMap<_, _> = live.map(|(id, _)| (*id, 0)).collect();
@@ -116,7 +117,7 @@ impl World {
         held
     }
 
-    /// The operations of the hottest node in a second.
+    /// The operations per second on the hottest node.
     pub(crate) fn hottest(&self) -> f64 {
         let mut heat: BTreeMap<NodeId, f64> = BTreeMap::new();
         for range in self.cluster.ranges.values() {

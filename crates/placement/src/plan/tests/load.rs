@@ -1,4 +1,4 @@
-//! What traffic changes.
+//! Tests of the changes that traffic causes.
 
 use super::*;
 
@@ -17,7 +17,7 @@ impl Cluster {
         self.keyspaces.get_mut(&KEYSPACE).unwrap()
     }
 
-    /// Carries out every change, and tells them.
+    /// Executes all changes, and returns them as lines.
     fn settle(&mut self) -> Vec<String> {
         let plan = preview(self.clone(), &Limits::default());
         for proposal in &plan.next {
@@ -28,7 +28,7 @@ impl Cluster {
     }
 }
 
-/// Pitfall M39: a hot range makes its node hot, moves, and makes the next one hot.
+/// Pitfall M39: a hot range makes its node hot, moves, and makes the next node hot.
 #[test]
 fn a_hot_range_is_not_passed_around_and_drives_no_idle_ones_away() {
     let mut cluster = nodes(&[(1, "eu"), (2, "eu")]).with_policy("eu=1", "");
@@ -38,7 +38,7 @@ fn a_hot_range_is_not_passed_around_and_drives_no_idle_ones_away() {
     cluster.send(2, Kind::StrictRead, &[("eu", 9000.0)]);
     cluster.send(3, Kind::StrictRead, &[("eu", 9000.0)]);
     assert_eq!(cluster.settle(), ["r1 load 2"]);
-    // Three ranges on two nodes are never even. Noise must not move the odd one.
+    // Three ranges on two nodes are never balanced. Noise must not move the third range.
     for noise in 0..27 {
         for (range, step) in [(1, noise % 3), (2, noise / 3 % 3), (3, noise / 9)] {
             cluster.send(range, Kind::StrictRead, &[("eu", 7500.0 + 1500.0 * f64::from(step))]);

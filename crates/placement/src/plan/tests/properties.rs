@@ -1,4 +1,4 @@
-//! Many random clusters, each carried out on paper until it is at rest.
+//! Property tests that simulate the plans for random clusters until each is stable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ fn node() -> impl Strategy<Value = Node> {
     )
 }
 
-/// Clusters of any shape, whose ranges are anywhere.
+/// Generates clusters of any shape, with randomly placed ranges.
 pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
     let range = (1usize..=5, 0usize..=2, any::<u64>(), 0..4u64, 0..50u64, 0..20u32);
     let policies = prop::sample::select(vec![
@@ -58,7 +58,7 @@ pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
             }
             for (id, (voters, learners, seed, keyspace, bytes, operations)) in (1..).zip(ranges) {
                 let mut nodes: Vec<_> = cluster.nodes.keys().copied().collect();
-                // Any order will do, so long as the seed decides it.
+                // Any order works, as long as the seed determines it.
                 nodes.sort_by_key(|node| {
                     (seed ^ u64::from(node.0)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
                 });
@@ -93,7 +93,7 @@ pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
     )
 }
 
-/// Whether the replicas that need not be replaced are what the keyspace demands, at least.
+/// Whether the healthy replicas are enough to satisfy the keyspace's policy.
 pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
     let is_sound = |replica: &&ReplicaId| {
         let node = &cluster.nodes[&replica.node];
@@ -156,7 +156,7 @@ proptest! {
         }
     }
 
-    /// Ranges with one replica in each region, and regions whose nodes come and go.
+    /// Each range has one replica in each region, and nodes join and leave the regions.
     #[test]
     fn a_cluster_that_grows_and_shrinks_moves_hardly_more_than_it_must(
         regions in prop::collection::vec((3u32..6, 0u32..4, 0u32..3), 1..=3), ranges in 0u64..30
@@ -217,7 +217,8 @@ fn a_large_cluster_comes_to_rest_too() {
     );
 }
 
-/// The fewest copies after which no node of the region has two replicas more than another, and those that leave none.
+/// The minimum number of copies that empties the region's leaving nodes and leaves no other node with two
+/// more replicas than another.
 fn fewest(cluster: &Cluster, region: &str) -> usize {
     let held = |id: &NodeId| {
         let ranges = cluster.ranges.values();

@@ -114,7 +114,7 @@ fn with_failures(mut cluster: Cluster, fates: &[u8]) -> Cluster {
     Cluster { ranges, ..cluster }
 }
 
-/// Carries out plans until none has a change, and returns what is blocked then.
+/// Executes plans until one proposes no change, and returns the changes that remain blocked.
 fn settle(cluster: &mut Cluster) -> Vec<Blocked> {
     for _ in 0..500 {
         let plan = plan(cluster, &Limits::default());
@@ -137,7 +137,7 @@ proptest! {
     ) {
         let mut cluster = with_failures(cluster, &fates);
         settle(&mut cluster);
-        // A node is silent only for a while: it returns, or counts as dead.
+        // A node is only temporarily unreachable: it either returns or counts as dead.
         for node in cluster.nodes.values_mut().filter(|node| node.health == Health::Silent) {
             node.health = if returns { Health::Answers } else { Health::Dead };
         }
