@@ -1,47 +1,51 @@
-//! Is the whole store causally convergent (CCv)?
+//! Checks that the whole store is causally convergent (CCv).
 //!
-//! An operation's *causal past*, or past, is what its session did and saw before, and the pasts of that. There must be
-//! ONE order of all writes that contains the past of each, such that every read returns the last write of
-//! its key, in that order, among those in its past; absent if there is none, or if it is a delete. Sessions
-//! may see writes at different times; they never see an effect without its causes, and never disagree on
-//! which of two writes wins.
+//! An operation's *causal past*, or past, is everything that its session did or saw before it, and
+//! transitively the pasts of those operations. There must be ONE order of all writes in which each write
+//! follows its past. Every read must return the last write of its key, in that order, among the writes in its
+//! past. It returns absent if there is no such write, or if that write is a delete. Sessions may see writes
+//! at different times. They never see an effect without its causes, and never disagree on which of two writes
+//! wins.
 //!
 //! ```text
 //!   process 0 ─▶ w x 1 ─▶ w y 1         message passing: a session that sees y = 1 has x = 1 in its past,
-//!   process 1 ─▶ r y 1 ─▶ r x null !    and cannot find x absent any more
+//!   process 1 ─▶ r y 1 ─▶ r x null !    so it must not read x as absent
 //!
-//!   process 2 ─▶ r x 1 ─▶ r y null      long fork: allowed here. Two writes that know nothing of each
-//!   process 3 ─▶ r y 1 ─▶ r x null      other may arrive in any order
+//!   process 2 ─▶ r x 1 ─▶ r y null      long fork: allowed here. Two concurrent writes may become
+//!   process 3 ─▶ r y 1 ─▶ r x null      visible in any order
 //! ```
 //!
-//! If every value of a key is written once, a read tells which write it saw, and a history is right exactly
-//! if five *bad patterns* ([`Pattern`]) are absent. The search keeps one clock for each operation, and takes
-//! O(operations × sessions).
+//! If every value of a key is written once, a read's value identifies the write that it saw. A history is
+//! then valid if and only if it has none of five *bad patterns* ([`Pattern`]). The checker keeps one vector
+//! clock per operation, and takes O(operations × sessions).
 //!
-//! What counts, and why (the contract is section 1 of `docs/spec.md`):
-//! - A session is a process, and `token_from` hands on what a process had completed before that line. A
-//!   failed operation did nothing, but what follows it in its session still follows what precedes it.
-//! - An operation that names no level is causal. A conditional write always goes through the log; one that
-//!   succeeded has seen what it replaced. One that failed says nothing here.
-//! - *Causal* operations: as above.
-//! - *Strict and sequential* writes: as above. Their reads see only the log, so of their past they must show
-//!   the log's writes and their own session's (tokens included), but not a local write that the session
-//!   merely saw: it may not be folded yet. What they saw is in the past of what follows, like any read.
-//! - *Eventual* reads promise nothing: they are left out, except that every value they return was written.
-//!   *Eventual* writes carry no dependencies: a session that sees one need not see more. But the later operations of
-//!   the writer's session have it in their past, and it is above what this session wrote to its key before.
-//! - A write of unknown outcome happened if an operation saw it, with the past of its session; otherwise it
-//!   does not matter. A failed write never happened: to see it is [`Pattern::ThinAirRead`].
-//! - An absent key does not tell which delete removed it. Its version does, if a delete was acknowledged with
-//!   the same version. Otherwise every delete of the key, and the initial state, is tried where it makes a
-//!   difference; if that takes too long, the verdict is [`Verdict::Unknown`], never a guess.
+//! How operations are interpreted (the contract is section 1 of `docs/spec.md`):
+//! - A session is a process. `token_from` passes on the operations that a process had completed before that
+//!   line. A failed operation has no effect, but the operations before and after it in its session stay
+//!   ordered.
+//! - An operation without a level is causal. A conditional write always goes through the log. A successful
+//!   one has seen the value that it replaced. A failed one is ignored.
+//! - *Causal* operations follow the definition above.
+//! - *Strict and sequential* writes also follow it. Reads at these levels see only the log. From their past,
+//!   they must reflect the log writes and their own session's writes (including those passed by tokens). They
+//!   may miss a local write that the session only read, because it may not be folded yet. As with any read,
+//!   the write that they saw is in the past of later operations.
+//! - *Eventual* reads guarantee nothing, so the checker verifies only that their values were written.
+//!   *Eventual* writes carry no dependencies: a session that sees one need not see anything else. But such a
+//!   write is in the past of its own session's later operations, and it overwrites that session's earlier
+//!   writes to the key.
+//! - An indeterminate write happened if an operation saw it, and then carries its session's past. Otherwise
+//!   it is ignored. A failed write never happened, so reading it is a [`Pattern::ThinAirRead`].
+//! - A read of an absent key does not identify the delete that it saw, unless an acknowledged delete has the
+//!   same version. Otherwise the checker tries every delete of the key, and the initial state, wherever the
+//!   choice matters. If that takes too long, the verdict is [`Verdict::Unknown`], never a guess.
 //!
-//! The verdict is only as good as the recorded exchange between clients: a token that was handed on and not
-//! recorded is a cause that this checker does not know, so it will accept too much. Versions only say which
-//! delete to try first: if all acknowledged writes show theirs, right histories with deletes are nearly
-//! always decided, and long ones without versions often are not.
+//! The verdict depends on a complete record of the tokens that clients exchange. An unrecorded token is a
+//! dependency that the checker cannot see, so it may accept an invalid history. Versions only determine which
+//! delete to try first. If all acknowledged writes have versions, valid histories with deletes are nearly
+//! always decided. Long histories without versions often are not.
 //!
-//! Source: Bouajjani, Enea, Guerraoui, Hamza, "On verifying causal consistency" (POPL 2017): the patterns,
+//! Source: Bouajjani, Enea, Guerraoui, Hamza, "On verifying causal consistency" (POPL 2017), for the patterns
 //! and the proof that there are no others if values are written once.
 
 #[cfg(test)]
@@ -62,73 +66,74 @@ use walk::{Guesses, Nulls};
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is an order of the writes that explains every read.
+    /// Some order of the writes explains every read.
     Causal,
-    /// There is none.
+    /// No order of the writes explains every read.
     Violation(Pattern, Violation),
     /// The history could not be checked.
     Unknown(Doubt),
 }
 
-/// What no causally convergent store shows.
+/// An anomaly that causal convergence forbids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Pattern {
-    /// A value that was never written, or only by a failed write.
+    /// A read returned a value that was never written, or only by a failed write.
     ThinAirRead,
     /// An operation is in its own past.
     CyclicCO,
-    /// A read found the initial state though a write of the key is in its past.
+    /// A read returned the initial state, although a write of the key is in its past.
     WriteCOInitRead,
-    /// A read found a write though another one of the key, which had it in its past, is in the read's.
+    /// A read returned a write, although the read's past has a causally later write of the same key.
     WriteCORead,
-    /// Each read fits, but no order of the writes fits all of them.
+    /// Each read is valid alone, but no order of the writes explains all of them.
     CyclicCF,
 }
 
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// This operation may have found any of several deletes, and there were too many combinations to try.
+    /// This operation may have seen any of several deletes, and there were too many combinations to try.
     Absent {
         /// The line of its invocation.
         line: usize,
     },
-    /// Two writes of a key left the same value, so the write that a read saw is unknown.
+    /// Two writes of a key wrote the same value, so it is unknown which one a read saw.
     WrittenTwice {
         /// The key.
         key: String,
         /// The lines of the two invocations.
         lines: (usize, usize),
     },
-    /// An operation that no register has, or one with several steps.
+    /// The operation is not a register operation, or has several micro-operations.
     NotARegister {
         /// The line of its invocation.
         line: usize,
-        /// What it does.
+        /// The operation as text.
         text: String,
     },
     /// An unknown level.
     Level {
         /// The line of its invocation.
         line: usize,
-        /// The level asked for.
+        /// The requested level.
         level: String,
     },
 }
 
-/// A verdict, and the size of what was checked.
+/// A verdict, with the size of the checked history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was checked.
+    /// The numbers of operations and keys.
     pub counts: Counts,
 }
 
-/// The effort allowed for finding out which deletes were seen.
+/// The limit on the work spent on finding out which deletes the reads saw.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// Operations that are visited, counted again for every combination. The first combination is always tried.
+    /// The maximum number of operations to visit, summed over all combinations. The first combination is
+    /// always tried.
     pub operations: usize,
 }
 
@@ -143,7 +148,7 @@ pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations.
+/// Like [`check`], for the operations of one history in invocation order.
 pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
     let verdict = match Program::new(operations) {
         Ok(program) => judge(&program, budget),
@@ -176,7 +181,8 @@ fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
             }
         } else {
             let Err(broken) = attempt(program, &mut nulls) else { return Verdict::Causal };
-            // The history is wrong for any explanation of the absent keys: that is the better explanation.
+            // Prefer a violation that holds for every choice of deletes, because it gives the better
+            // explanation.
             if let Err((pattern, violation)) = attempt(program, &mut Nulls::Open) {
                 return Verdict::Violation(pattern, violation);
             }
@@ -198,13 +204,13 @@ fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
     }
 }
 
-/// As [`attempt`], without an explanation.
+/// Like [`attempt`], but builds no explanation.
 fn is_right(program: &Program<'_>, nulls: &mut Nulls<'_>) -> bool {
     let (sources, outcome) = walk::walk(program, nulls, &[]);
     outcome.is_ok_and(|walked| walk::cyclic(program, &sources, &walked.replaced).is_none())
 }
 
-/// Checks with one explanation of the absent keys.
+/// Checks the history with one choice of sources for the reads of absent keys.
 fn attempt(program: &Program<'_>, nulls: &mut Nulls<'_>) -> Result<(), (Pattern, Violation)> {
     let (sources, outcome) = walk::walk(program, nulls, &[]);
     let explain = Explain::new(program).with_sources(&sources);
@@ -217,7 +223,7 @@ fn attempt(program: &Program<'_>, nulls: &mut Nulls<'_>) -> Result<(), (Pattern,
     }
 }
 
-/// Finds a value that was never written, or only by a failed write, at any level.
+/// Finds a read, at any level, of a value that was never written or only by a failed write.
 fn find_evident(program: &Program<'_>) -> Option<Violation> {
     by_key(program.operations).into_iter().find_map(|(key, operations)| {
         let register = Register::new(key, &operations);

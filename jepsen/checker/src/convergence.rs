@@ -1,15 +1,15 @@
-//! Do all replicas hold the same data after the faults have healed?
+//! Checks that all replicas hold the same data after the faults have healed.
 //!
 //! ```text
-//!   n1   r k 5 (final)         final reads of a key, each from a node's own state, are equal: in value
-//!   n2   r k 5 (final)         (a set in any order) and, where replies show it, in version
+//!   n1   r k 5 (final)         The final reads of a key, each from a node's own state, must have equal
+//!   n2   r k 5 (final)         values (a set in any order), and equal versions if the replies have them
 //!   n3   r k 4 (final) !
 //! ```
 //!
-//! The harness marks reads as final if it sends them after every fault has healed, nothing is in flight any
-//! more and the time that the database promises for convergence has passed. A write of unknown outcome has by
-//! then taken effect everywhere, or nowhere. If a write begins after the final reads do, or a node with final
-//! reads did not read every key that was used, the verdict is unknown.
+//! The harness marks a read as final if every fault has healed, no operation is in flight, and the database's
+//! promised convergence time has passed. By then, an indeterminate write has taken effect either everywhere
+//! or nowhere. The verdict is unknown if a write begins after the first final read, or if a node with final
+//! reads did not read every key that was used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub fn check(history: &History) -> Report {
     check_operations(&history.operations())
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations. O(n log n).
+/// Like [`check`], for the operations of one history in invocation order. Takes O(n log n).
 pub fn check_operations(operations: &[Operation]) -> Report {
     Report::new(operations, judge(operations))
 }
@@ -70,7 +70,7 @@ fn judge(operations: &[Operation]) -> Result<(), Broken> {
 
 const RULE: &str = "replicas differ at the end";
 
-/// Whether the final reads are enough to prove that nothing differs.
+/// Checks that the final reads are sufficient to prove that the replicas are equal.
 fn is_complete(
     operations: &[Operation],
     began: usize,
@@ -141,7 +141,7 @@ mod tests {
         steps.map(at).collect()
     }
 
-    /// From the definition: every pair of final reads of a key is equal.
+    /// The reference checker: every pair of final reads of a key is equal.
     fn all_pairs_are_equal(operations: &[Operation]) -> bool {
         let set = |op: &Operation| match &op.micro_ops[0] {
             MicroOp::Read { value: Value::List(list), .. } => {
@@ -230,7 +230,8 @@ mod tests {
         };
         for seed in 0..4 {
             let operations = simulate(seed, shape);
-            // The store's final reads come at once, and writes that are late then never take effect.
+            // The simulated store runs its final reads immediately, and writes that are still delayed never
+            // take effect.
             assert_eq!(check_operations(&operations).verdict, Verdict::Kept);
         }
     }

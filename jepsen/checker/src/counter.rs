@@ -1,4 +1,4 @@
-//! Does every read of a counter lie within the possible sums, and does the counter end at the exact sum?
+//! Checks that every read of a counter is within the possible sums, and that the final value is exact.
 //!
 //! ```text
 //!   process 0   add 5 ──ok──▶ read v         certain: 5, acknowledged in its own session
@@ -6,19 +6,21 @@
 //!   process 2           add 3 ...            so 5 - 2 ≤ v ≤ 5 + 3
 //! ```
 //!
-//! A read shows every addition that is *certain*, and any of those that are *possible*: begun before the read
-//! returned, and not failed. So it lies between the certain sum with all possible negative additions and the
-//! certain sum with all possible positive ones. The certain additions depend on the read:
-//! - eventual: none;
-//! - causal and sequential: those acknowledged in its session before (with tokens), at any level;
-//! - strict: those, and the ones that the log acknowledged before the read began;
-//! - final (marked by the harness, after all faults have healed): all that were acknowledged before it began.
-//!   The others are of unknown outcome then, and each counts once or not at all: the read must be exactly the
-//!   certain sum with *some* of them.
+//! A read includes every *certain* addition, and any subset of the *possible* ones. An addition is possible
+//! if it began before the read returned and did not fail. The lower bound is the certain sum plus all
+//! possible negative additions. The upper bound is the certain sum plus all possible positive ones. The
+//! certain additions depend on the read:
+//! - Eventual: none.
+//! - Causal and sequential: those acknowledged earlier in its session (including tokens), at any level.
+//! - Strict: the same, plus those that the log acknowledged before the read began.
+//! - Final (marked by the harness, after all faults have healed): all that were acknowledged before the read
+//!   began. The others are indeterminate by then, and each counts once or not at all. The read must equal the
+//!   certain sum plus *some subset* of them.
 //!
-//! An addition within bounds goes through the log, and counts if it succeeded. An addition that returns the new sum is
-//! one operation of two steps: `add`, and a read that includes the addition. An absent counter is 0. A history in which
-//! a counter is deleted cannot be checked yet: a delete ends some additions, and not others.
+//! A bounded addition goes through the log, and counts if it succeeded. An addition that returns the new sum
+//! is one operation with two micro-operations: `add`, and a read that includes the addition. An absent
+//! counter is 0. A history that deletes a counter cannot be checked, because a delete cancels some additions
+//! and not others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,18 +30,18 @@ use crate::promise::{Broken, Doubt, Report, violation};
 use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 
-/// Checks every counter of a history; operations that name no level are strict.
+/// Checks every counter of a history. Operations without a level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations; those that name no
-/// level are `unnamed`. O(n × (log n + sessions)); final reads beside many unknown additions take longer.
+/// Like [`check`], for the operations of one history in invocation order. Operations without a level use
+/// `unnamed`. Takes O(n × (log n + sessions)), and longer for final reads with many indeterminate additions.
 pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
     Report::new(operations, judge(operations, unnamed))
 }
 
-/// The most sums with which a final read is compared one by one. Above that only their bounds count.
+/// The maximum number of subset sums to compare with a final read. Above it, only the bounds are checked.
 const SUMS_MAX: usize = 100_000;
 
 /// The sums of the positive and of the negative amounts.
@@ -59,12 +61,12 @@ impl Sum {
     }
 }
 
-/// Additions in some order, with their sums up to each.
+/// The prefix sums of a sequence of additions.
 #[derive(Default)]
 pub(crate) struct Sums(Vec<(u64, Sum)>);
 
 impl Sums {
-    /// `at` must not be below that of the last.
+    /// Appends an addition. `at` must not be below that of the previous addition.
     pub(crate) fn push(&mut self, at: u64, amount: impl Into<i128>) {
         let last = self.0.last().map_or(Sum::default(), |&(_, sum)| sum);
         self.0.push((at, last.plus(amount.into())));
@@ -81,12 +83,12 @@ impl Sums {
 #[derive(Default)]
 struct Counter {
     additions: Vec<(usize, i64)>,
-    /// Those that may have happened, by the line of the invocation.
+    /// The additions that may have happened, by invocation line.
     possible: Sums,
-    /// Acknowledged ones, and those of them that went through the log, by the line of the return.
+    /// The acknowledged additions, and those of them that went through the log, by return line.
     acknowledged: Sums,
     by_log: Sums,
-    /// Acknowledged ones by chain and place, and the local ones of them.
+    /// The acknowledged additions, and those of them that are local, by chain and position.
     own: BTreeMap<usize, Sums>,
     own_local: BTreeMap<usize, Sums>,
 }
@@ -119,8 +121,8 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
     broken.map_or(Ok(()), |violation| Err(violation.into()))
 }
 
-/// The amount that an operation adds, if it may have happened. It is a read, an addition, or an addition with
-/// its new sum.
+/// The amount that an operation adds, if it may have happened. The operation must be a read, an addition, or
+/// an addition that returns the new sum.
 fn amount(operation: &Operation) -> Result<Option<i64>, Broken> {
     let happened = operation.outcome == Outcome::Ok || operation.outcome.is_unknown();
     match operation.micro_ops.as_slice() {
@@ -162,7 +164,7 @@ impl Counter {
         }
     }
 
-    /// The sum of the additions that a read certainly shows, without its own.
+    /// The sum of the additions that a read must include, excluding an addition in the same operation.
     fn certain(&self, known: &Known<'_>, read: usize, own: &Clock) -> Sum {
         let operation = &known.operations[read];
         let began = operation.invoke_line as u64;
@@ -216,7 +218,7 @@ impl Counter {
         None
     }
 
-    /// Cites the read and some of the additions that it should have shown, or all that it may have shown.
+    /// Builds a violation that cites the read, and some of the additions that it must or may include.
     fn violation(
         &self,
         known: &Known<'_>,
@@ -243,8 +245,8 @@ impl Counter {
     }
 }
 
-/// Whether some of the amounts add up to a sum. If there are too many different sums: whether it is within
-/// their bounds.
+/// Whether a subset of the amounts adds up to `wanted`. Returns true if there are too many distinct sums, so
+/// that only the caller's check of the bounds applies.
 fn some_sum_is(amounts: &[i64], wanted: i128) -> bool {
     let mut sums = BTreeSet::from([0i128]);
     for &amount in amounts {
@@ -257,7 +259,7 @@ fn some_sum_is(amounts: &[i64], wanted: i128) -> bool {
     sums.contains(&wanted)
 }
 
-/// Additions that an explanation cites at most.
+/// The maximum number of additions that an explanation cites.
 const ADDITIONS_SHOWN_MAX: usize = 5;
 
 #[cfg(test)]

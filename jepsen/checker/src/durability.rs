@@ -1,22 +1,23 @@
-//! Is every acknowledged write of a register still there at the end?
+//! Checks that no acknowledged write of a register is lost at the end of a run.
 //!
 //! ```text
-//!   w x 1 ──ok──▶ w x 2 ──ok──▶ r x 1 (final) !     2 is certainly after 1, and no write of x is after 2
+//!   w x 1 ──ok──▶ w x 2 ──ok──▶ r x 1 (final) !     2 certainly follows 1, and no write of x follows 2
 //! ```
 //!
-//! A final read must show an acknowledged write of its key, or one that may have replaced it, which is one
-//! that is not certainly before it. A write is certainly before another of its key
-//! - if both went through the log, and the first had returned when the second was invoked;
-//! - if it is in the second's session (tokens included);
-//! - if the second's session had seen it, and neither that read nor the second is eventual.
+//! For each acknowledged write of its key, a final read must return that write or one that may have
+//! overwritten it. Any write may have overwritten it unless it certainly precedes it. Write A certainly
+//! precedes write B of the same key in three cases:
+//! - Both went through the log, and A returned before B was invoked.
+//! - A is earlier in B's session (including tokens).
+//! - B's session had read A, and neither that read nor B is eventual.
 //!
-//! Nothing else is certain: of two local writes of different sessions either may win, in any order of their lines,
-//! since the clocks of the nodes decide ("acknowledged does not mean winning").
+//! No other order is certain. Of two local writes from different sessions, either may win regardless of their
+//! lines, because the nodes' clocks decide ("acknowledged does not mean winning").
 //!
-//! If a value was written several times, or the key is absent, the read may have seen any write that left this state. A
-//! read may show a write of unknown outcome, but need not. Final reads are marked by the harness and begin when
-//! everything else has returned; a write that returns later is not required either. Only keys with final reads can be
-//! checked; if a key that was written has none, the verdict is at best unknown.
+//! If a value was written several times, or the key is absent, the read may have seen any write of that
+//! state. A read may return an indeterminate write, but need not. The harness marks the final reads, and
+//! starts them when all other operations have returned. A write that returns later is not required either.
+//! Only keys with final reads can be checked. If a written key has none, the verdict is at best unknown.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -27,28 +28,28 @@ use crate::promise::{Broken, Doubt, Report, violation};
 use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 
-/// Checks every final read of a history; operations that name no level are strict.
+/// Checks every final read of a history. Operations without a level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations; those that name no
-/// level are `unnamed`. O(n) if a final read may have seen only few writes.
+/// Like [`check`], for the operations of one history in invocation order. Operations without a level use
+/// `unnamed`. Takes O(n) if each final read has only a few candidate writes.
 pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
     Report::new(operations, judge(operations, unnamed))
 }
 
 /// A write that a final read may have seen.
 struct Suspect {
-    /// `None`: the initial state.
+    /// The write, or `None` for the initial state.
     write: Option<usize>,
-    /// Where sessions first saw it: the place, by chain.
+    /// For each chain, the position at which it first read the write.
     seen: BTreeMap<usize, u32>,
-    /// An acknowledged write that is certainly after it.
+    /// An acknowledged write that certainly follows this one.
     missing: Option<usize>,
 }
 
-/// The state that final reads of a key saw, with all writes that may have left it.
+/// A state that final reads of a key returned, with all writes that may have produced it.
 struct Final {
     read: usize,
     began: usize,
@@ -102,7 +103,7 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
     }
 }
 
-/// The final reads by key. Those that saw the same state are grouped; the last one to begin represents them.
+/// Groups the final reads by key and by returned state. The last read to begin represents its group.
 fn finals<'a>(
     operations: &'a [Operation],
     actions: &[Action],
@@ -143,7 +144,7 @@ fn finals<'a>(
     Ok(finals)
 }
 
-/// Notes that a session saw the same state as a final read, if only one write can have left it.
+/// Records that a session read the same state as a final read, if only one write can have produced it.
 fn see(known: &Known<'_>, at: usize, action: &Action, end: &mut Final) {
     let [suspect] = end.suspects.as_mut_slice() else { return };
     let same = match (action.finds(), suspect.write) {
@@ -161,7 +162,8 @@ fn see(known: &Known<'_>, at: usize, action: &Action, end: &mut Final) {
     }
 }
 
-/// Whether a suspect is certainly before an acknowledged write. `own` is the past of that write in its session.
+/// Whether a candidate certainly precedes an acknowledged write. `own` is that write's past within its
+/// session.
 fn is_before(known: &Known<'_>, suspect: &Suspect, write: usize, own: &Clock) -> bool {
     let Some(one) = suspect.write else { return true };
     if one == write {
@@ -203,7 +205,7 @@ fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
     violation("an acknowledged write is missing at the end", &cited, why)
 }
 
-/// Writes that an explanation cites at most.
+/// The maximum number of candidate writes that an explanation cites.
 const SUSPECTS_SHOWN_MAX: usize = 3;
 
 #[cfg(test)]

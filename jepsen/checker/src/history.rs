@@ -1,4 +1,4 @@
-//! The requests and answers of clients as JSON lines, one event a line.
+//! The requests and replies of clients as JSON lines, with one event per line.
 //!
 //! ```text
 //!   {"index":0,"type":"invoke","process":3,"time":12,"f":"txn","value":[["r","k7",null]]}
@@ -8,12 +8,12 @@
 //!   line 2 ──ok──────┘                    returned on line 2, saw 5
 //! ```
 //!
-//! Invariants of a [`History`], checked wherever one is made:
-//! - The order of the lines is the clock: one recorder wrote both lines of every operation under one
-//!   lock. `index` grows from line to line; the lines of one key cut out of a history are still one.
-//! - A process has at most one operation open. It is one session: after `info` (it is unknown whether the
-//!   operation took effect) its number is never used again.
-//! - A completion names the micro-operations that were invoked, with the results of reads filled in.
+//! Every constructor of a [`History`] checks these invariants:
+//! - The line order is the clock: one recorder wrote both lines of every operation under one lock. `index`
+//!   increases from line to line. It may have gaps, so the lines of a single key are also a valid history.
+//! - A process is one session, and has at most one operation in flight. After an `info`, which means that the
+//!   outcome is unknown, the process number is never used again.
+//! - A completion repeats the invoked micro-operations, with the results of reads filled in.
 
 mod event;
 mod format;
@@ -28,10 +28,10 @@ pub use micro_op::{MicroOp, Value};
 pub use operation::{Operation, Outcome};
 pub(crate) use sessions::Sessions;
 
-/// The `f` of an ordinary event of a client.
+/// The `f` of an ordinary client event.
 pub const TRANSACTION: &str = "txn";
-/// The `f` of a `fail` whose conditional write certainly found another value than it expected, or whose
-/// bounded addition would certainly have left its bounds.
+/// The `f` of a `fail` whose conditional write certainly saw an unexpected value, or whose bounded addition
+/// would certainly have exceeded its bounds.
 pub const CAS_MISMATCH: &str = "cas-mismatch";
 
 /// A valid history. Event `i` is line `i + 1`.
@@ -41,7 +41,7 @@ pub struct History {
 }
 
 impl History {
-    /// Takes events in the order in which they happened.
+    /// Validates events, which must be in the order in which they happened.
     pub fn new(events: Vec<Event>) -> Result<Self, HistoryError> {
         let mut sessions = Sessions::default();
         for (at, event) in events.iter().enumerate() {
@@ -50,7 +50,7 @@ impl History {
         Ok(Self { events })
     }
 
-    /// Reads JSON lines to the end.
+    /// Reads JSON lines until the end of the input.
     pub fn read(input: impl BufRead) -> Result<Self, HistoryError> {
         let mut events = Vec::new();
         for (at, line) in input.lines().enumerate() {
@@ -63,93 +63,93 @@ impl History {
         Self::new(events)
     }
 
-    /// Writes JSON lines; [`History::read`] gives the same history back.
+    /// Writes JSON lines that [`History::read`] parses back into the same history.
     pub fn write(&self, mut output: impl Write) -> io::Result<()> {
         self.events.iter().try_for_each(|event| event.write_line(&mut output))
     }
 
-    /// The events, in the order of their lines.
+    /// The events, in line order.
     pub fn events(&self) -> &[Event] {
         &self.events
     }
 
-    /// The operations of clients, in the order of their invocations.
+    /// The client operations, in invocation order.
     pub fn operations(&self) -> Vec<Operation> {
         operation::pair(&self.events)
     }
 }
 
-/// Why some lines are no valid history. Each error names the line at which it was found.
+/// Why the input is not a valid history. Each error has the line on which it was detected.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The line could not be read, or is no UTF-8.
+    /// The line could not be read, or is not UTF-8.
     #[error("line {line}: {source}")]
     Unreadable {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
-        /// What the reader said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The line is no event of the format.
+    /// The line is not a valid event.
     #[error("line {line}: not an event: {source}")]
     Malformed {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
-        /// What the parser said.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// `index` did not grow: lines were shuffled, or two histories joined.
+    /// `index` did not increase, because lines were reordered or two histories were concatenated.
     #[error("line {line}: index {index} follows index {previous}")]
     OutOfOrder {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
         /// The index of this line.
         index: u64,
-        /// The index of the line before.
+        /// The index of the previous line.
         previous: u64,
     },
-    /// An event with no micro-operation.
+    /// An event has no micro-operations.
     #[error("line {line}: no micro-operation")]
     Empty {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
     },
-    /// An invocation that already knows what its read saw.
+    /// An invocation already has the result of its read.
     #[error("line {line}: a read is invoked with null")]
     ResultInInvoke {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
     },
-    /// An invocation while the process has an operation open.
+    /// A process invoked an operation while it had another in flight.
     #[error("line {line}: process {process} still has the operation of line {open} open")]
     StillOpen {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
         /// The process.
         process: u64,
-        /// The line of the open invocation.
+        /// The invocation line of the operation in flight.
         open: usize,
     },
-    /// A completion of nothing.
+    /// A completion has no matching invocation.
     #[error("line {line}: process {process} has no open operation to complete")]
     NothingOpen {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
         /// The process.
         process: u64,
     },
-    /// A completion of other micro-operations than were invoked.
+    /// A completion has different micro-operations from its invocation.
     #[error("line {line}: completes another operation than line {open} invoked")]
     OtherOperation {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
-        /// The line of the open invocation.
+        /// The invocation line of the operation in flight.
         open: usize,
     },
-    /// A process number used again after its `info`.
+    /// A process number was reused after its `info`.
     #[error("line {line}: process {process} ended with the unknown outcome of line {retired}")]
     Retired {
-        /// Counted from 1.
+        /// The line number, from 1.
         line: usize,
         /// The process.
         process: u64,

@@ -1,19 +1,19 @@
-//! The writes that a read certainly has to show, for any type of key.
+//! Determines which writes must be visible to a read, for any type of key.
 //!
 //! ```text
-//!   own       acknowledged in the read's session before it (with tokens), if the read is not eventual
-//!   log       acknowledged by the log before the read began, if the read is strict and the write is not local
-//!   final     acknowledged before the read began, if the read is a final one: all faults have healed
+//!   own       acknowledged earlier in the read's session (including tokens), unless the read is eventual
+//!   log       a log write acknowledged before the read began, if the read is strict
+//!   final     acknowledged before the read began, if the read is final (all faults have healed)
 //! ```
 //!
-//! A read may show any other write that had begun before the read returned and did not fail.
+//! A read may also see any other write that began before the read returned and did not fail.
 
 use crate::Level;
 use crate::history::{Operation, Outcome};
 use crate::promise::{Broken, Doubt};
 use crate::session_order::{Clock, SessionOrder};
 
-/// The operations of a history with their levels and their order in sessions.
+/// The operations of a history, with their levels and their session order.
 #[derive(Clone, Debug)]
 pub(crate) struct Known<'a> {
     pub(crate) operations: &'a [Operation],
@@ -21,7 +21,7 @@ pub(crate) struct Known<'a> {
     pub(crate) order: SessionOrder,
 }
 
-/// The reason why a read certainly has to show a write.
+/// The reason why a write must be visible to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum By {
     Own,
@@ -30,8 +30,7 @@ pub(crate) enum By {
 }
 
 impl<'a> Known<'a> {
-    /// Takes the operations of a history, in the order of their invocations. Those that name no level are
-    /// `unnamed`.
+    /// Takes the operations of a history in invocation order. Operations without a level use `unnamed`.
     pub(crate) fn new(operations: &'a [Operation], unnamed: Level) -> Result<Self, Broken> {
         let level = |operation: &'a Operation| {
             Level::of(operation, unnamed).map_err(|level| Doubt::level(operation, level))
@@ -40,7 +39,8 @@ impl<'a> Known<'a> {
         Ok(Self { operations, levels, order: SessionOrder::new(operations) })
     }
 
-    /// Whether a read certainly has to show an acknowledged write. `own` is the past of the read in its session.
+    /// Returns why a read must see an acknowledged write, if it must. `own` is the read's past within its
+    /// session.
     pub(crate) fn shows(&self, read: usize, own: &Clock, write: usize) -> Option<By> {
         let returned = self.operations[write].return_line;
         let before = returned.is_some_and(|line| line < self.operations[read].invoke_line);
@@ -59,7 +59,7 @@ impl<'a> Known<'a> {
         }
     }
 
-    /// Whether a read may show a write that may have happened.
+    /// Whether a write may have happened, and may be visible to a read.
     pub(crate) fn may_show(&self, read: usize, write: usize) -> bool {
         let write = &self.operations[write];
         let happened = write.outcome == Outcome::Ok || write.outcome.is_unknown();
@@ -69,7 +69,7 @@ impl<'a> Known<'a> {
 }
 
 impl By {
-    /// Why the write on a line is certain.
+    /// Explains why the write that returned on `line` must be visible.
     pub(crate) fn why(self, line: usize) -> String {
         match self {
             Self::Own => format!("line {line} acknowledged it in the same session"),

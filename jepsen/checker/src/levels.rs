@@ -1,31 +1,31 @@
-//! The consistency levels an operation of a history can name.
+//! The consistency levels of the operations in a history.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::history::{MicroOp, Operation};
 
-/// The level that an operation asked for.
+/// The consistency level that an operation requested.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
-    /// Any node accepts and answers it; it carries no dependencies.
+    /// Any node serves the operation, and it carries no dependencies.
     Eventual,
-    /// Any node accepts it, with its session's dependencies.
+    /// Any node serves the operation, with its session's dependencies.
     Causal,
-    /// Through the log; reads may be old.
+    /// The log serves the operation. Reads may be stale.
     Sequential,
-    /// Through the log; reads are not old.
+    /// The log serves the operation. Reads are never stale.
     Strict,
 }
 
 impl Level {
-    /// Whether the log serves it, without local writes that are not folded yet.
+    /// Whether the log serves this level. The log does not include local writes until they are folded.
     pub fn is_log(self) -> bool {
         self >= Self::Sequential
     }
 
-    /// The level at which an operation is checked: its own, or `unnamed`. Conditional writes always go
-    /// through the log. `Err`: its level does not exist.
+    /// The level at which to check an operation: its own, or else `unnamed`. Conditional writes always go
+    /// through the log. The error is the name of an unknown level.
     pub(crate) fn of(operation: &Operation, unnamed: Self) -> Result<Self, &str> {
         let level = match operation.extras.level.as_deref() {
             Some(name) => name.parse().map_err(|()| name)?,

@@ -1,19 +1,22 @@
-//! Histories of what clients saw, and the checkers that decide whether a correct database could have given
-//! these answers.
+//! Histories of client operations, and checkers that decide whether a correct database could have produced
+//! them.
 //!
 //! ```text
 //!   test or harness ──▶ Recorder ──▶ JSON lines ──▶ History ──▶ operations ──▶ a checker ──▶ verdict
 //!                          └────── in memory ──────┘
 //!
-//!   of a level      linearizable   sequential   causal
-//!   of a promise    sessions   counter   set   durability   convergence
+//!   consistency levels   linearizable   sequential   causal
+//!   single guarantees    sessions   counter   set   durability   convergence
 //! ```
 //!
-//! A checker knows the definition of one consistency level, or of one promise, and nothing of the database.
-//! It has three answers: the history fits; it does not, and these lines show it; or the answer is unknown. A
-//! checker that cannot read something reports that; it never skips it.
+//! A checker knows the definition of one consistency level or one guarantee, and nothing about the database.
+//! Its verdict is valid, a violation with the lines that prove it, or unknown. A checker reports any
+//! operation that it cannot interpret, and never skips one.
 //!
-//! Nothing here reads a clock: the order of the lines of a history is its clock.
+//! An operation is *certain* if its outcome is known. It is *indeterminate* if it ended with `info` or never
+//! completed.
+//!
+//! This crate never reads a clock. The line order of a history is its clock.
 
 pub mod causal;
 pub mod convergence;

@@ -1,22 +1,23 @@
-//! Is every key linearizable: is there one legal order of its operations in which every operation that
-//! returned before another was invoked comes before it?
+//! Checks that every key is linearizable: its operations have a legal order in which an operation that
+//! returned before another was invoked comes first.
 //!
 //! ```text
-//!   operations ──by key──▶ Register ──▶ evident ──▶ zones ──▶ search ──▶ verdict
-//!                     │                 a value     values    the rest: cas, delete,
-//!                     │                 never       written   values written twice
-//!                     │                 written     once
-//!                     ├──▶ Counter ───▶ bounds ─────────────▶ search
-//!                     │                 sums out of reach
-//!                     └──▶ List ──────▶ evident ────────────▶ search
-//!                                       elements lost or from nowhere
+//!   operations ──by key──▶ Register ──▶ thin air ──▶ zones ──▶ search ──▶ verdict
+//!                     │                 values       values    the rest: cas, delete,
+//!                     │                 never        written   values written twice
+//!                     │                 written      once
+//!                     ├──▶ Counter ───▶ bounds ──────────────▶ search
+//!                     │                 impossible sums
+//!                     └──▶ List ──────▶ anomalies ───────────▶ search
+//!                                       lost or phantom elements
 //! ```
 //!
-//! The operations on a key determine its type ([`kind`]). Those of a counter or a list may have several
-//! micro-operations on the key, which happen at one moment: an addition and its new sum.
+//! The operations on a key determine its type ([`kind`]). An operation on a counter or a list may have
+//! several micro-operations on the key, such as an addition and a read of the new sum. They take effect
+//! atomically.
 //!
-//! Linearizability is local: a store is linearizable if each of its keys is, so keys are checked one by one.
-//! [`monitor`] is a cheaper additional check, for histories whose replies carry versions.
+//! Linearizability is local: a store is linearizable if each of its keys is. So each key is checked
+//! separately. [`monitor`] is a cheaper additional check for histories whose replies carry versions.
 //!
 //! Sources: Herlihy and Wing, "Linearizability" (1990) for the definition and locality; Gibbons and
 //! Korach, "Testing shared memories" (1997) for zones; Wing and Gong (1993) and Lowe, "Testing for
@@ -47,15 +48,15 @@ use search::Found;
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is a legal order for every key.
+    /// Every key has a legal order.
     Linearizable,
-    /// There is none for this key.
+    /// This key has no legal order.
     Violation(Violation),
-    /// No key was found in violation, but this one could not be checked.
+    /// No violation was found, but this key could not be checked.
     Unknown {
         /// The key.
         key: String,
-        /// Why.
+        /// The reason.
         doubt: Doubt,
     },
 }
@@ -63,31 +64,32 @@ pub enum Verdict {
 /// Why a key could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// The search visited as many configurations as its budget allows.
+    /// The search exceeded its budget of configurations.
     OutOfBudget,
-    /// An operation on several keys, or one that no object has together with the operations before it.
+    /// The operation touches several keys, or no supported type allows both it and the earlier operations on
+    /// the key.
     NoObject {
         /// The line of its invocation.
         line: usize,
-        /// What it does.
+        /// The operation as text.
         text: String,
     },
 }
 
-/// A verdict, and the size of what was checked.
+/// A verdict, with the size of the checked history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was checked.
+    /// The numbers of operations and keys.
     pub counts: Counts,
 }
 
-/// The effort allowed for a search.
+/// The limit on the work of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Budget {
-    /// Configurations remembered for one key, or for the whole store if keys are not checked one by one: some
-    /// hundred bytes each.
+    /// The maximum number of configurations to cache for one key, or for the whole store if its keys are
+    /// checked together. Each takes a few hundred bytes.
     pub configurations: usize,
 }
 
@@ -102,8 +104,8 @@ pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
 }
 
-/// Checks operations of one history, in the order of their invocations. A caller whose history mixes levels
-/// leaves out reads of weaker levels.
+/// Checks the operations of one history, in invocation order. If the history mixes levels, the caller must
+/// remove the reads at weaker levels.
 pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
     Report { verdict: verdict(operations, budget), counts: Counts::of(operations) }
 }
@@ -122,7 +124,7 @@ fn verdict(operations: &[Operation], budget: Budget) -> Verdict {
     unknown.unwrap_or(Verdict::Linearizable)
 }
 
-/// The operations that touch each key, in their order.
+/// Groups the operations by the keys that they touch, keeping their order.
 pub(crate) fn by_key<'a>(
     operations: impl IntoIterator<Item = &'a Operation>,
 ) -> BTreeMap<&'a str, Vec<&'a Operation>> {
@@ -138,7 +140,7 @@ pub(crate) fn by_key<'a>(
     keys
 }
 
-/// Checks one key with the cheapest method that can.
+/// Checks one key with the cheapest method that can decide it.
 fn judge(key: &str, operations: &[&Operation], budget: Budget) -> Result<Option<Violation>, Doubt> {
     match Kind::of(key, operations)? {
         Kind::Register => {

@@ -1,17 +1,17 @@
 //! `latitude-checker [--level LEVEL] [--check CHECK] FILE...` checks recorded histories.
 //!
-//! Without `--check` a history is checked against its level:
-//! - `strict`, the default: every key, a register, counter or list, is linearizable, and its versions do not go
-//!   down;
-//! - `sequential`: the whole store is sequentially consistent;
+//! Without `--check`, it checks a history against a consistency level:
+//! - `strict` (the default): every register, counter and list is linearizable, and its versions never
+//!   decrease.
+//! - `sequential`: the whole store is sequentially consistent.
 //! - `causal`: the whole store is causally convergent, over operations of all levels.
 //!
-//! With `--check` it is checked against one promise, and the level (`eventual` too) applies to operations
-//! that name none: `sessions` (the four session guarantees), `counter`, `set`, `durability` (the final reads
-//! show every acknowledged write), `convergence` (the final reads are the same on all nodes).
+//! With `--check`, it checks one guarantee: `sessions` (the four session guarantees), `counter`, `set`,
+//! `durability` (the final reads reflect every acknowledged write) or `convergence` (the final reads are the
+//! same on all nodes). `--level` then sets the level of operations that have none, and may be `eventual`.
 //!
-//! Exit status: 0 if every file is as consistent as asked, 1 if one is not, else 2 if one could not be read or
-//! checked, or if the arguments are wrong.
+//! The exit status is 0 if every file passes, and 1 if any file has a violation. Otherwise it is 2: a file
+//! could not be read or checked, or the arguments are invalid.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
     for file in files {
         let (status, text) = judge(asked, &file);
         say(&format!("{}: {text}", file.to_string_lossy()));
-        // A violation outweighs a file that could not be checked.
+        // A violation takes precedence over a file that could not be checked.
         if worst != VIOLATION && status != HOLDS {
             worst = status;
         }
@@ -50,16 +50,16 @@ const HOLDS: u8 = 0;
 const VIOLATION: u8 = 1;
 const UNKNOWN: u8 = 2;
 
-/// What a history is checked against.
+/// The command-line options.
 #[derive(Clone, Copy)]
 struct Asked {
-    /// `None`: the default of the check.
+    /// `None` selects the check's default level.
     level: Option<Level>,
-    /// `None`: the level.
+    /// `None` checks the consistency level instead of a single guarantee.
     check: Option<Check>,
 }
 
-/// One promise.
+/// A single guarantee to check.
 #[derive(Clone, Copy)]
 enum Check {
     Sessions,
@@ -92,7 +92,7 @@ impl Check {
     }
 }
 
-/// Parses the arguments: the check and the files; `None` if they are wrong.
+/// Parses the arguments into options and files. Returns `None` if they are invalid.
 fn arguments(arguments: impl Iterator<Item = OsString>) -> Option<(Asked, Vec<OsString>)> {
     let (mut asked, mut files) = (Asked { level: None, check: None }, Vec::new());
     let mut arguments = arguments;
@@ -107,7 +107,7 @@ fn arguments(arguments: impl Iterator<Item = OsString>) -> Option<(Asked, Vec<Os
             files.push(argument);
         }
     }
-    // For a whole history, the level eventual promises nothing.
+    // The eventual level alone guarantees nothing that could be checked.
     let nothing = asked.level == Some(Level::Eventual) && asked.check.is_none();
     (!files.is_empty() && !nothing).then_some((asked, files))
 }

@@ -1,4 +1,4 @@
-//! Measures the speed of a checker, for tests that are run by hand.
+//! Measures the speed of a checker, for tests that are run manually.
 
 use std::time::Instant;
 

@@ -1,24 +1,24 @@
-//! Turns histories with local writes beside log operations on the same keys into histories of the log.
+//! Projects a history that mixes local writes and log operations on the same keys onto a history of the log.
 //!
-//! A local write (causal, eventual) enters the log where it is folded: at any time after it was sent, and
-//! perhaps without an effect, because the key already has a write with a larger time. An observer of the log
-//! knows the place of each one that had an effect ([`Folded`]). So:
+//! A local write (causal or eventual) enters the log when it is folded, at any time after it was sent. The
+//! fold has no effect if the key already has a write with a later timestamp. An observer of the log knows the
+//! position of each local write that had an effect ([`Folded`]). This gives two projections:
 //!
 //! ```text
 //!   history:   strict and sequential operations      local writes           local reads
-//!                 │                                     │ folded, with effect    (no place in the log)
+//!                 │                                     │ folded, with effect    (not in the log)
 //!                 ▼                                     ▼
-//!   strict:    writes, strict reads               writes of unknown end, at any time after they were sent,
-//!                                                  but before the first answer that shows them
-//!   sequential: all, in their sessions            writes at their places; after what their session did in the log
-//!                                                  before, and before what it does to that key there afterwards
+//!   strict:    writes, strict reads               writes that take effect at any time after they were sent,
+//!                                                  but before the first reply that returns them
+//!   sequential: all, in their sessions            writes at their log positions: after their session's earlier log
+//!                                                  operations, and before its later log operations on that key
 //! ```
 //!
-//! A local write that never had an effect is left out: no answer of the log shows it. The checkers of the log
-//! then check these histories like any other. Without an observer of the log, as with real processes, the
-//! strict projection is still possible ([`shown`]).
+//! A local write that never had an effect is omitted, because no reply from the log reflects it. The
+//! linearizable and sequential checkers then check the projections like any other history. The strict
+//! projection is possible even without an observer of the log, as with real processes ([`shown`]).
 //!
-//! Source: contract 1.1, and 1.2 rules 2 to 4.
+//! Source: `docs/spec.md`, section 1.1, and rules 2 to 4 of section 1.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,25 +30,25 @@ use crate::levels::Level;
 pub struct Folded {
     /// The key.
     pub key: String,
-    /// The value it left; `None`: it deleted the key.
+    /// The written value, or `None` for a delete.
     pub value: Option<i64>,
-    /// Its version, as replies carry it.
+    /// The write's version, as it appears in replies.
     pub version: Version,
-    /// Its place among the versions of log writes.
+    /// The write's position among the versions of log writes.
     pub place: Version,
 }
 
-/// The operations of the log, with the local writes that had an effect in it.
+/// The log operations, together with the local writes that had an effect in the log.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Mixed {
-    /// In the order of their invocations. Versions are places in the log.
+    /// The operations in invocation order. Their versions are log positions.
     pub(crate) operations: Vec<Operation>,
-    /// The invocations that are local writes, and whether their session knows that they happened.
+    /// Maps the invocation line of each local write to whether the write was acknowledged.
     pub(crate) local: BTreeMap<usize, bool>,
 }
 
 impl Mixed {
-    /// Converts a whole history, with what is known of its folds.
+    /// Converts a whole history, given its known folds.
     pub(crate) fn new(operations: &[Operation], folded: &[Folded]) -> Self {
         let taken_in = assign(operations, folded);
         let places: BTreeMap<_, _> =
@@ -65,7 +65,7 @@ impl Mixed {
             } else if let Some(version) = &mut operation.extras.version
                 && let Some(place) = places.get(version)
             {
-                // A version that no fold explains stays, and the checker finds that it was never written.
+                // A version that matches no fold is kept, and the checker reports that it was never written.
                 version.clone_from(place);
             }
             mixed.operations.push(operation);
@@ -107,13 +107,14 @@ pub fn strict(operations: &[Operation], folded: &[Folded]) -> Vec<Operation> {
     mixed.operations
 }
 
-/// Finds, in a history of registers without an observer of the log, the local writes that are certainly in
-/// the log, because the log answered with them. This is enough for [`strict`], and for nothing else: a base
-/// never replaces a value by one with a smaller version, so the versions of one key are in the order of its
-/// places in the log, but say nothing of other keys.
+/// Finds the local writes that are certainly in the log, because a reply from the log returned them. Use it
+/// for a history of registers that has no observer of the log.
 ///
-/// Versions of log writes and of local ones must compare as the store's do. Local deletes are not found: an
-/// answer does not say which delete it shows.
+/// The result is valid only for [`strict`]. A base never replaces a value with one of a lower version, so the
+/// versions of one key follow its log order. They imply no order between different keys.
+///
+/// The versions of log writes and local writes must compare as they do in the store. Local deletes are not
+/// found, because a reply does not identify the delete that it saw.
 pub fn shown(operations: &[Operation]) -> Vec<Folded> {
     let mut versions: BTreeMap<(&str, i64), &Version> = BTreeMap::new();
     let mut by_value: BTreeSet<(&str, i64)> = BTreeSet::new();
@@ -153,8 +154,8 @@ pub fn shown(operations: &[Operation]) -> Vec<Folded> {
     operations.iter().filter(|operation| is_local_write(operation)).filter_map(found).collect()
 }
 
-/// Matches folds with local writes: by version, or by value if the client did not get the version. For
-/// deletes without a known version any will do: they leave the same state.
+/// Matches folds with local writes by version, or by value if the client received no version. A delete
+/// without a known version can match any folded delete, because all deletes leave the same state.
 fn assign<'a>(operations: &[Operation], folded: &'a [Folded]) -> BTreeMap<usize, &'a Folded> {
     let local: Vec<_> = operations.iter().filter(|op| is_local_write(op)).collect();
     let mut taken = BTreeMap::new();

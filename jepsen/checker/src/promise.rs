@@ -1,4 +1,4 @@
-//! The verdicts on single promises: counters, sets, durability, convergence, session guarantees.
+//! The verdicts of the checkers for single guarantees: counters, sets, durability, convergence and sessions.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ use crate::{Cited, Counts, Violation};
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// The promise is kept.
+    /// The guarantee holds.
     Kept,
-    /// The promise is broken.
+    /// The guarantee is violated.
     Violation(Violation),
     /// The history could not be checked.
     Unknown(Doubt),
@@ -19,49 +19,49 @@ pub enum Verdict {
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// An operation of another type than the one checked, or with several steps.
+    /// The operation does not belong to the checked type, or has several micro-operations.
     NotOfType {
         /// The line of its invocation.
         line: usize,
-        /// What it does.
+        /// The operation as text.
         text: String,
     },
     /// An unknown level.
     Level {
         /// The line of its invocation.
         line: usize,
-        /// The level asked for.
+        /// The requested level.
         level: String,
     },
-    /// Two writes of a key left the same value, so the write that a read saw is unknown.
+    /// Two writes of a key wrote the same value, so it is unknown which one a read saw.
     WrittenTwice {
         /// The key.
         key: String,
         /// The lines of the two invocations.
         lines: (usize, usize),
     },
-    /// There were no reads at the end, after all faults had healed.
+    /// The history has no final reads, which are sent after all faults have healed.
     NoFinalReads,
-    /// A key that was used has no final read, or none of this node.
+    /// A key that was used has no final read, or none on this node.
     NotReadAtTheEnd {
         /// The key.
         key: String,
-        /// The node, if others read the key.
+        /// The node that lacks the read, if other nodes have one.
         node: Option<String>,
     },
-    /// A write began after the final reads did.
+    /// A write began after the first final read.
     NotQuiet {
         /// The line of its invocation.
         line: usize,
     },
 }
 
-/// A verdict, and the size of what was checked.
+/// A verdict, with the size of the checked history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// How much was checked.
+    /// The numbers of operations and keys.
     pub counts: Counts,
 }
 
@@ -105,7 +105,7 @@ impl Doubt {
     }
 }
 
-/// A violation that cites operations on one key: in the order of their invocations, without duplicates.
+/// Builds a violation that cites operations on one key, in invocation order and without duplicates.
 pub(crate) fn violation(rule: &'static str, operations: &[&Operation], why: String) -> Violation {
     let key = operations[0].micro_ops[0].key().to_owned();
     let mut cited: Vec<_> = operations.iter().map(|op| Cited::new(&key, op)).collect();

@@ -1,9 +1,9 @@
-//! Writes a history while the run goes on.
+//! Records a history during a run.
 //!
-//! Both lines of every operation are written under one lock, so that the order of the lines is an
-//! order in which the events could have happened: an operation that returned before another began has
-//! both its lines before the other's. Call [`Recorder::invoke`] before the request leaves and the
-//! completion after the answer arrived, never the other way round, or a correct database looks wrong.
+//! Both lines of every operation are written under one lock, so the line order is consistent with real time.
+//! If an operation returned before another began, both its lines come first. Call [`Recorder::invoke`] before
+//! sending the request, and record the completion after receiving the reply. Otherwise a correct database can
+//! appear to be wrong.
 
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard};
@@ -12,8 +12,8 @@ use crate::history::{
     Body, CAS_MISMATCH, Event, Extras, History, HistoryError, MicroOp, Phase, Sessions, TRANSACTION,
 };
 
-/// Records the events of all clients of one run. It refuses events that would make the history invalid: such
-/// a call is a bug of the harness.
+/// Records the events of all clients of one run. It rejects events that would make the history invalid,
+/// because these indicate a bug in the harness.
 #[derive(Debug)]
 pub struct Recorder<W> {
     inner: Mutex<Inner<W>>,
@@ -24,14 +24,14 @@ struct Inner<W> {
     output: W,
     events: Vec<Event>,
     sessions: Sessions,
-    /// Larger than every number that was used or returned.
+    /// The next process number. It is larger than every number that was used or returned.
     process_next: u64,
 }
 
 /// Why an event was not recorded.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The harness broke the rules of a history; nothing was recorded.
+    /// The event would make the history invalid. Nothing was recorded.
     #[error(transparent)]
     Misuse(#[from] HistoryError),
     /// The line could not be written. The event is still in memory.
@@ -40,7 +40,7 @@ pub enum RecordError {
 }
 
 impl<W: Write> Recorder<W> {
-    /// Starts an empty history, written to `output` line by line as it happens.
+    /// Starts an empty history. Each event is written to `output` when it is recorded.
     pub fn new(output: W) -> Self {
         let inner =
             Inner { output, events: Vec::new(), sessions: Sessions::default(), process_next: 0 };
@@ -52,7 +52,7 @@ impl<W: Write> Recorder<W> {
         self.lock().process()
     }
 
-    /// An operation is about to be sent. Returns the index of its line.
+    /// Records that an operation is about to be sent. Returns the index of its line.
     pub fn invoke(
         &self,
         process: u64,
@@ -66,8 +66,8 @@ impl<W: Write> Recorder<W> {
         inner.record(time_nanos, TRANSACTION, Body::Client { process, phase, micro_ops, extras })
     }
 
-    /// The open operation of the process certainly took effect. `micro_ops` are those invoked, with
-    /// what the reads saw. Returns the index of its line.
+    /// Records that the process's operation certainly took effect. `micro_ops` are the invoked ones, with the
+    /// results of reads filled in. Returns the index of the line.
     pub fn ok(
         &self,
         process: u64,
@@ -80,14 +80,14 @@ impl<W: Write> Recorder<W> {
         self.lock().record(time_nanos, TRANSACTION, body)
     }
 
-    /// The open operation of the process certainly had no effect and never will. For a time-out call
+    /// Records that the process's operation certainly had no effect and never will. For a timeout, call
     /// [`Recorder::info`] instead.
     pub fn fail(&self, process: u64, time_nanos: u64, extras: Extras) -> Result<u64, RecordError> {
         self.lock().complete(process, time_nanos, TRANSACTION, Phase::Fail, extras)
     }
 
-    /// The open conditional write of the process certainly found another value than it expected, or its
-    /// bounded addition a sum that would have left the bounds.
+    /// Records that the process's conditional write certainly saw an unexpected value, or that its bounded
+    /// addition would have exceeded the bounds.
     pub fn mismatch(
         &self,
         process: u64,
@@ -97,15 +97,15 @@ impl<W: Write> Recorder<W> {
         self.lock().complete(process, time_nanos, CAS_MISMATCH, Phase::Fail, extras)
     }
 
-    /// The outcome of the open operation of the process is unknown. The process ends: its client continues as
-    /// the returned one.
+    /// Records that the outcome of the process's operation is unknown. This retires the process. The client
+    /// continues with the returned process number.
     pub fn info(&self, process: u64, time_nanos: u64, extras: Extras) -> Result<u64, RecordError> {
         let mut inner = self.lock();
         inner.complete(process, time_nanos, TRANSACTION, Phase::Info, extras)?;
         Ok(inner.process())
     }
 
-    /// A fault was made or healed.
+    /// Records that a fault was injected or healed.
     pub fn nemesis(
         &self,
         time_nanos: u64,

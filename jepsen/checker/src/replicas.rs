@@ -1,12 +1,14 @@
-//! A simulated store of registers that keeps its promises, for tests: some replicas, a log, and clients at all levels.
+//! A correct simulated store of registers, for tests. It has several replicas, a log, and clients at all
+//! levels.
 //!
 //! ```text
-//!   replica 0   log up to 4, own local writes, those of replica 1 up to 2     a replica accepts a local write
-//!   replica 1   log up to 7, own local writes, those of replica 0 up to 5     once its past is there
-//!   base        the log, and the local writes folded into it                  the largest time wins
+//!   replica 0   log up to 4, own local writes, those of replica 1 up to 2     a replica applies a local write
+//!   replica 1   log up to 7, own local writes, those of replica 0 up to 5     once it has the write's past
+//!   base        the log, and the local writes folded into it                  the latest timestamp wins
 //! ```
 //!
-//! With `weak_percent` it breaks them: some operations ignore their session, and some writes their past.
+//! `weak_percent` makes the store faulty: some operations ignore their session, and some writes ignore their
+//! past.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,17 +24,17 @@ pub(crate) struct Shape {
     pub(crate) operations: usize,
     pub(crate) keys: usize,
     pub(crate) replicas: usize,
-    /// The micro-operations to draw from.
+    /// The micro-operations to choose from.
     pub(crate) mix: &'static [&'static str],
-    /// The levels to draw from.
+    /// The levels to choose from.
     pub(crate) levels: &'static [Level],
-    /// The percentage of operations that end unknown, and of those that fail.
+    /// The percentage of operations that end indeterminate or fail.
     pub(crate) trouble_percent: usize,
     /// The percentage of operations with another client's token.
     pub(crate) token_percent: usize,
-    /// The percentage of operations that break a promise.
+    /// The percentage of operations that ignore their guarantees.
     pub(crate) weak_percent: usize,
-    /// The percentage of replies that show the version.
+    /// The percentage of replies that include the version.
     pub(crate) version_percent: usize,
     /// Whether every replica reads every key at the end, in a session of its own.
     pub(crate) final_reads: bool,
@@ -42,7 +44,7 @@ pub(crate) const CAUSAL: &[Level] = &[Level::Causal];
 pub(crate) const MIXED: &[Level] =
     &[Level::Strict, Level::Sequential, Level::Causal, Level::Causal, Level::Eventual];
 
-/// A time, and the node that gave it.
+/// A time, and the node that assigned it.
 type CommitTimestamp = [u64; 2];
 
 /// A write, as replicas send it to each other.
@@ -51,13 +53,14 @@ struct Write {
     key: usize,
     value: Option<i64>,
     stamp: CommitTimestamp,
-    /// The number of writes of each origin that its session had seen; the last origin is the log.
+    /// For each origin, the number of its writes that the writer's session had seen. The last origin is the
+    /// log.
     past: Vec<usize>,
 }
 
 type Cells = BTreeMap<usize, (usize, usize, CommitTimestamp)>;
 
-/// What a session has seen.
+/// The state of a client's session.
 #[derive(Clone, Debug)]
 struct Session {
     seen: Vec<usize>,
@@ -117,7 +120,8 @@ impl Store {
         Some((origin, at, &self.streams[origin][at]))
     }
 
-    /// Delivers the next write of an origin to a replica, if its causes are there.
+    /// Delivers an origin's next write to a replica, if the replica has the write's dependencies or `blind`
+    /// is set.
     fn deliver(&mut self, replica: usize, origin: usize, blind: bool) -> bool {
         let (have, cells) = &mut self.replicas[replica];
         let at = have[origin];
@@ -272,8 +276,8 @@ fn name(key: usize) -> String {
     format!("k{key}")
 }
 
-/// Returns the answer to an operation, `None` for a mismatch, and the commit timestamp of the write that it found or
-/// made.
+/// Executes an operation. Returns its reply (`None` for a mismatch), and the commit timestamp of the write
+/// that it read or made.
 fn perform(
     store: &mut Store,
     op: &MicroOp,
@@ -318,7 +322,8 @@ fn perform(
         _ => return (None, held_stamp),
     };
     let origin = if log { log_origin } else { replica };
-    // A commit timestamp is above the session's past; in the log it is also above everything in base.
+    // A commit timestamp is above the session's past. In the log, it is also above the key's timestamp in the
+    // base.
     let above = if log { held_stamp.map_or(0, |stamp| stamp[0]) } else { 0 };
     let last = store.streams[origin].last().map_or(0, |write| write.stamp[0]);
     let stamp = [session.time.max(above).max(last) + 1, origin as u64 + 1];
@@ -332,7 +337,7 @@ fn perform(
     } else {
         session.own[origin] = at + 1;
         let everything = store.streams[origin].len();
-        // Its own node has it at once, even if it lacks other writes.
+        // The origin applies its own write immediately, even if it lacks other writes.
         while store.replicas[replica].0[origin] < everything {
             store.deliver(replica, origin, true);
         }

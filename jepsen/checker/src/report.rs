@@ -1,23 +1,23 @@
-//! What a checker shows to people: the contradicting lines, and the size of what was checked.
+//! The output of a checker: the operations that contradict each other, and the size of the checked history.
 
 use std::fmt;
 
 use crate::history::{MicroOp, Operation, Outcome};
 
-/// Operations that no correct database could have answered together.
+/// Operations whose results no correct database could have returned together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
     /// The key.
     pub key: String,
-    /// What is broken, in a few words.
+    /// A short name for the anomaly.
     pub rule: &'static str,
-    /// The operations that prove it, in the order of their invocations.
+    /// The operations that prove it, in invocation order.
     pub operations: Vec<Cited>,
     /// Why they contradict each other.
     pub why: String,
 }
 
-/// An operation as a violation shows it.
+/// An operation that a violation cites.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Cited {
     /// The line of its invocation, counted from 1.
@@ -26,18 +26,18 @@ pub struct Cited {
     pub return_line: Option<usize>,
     /// The session.
     pub process: u64,
-    /// What it did, and its outcome.
+    /// The micro-operations and the outcome, as text.
     pub text: String,
 }
 
 impl Cited {
-    /// Shows the part of an operation that touched `key`.
+    /// Cites the part of an operation that touched `key`.
     pub(crate) fn new(key: &str, operation: &Operation) -> Self {
         let steps = operation.micro_ops.iter().filter(|op| op.key() == key);
         Self::of(operation, steps.map(ToString::to_string).collect())
     }
 
-    /// Shows a whole operation, with its keys.
+    /// Cites a whole operation, including its keys.
     pub(crate) fn across(operation: &Operation) -> Self {
         let steps = operation.micro_ops.iter().map(|op| format!("{}: {op}", op.key()));
         Self::of(operation, steps.collect())
@@ -84,16 +84,16 @@ impl fmt::Display for Cited {
     }
 }
 
-/// The size of what was checked.
+/// The size of a checked history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     /// Operations that took effect.
     pub ok: usize,
     /// Operations that certainly had no effect.
     pub failed: usize,
-    /// Operations of unknown outcome, including those still open.
+    /// Indeterminate operations, including those that never completed.
     pub unknown: usize,
-    /// Keys.
+    /// Distinct keys.
     pub keys: usize,
 }
 

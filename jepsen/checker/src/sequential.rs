@@ -1,38 +1,40 @@
-//! Is the whole store sequentially consistent?
+//! Checks that the whole store is sequentially consistent.
 //!
-//! There must be ONE total order of all operations, over all keys, such that
-//! - it contains every session's strict and sequential operations in program order, the order in which their process
-//!   invoked them;
-//! - each read returns what the last write of its key before it left: absent if there is none, or if it is a delete;
-//! - a conditional write succeeds exactly if the value at its place is the one it expected.
+//! There must be ONE total order of all operations, over all keys, with these properties:
+//! - It contains every session's strict and sequential operations in program order, which is the order in
+//!   which their process invoked them.
+//! - Each read returns the last preceding write of its key. It returns absent if there is no such write, or
+//!   if that write is a delete.
+//! - A conditional write succeeds if and only if the key has the expected value at the write's position.
 //!
 //! ```text
 //!   process 0 ─▶ w x 1 ──────────▶ r y 0          the order need not follow the lines: a read may be
-//!   process 1 ──────▶ w y 1 ──────────▶ r x 1     stale. But no order holds both of these:
+//!   process 1 ──────▶ w y 1 ──────────▶ r x 1     stale. But no order allows both of these:
 //!
 //!   process 2 ─▶ r x 1 ─▶ r y null                IRIW: 2 puts x before y, and 3 puts y before x
 //!   process 3 ─▶ r y 1 ─▶ r x null
 //! ```
 //!
-//! Unlike linearizability this is not local: keys that fit one by one need not fit together. So the whole
-//! store is checked at once.
+//! Unlike linearizability, this property is not local: keys that are each consistent may be inconsistent
+//! together. So the whole store is checked at once.
 //!
-//! What counts:
-//! - A session is a process. `token_from` says that the process took over another's token: everything that
-//!   the other one had completed before the line of the invocation comes before the operation.
-//! - An operation of unknown outcome may have happened, once, after what its process had completed; or not.
-//!   Its process ends with it. A client that continues with the same token under a new number records that by
-//!   `token_from`; otherwise it is a new session.
-//! - A failed operation did not happen, but what follows it in its session still follows what precedes it.
-//! - An operation at a weaker level promises nothing here: its reads are left out. Its writes enter the order
-//!   where they are folded, which these checkers cannot decide: they report that.
+//! How operations are interpreted:
+//! - A session is a process. `token_from` records that the process took over another process's token.
+//!   Everything that the other process had completed before the invocation line then precedes the operation.
+//! - An indeterminate operation happened either once, after its process's completed operations, or not at
+//!   all. It retires its process. A client that continues with the same token under a new number records that
+//!   with `token_from`. Otherwise it starts a new session.
+//! - A failed operation did not happen, but the operations before and after it in its session stay ordered.
+//! - Weaker levels guarantee nothing here, so their reads are ignored. Their writes enter the order when they
+//!   are folded. The history alone does not determine that position, so the verdict is unknown.
 //!
-//! There are two methods. By versions: replies with commit timestamps reveal the order of the writes, and then the
-//! question is decided exactly in O(n log n). By search: exact without versions, for small histories. A
-//! history of [`litmus`] programs is small enough.
+//! There are two methods. If the replies have commit timestamps, these versions give the order of the writes,
+//! and the check is exact and takes O(n log n). Without versions, a search is exact but suits only small
+//! histories, such as those of [`litmus`] programs.
 //!
-//! HAZARD: the versions must be those of the *values* (commit timestamps of the writes that left them), comparable
-//! over all ranges. A log index, or the last index applied where a read was served, is neither.
+//! HAZARD: the versions must belong to the *values* (the commit timestamps of their writes), and must be
+//! comparable across all ranges. A log index, or the applied index of the replica that served a read, meets
+//! neither condition.
 //!
 //! Sources: Lamport, "How to make a multiprocessor computer" (1979) for the definition; Gibbons and
 //! Korach, "Testing shared memories" (1997): NP-complete in general, easy when the order of the writes is
@@ -59,9 +61,9 @@ pub use crate::linearizable::Budget;
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// There is a legal order. It was found, so this holds even if the versions are wrong.
+    /// There is a legal order. The checker constructed it, so this holds even if the versions are wrong.
     Sequential,
-    /// There is none; or, if checked by versions, none that agrees with them.
+    /// There is no legal order. For a check by versions: there is none that agrees with the versions.
     Violation(Violation),
     /// The history could not be checked.
     Unknown(Doubt),
@@ -70,20 +72,21 @@ pub enum Verdict {
 /// Why a history could not be checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// The search visited as many configurations as its budget allows.
+    /// The search exceeded its budget of configurations.
     OutOfBudget,
-    /// An operation that no register has, or one with several steps.
+    /// The operation is not a register operation, or has several micro-operations.
     NotARegister {
         /// The line of its invocation.
         line: usize,
-        /// What it does.
+        /// The operation as text.
         text: String,
     },
-    /// A write at a level whose place in the order is unknown, or any operation at an unknown level.
+    /// A write at a weaker level, whose position in the order is unknown, or any operation at an unknown
+    /// level.
     Level {
         /// The line of its invocation.
         line: usize,
-        /// The level asked for.
+        /// The requested level.
         level: String,
     },
 }
@@ -99,42 +102,42 @@ pub enum Method {
     Search,
 }
 
-/// A verdict, how it was reached, and the size of what was checked.
+/// A verdict, with its method and the size of the checked history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     /// The verdict.
     pub verdict: Verdict,
-    /// The method. `None`: the history is not one of registers.
+    /// The method, or `None` if the history has operations that the checker does not support.
     pub method: Option<Method>,
-    /// The size of what was checked.
+    /// The numbers of operations and keys.
     pub counts: Counts,
 }
 
-/// Checks every operation of a history: by versions if every reply that should carry one does, otherwise, or
-/// if the versions leave it open, by search.
+/// Checks every operation of a history. Uses the versions if every reply that should carry one does. Searches
+/// otherwise, or if the versions are inconclusive.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Budget::default())
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations. If operations of a
-/// session are left out, their tokens and their program order are lost with them.
+/// Like [`check`], for the operations of one history in invocation order. Omitting operations of a session
+/// also loses their tokens and their program order.
 pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
     report(operations, budget, Trust::Versions)
 }
 
-/// As [`check_operations`], for a history with local writes. `folded` has the places of those that had an
-/// effect in the log; they are checked with the rest.
+/// Like [`check_operations`], for a history with local writes. `folded` gives the positions of those that had
+/// an effect in the log, and they are checked with the other operations.
 pub fn check_mixed(operations: &[Operation], folded: &[Folded], budget: Budget) -> Report {
     let Mixed { operations, local } = Mixed::new(operations, folded);
     report_of(Program::mixed(&operations, &local), &operations, budget, Trust::Versions)
 }
 
-/// As [`check_operations`], but ignores versions: by search only.
+/// Like [`check_operations`], but ignores versions and always searches.
 pub fn check_values(operations: &[Operation], budget: Budget) -> Report {
     report(operations, budget, Trust::Values)
 }
 
-/// What a checker relies on.
+/// Whether a check relies on the versions, or only on the values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Trust {
     Versions,
@@ -182,7 +185,7 @@ fn judge(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Metho
     (verdict, Method::Search)
 }
 
-/// Finds a value that was never written, or only by a failed write.
+/// Finds a read of a value that was never written, or only by a failed write.
 fn find_evident(program: &Program<'_>) -> Option<Violation> {
     by_key(program.judged()).into_iter().find_map(|(key, operations)| {
         let register = crate::linearizable::register::Register::new(key, &operations);

@@ -1,4 +1,4 @@
-//! The order of operations within the sessions of a history, and a clock for it.
+//! The order of operations within the sessions of a history, and a vector clock for that order.
 //!
 //! ```text
 //!   process 0   1:w ──▶ 2:r ──▶ 3:w                       chain 0, places 1, 2, 3
@@ -6,41 +6,41 @@
 //!   clock before 5:     chain 0 up to place 2, chain 1 up to place 1
 //! ```
 //!
-//! A session is a process: it invokes one operation after another. `token_from` says that it took over
-//! another's token: everything that the other one had completed before the line of the invocation comes
-//! before the operation; what it did later, or had open, does not.
+//! A session is a process, which invokes one operation at a time. `token_from` records that the process took
+//! over another process's token. Everything that the other process had completed before the invocation line
+//! then precedes the operation. Its later operations, and the one that it had in flight, do not.
 //!
-//! A *chain* is a sequence of completed operations, each of which comes after the previous one. A process
-//! that continues with the token of one that ended continues its chain, so there are about as many chains as
-//! clients. An operation of unknown outcome is on no chain: its process ends with it.
+//! A *chain* is a sequence of completed operations in which each follows the previous one. A process that
+//! takes over the token of a retired process continues its chain, so there are about as many chains as
+//! clients. An indeterminate operation is not on any chain, because it retires its process.
 
 use std::collections::BTreeMap;
 
 use crate::history::Operation;
 
-/// The place of a completed operation.
+/// The position of a completed operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
     /// The chain.
     pub(crate) chain: usize,
-    /// The place on the chain, from 1.
+    /// The position on the chain, from 1.
     pub(crate) at: u32,
 }
 
 /// The order of all sessions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionOrder {
-    /// For each operation the completed ones just before it, of its process and of the one whose token it
-    /// took over, and so indirectly everything before those.
+    /// The direct predecessors of each operation: the last completed operation of its own process, and that
+    /// of the process whose token it took over.
     pub(crate) after: Vec<Vec<usize>>,
-    /// The place of each operation; `None`: its outcome is unknown.
+    /// The position of each operation, or `None` if it is indeterminate.
     pub(crate) places: Vec<Option<Place>>,
     /// The number of chains.
     pub(crate) chains: usize,
 }
 
-/// A set of operations that contains, with each operation, everything before it on its chain. It has the last
-/// place for each chain.
+/// A vector clock: a set of operations that contains a prefix of each chain. It stores the last position of
+/// each prefix.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Clock(Vec<u32>);
 
@@ -50,12 +50,12 @@ impl Clock {
         Self(vec![0; chains])
     }
 
-    /// The last place of a chain in the set; 0: none.
+    /// The last position of a chain in the set, or 0 if there is none.
     pub(crate) fn of(&self, chain: usize) -> u32 {
         self.0[chain]
     }
 
-    /// Whether an operation is in it.
+    /// Whether the set contains an operation.
     pub(crate) fn holds(&self, place: Place) -> bool {
         self.0[place.chain] >= place.at
     }
@@ -75,7 +75,7 @@ impl Clock {
 }
 
 impl SessionOrder {
-    /// Takes the operations of a history, in the order of their invocations.
+    /// Builds the order from the operations of a history, in invocation order.
     pub(crate) fn new(operations: &[Operation]) -> Self {
         let mut order = Self::default();
         let mut completed: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
@@ -86,7 +86,7 @@ impl SessionOrder {
             let sessions = [Some(operation.process), operation.extras.token_from];
             for process in sessions.into_iter().flatten() {
                 let Some(steps) = completed.get(&process) else { continue };
-                // A process has one operation open at a time, so they returned in this order.
+                // A process has one operation in flight at a time, so its operations returned in this order.
                 let returned = |&step: &usize| {
                     let line = operations[step].return_line;
                     line.is_some_and(|line| line < operation.invoke_line)
@@ -117,7 +117,7 @@ impl SessionOrder {
         order
     }
 
-    /// Visits each operation with the set of those before it, in their order.
+    /// Visits the operations in order, each with the set of operations that precede it.
     pub(crate) fn walk(&self, mut visit: impl FnMut(usize, &Clock)) {
         self.carry(Clock::new(self.chains), Clock::join, |at, clock| {
             visit(at, clock);
@@ -127,8 +127,8 @@ impl SessionOrder {
         });
     }
 
-    /// Passes a value along the sessions: visits the operations in their order, each with the joined values
-    /// of those before it, and passes the changed value on to those after it.
+    /// Propagates a value along the sessions. Visits the operations in order, each with the joined values of
+    /// its predecessors, and passes the modified value on to its successors.
     pub(crate) fn carry<T: Clone>(
         &self,
         empty: T,
@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    /// The pairs of operations of which the first comes before the second, by the definition.
+    /// The reference implementation: for each pair of operations, whether the first precedes the second.
     fn pairs(operations: &[Operation]) -> Vec<Vec<bool>> {
         let count = operations.len();
         let mut before = vec![vec![false; count]; count];

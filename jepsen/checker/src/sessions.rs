@@ -1,35 +1,37 @@
-//! Does every session see what it did and saw before?
+//! Checks that every session sees the writes that it made or saw before.
 //!
-//! Four guarantees, each a part of causal consistency and each checked by itself, on registers whose values are
-//! written once. `→` is the order within sessions, tokens included.
+//! There are four guarantees. Each is a part of causal consistency and is checked separately, on registers
+//! whose values are written once. `→` is the session order, including tokens.
 //!
 //! ```text
 //!   read your writes        w x 2 → r x 1 !          1 → 2: older than the session's own write
-//!   monotonic reads         r x 2 → r x 1 !          1 → 2: older than what it saw before
+//!   monotonic reads         r x 2 → r x 1 !          1 → 2: older than the session's earlier read
 //!   monotonic writes        r y 3 → r x 1 !          1 → 2 → 3: it saw the later write, not the earlier one
 //!   writes follow reads     r z 4 → r x 1 !          4's session had seen 3 before, and 1 → 2 → 3
 //! ```
 //!
-//! So a read has to show some writes of its key ([`Guarantee`] says which), or writes that replaced them. Two tests
-//! show that it did not:
-//! - *by values*: what it saw is certainly older: its writer's session later wrote (`→`) what had to be shown. Absence
-//!   is the initial state or any delete of the key, and is wrong if all of these are older;
-//! - *by versions*, if replies carry them: the version of the read is below that of a write it has to show. The version
-//!   of a write must also be above those of the writes of its key that its session did or saw before (monotonic writes,
-//!   writes follow reads).
+//! So a read must reflect particular writes of its key (see [`Guarantee`]), or writes that overwrote them. There
+//! are two ways to detect that it did not:
+//! - *By values*: the returned write is certainly older, because its session later made (`→`) a required
+//!   write. A read of an absent key may have seen the initial state or any delete of the key. It is a
+//!   violation if all of these are older.
+//! - *By versions*, if the replies carry them: the read's version is below that of a required write. A
+//!   write's version must also be above those of the writes of its key that its session made or saw before
+//!   (monotonic writes, writes follow reads).
 //!
-//! What counts: eventual reads are not checked. A session that has seen an eventual write need not see more (the write
-//! carries no dependencies), but the writer's own session has to see it. Strict and sequential reads see only the log,
-//! and need not show local writes that their session merely saw. No read has to show an unknown write, but a session
-//! that saw one has seen what the writer's session did before. The causal checker finds failed writes and values from
-//! thin air.
+//! Eventual reads are not checked. An eventual write carries no dependencies, so a session that sees one need
+//! not see anything else, but the writer's own session must see it. Strict and sequential reads see only the
+//! log, and may miss local writes that their session only read. A read may also miss an indeterminate write,
+//! but a session that saw one has also seen the earlier operations of the writer's session. Reads of failed
+//! writes and values from thin air are left to the causal checker.
 //!
-//! Cheaper than [`causal`](crate::causal), and it names the broken guarantee; but it looks at most one
-//! session further, so a history that keeps all four may still not be causal.
+//! This checker is cheaper than [`causal`](crate::causal), and it names the violated guarantee. But it
+//! follows dependencies through at most one more session, so a history that satisfies all four guarantees may
+//! still not be causal.
 //!
-//! HAZARD: versions are compared per key only, and must be those of the values.
+//! HAZARD: versions are compared only within a key, and must be the versions of the values.
 //!
-//! Sources: Terry and others, "Session guarantees for weakly consistent replicated data" (1994).
+//! Source: Terry and others, "Session guarantees for weakly consistent replicated data" (1994).
 
 #[cfg(test)]
 mod definition;
@@ -44,26 +46,26 @@ use crate::promise::{Broken, Doubt, Report};
 use crate::session_order::{Clock, Place};
 use crate::{Cited, History, Level, Violation};
 
-/// A guarantee for a session.
+/// A session guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Guarantee {
-    /// A read shows its session's own writes.
+    /// A read reflects its session's own writes.
     ReadYourWrites,
-    /// A read shows what its session saw before.
+    /// A read reflects the writes that its session saw before.
     MonotonicReads,
-    /// A session that saw a write also sees what the writer's session wrote before.
+    /// A session that saw a write also sees the earlier writes of the writer's session.
     MonotonicWrites,
-    /// A session that saw a write also sees what the writer's session had seen before.
+    /// A session that saw a write also sees the writes that the writer's session had seen before it.
     WritesFollowReads,
 }
 
-/// Checks every session of a history; operations that name no level are causal.
+/// Checks every session of a history. Operations without a level are causal.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Causal)
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations; those that name no
-/// level are `unnamed`. O(n × sessions), and as much memory for the writes that were seen.
+/// Like [`check`], for the operations of one history in invocation order. Operations without a level use
+/// `unnamed`. Takes O(n × sessions) time, and as much memory for the writes that were seen.
 pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
     Report::new(operations, judge(operations, unnamed))
 }
@@ -78,11 +80,11 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
 /// The past of a session at some point.
 #[derive(Clone, Debug)]
 struct Dependencies {
-    /// Its own operations.
+    /// The session's own operations.
     own: Clock,
-    /// The writes it saw, and what their sessions did before.
+    /// The writes that the session saw, and the earlier operations of their sessions.
     seen: Clock,
-    /// What the sessions of those writes had seen before.
+    /// The writes that those sessions had seen before.
     followed: Clock,
 }
 
@@ -91,7 +93,7 @@ struct Dependencies {
 struct Entry {
     write: usize,
     at: u32,
-    /// The write with the largest version up to here, if any shows one.
+    /// The write with the highest version on the chain so far, if any write has a version.
     newest: Option<usize>,
 }
 
@@ -108,11 +110,11 @@ struct Sessions<'k, 'a> {
     /// The effect of each operation, and its key.
     actions: Vec<Option<Action>>,
     keys: Vec<usize>,
-    /// By key.
+    /// The writes of each key.
     writes: Vec<Writes>,
-    /// For a read with guarantees: the write it saw, if only one is possible.
+    /// For each read that has guarantees: the write that it saw, if only one is possible.
     sources: Vec<Option<usize>>,
-    /// For writes that were seen or had to be shown: what their session did before, and what it saw.
+    /// For each write: the earlier operations of its session, and the writes that its session had seen.
     pasts: Vec<Option<(Clock, Clock)>>,
 }
 
@@ -173,7 +175,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         Ok(Self { known, operations, actions, keys, writes, sources, pasts })
     }
 
-    /// Whether a session that sees the write also sees what the writer's session did before.
+    /// Whether a session that sees the write must also see the earlier operations of the writer's session.
     fn carries(&self, write: usize) -> bool {
         self.known.levels[write] != Level::Eventual
     }
@@ -197,7 +199,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         self.pasts = pasts;
     }
 
-    /// Adds to a clock what a read saw, and the clock `of` the write it saw.
+    /// Adds the write that a read saw to `seen`, together with that write's clock from `of`.
     fn see<'c>(&self, at: usize, seen: &mut Clock, of: impl Fn(usize) -> Option<&'c Clock>) {
         let Some(write) = self.sources[at].filter(|&write| self.carries(write)) else { return };
         if let Some(clock) = of(write) {
@@ -254,7 +256,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         })
     }
 
-    /// Whether a write's session had done another write before.
+    /// Whether write `one` precedes write `other` in session order.
     fn is_older(&self, one: usize, other: usize) -> bool {
         let (Some(place), Some((own, _))) = (self.known.order.places[one], &self.pasts[other])
         else {
@@ -271,7 +273,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         let writes = &self.writes[self.keys[at]];
         let log = self.known.levels[at].is_log();
         let others = if log { &writes.log_by_chain } else { &writes.by_chain };
-        // The version in the reply to a conditional write is the one it made.
+        // The reply to a conditional write has the version that it wrote, not the one that it read.
         let reads = matches!(self.actions[at], Some(Action::Read(_)));
         let version = self.version(at).filter(|_| reads);
         for (by_chain, clock, guarantee) in [
@@ -288,7 +290,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
                 (Some(_), Some(source)) => replaced_by(source),
                 (Some(_), None) => None,
                 (None, _) => {
-                    // The latest deletes are the likeliest.
+                    // The latest deletes are the most likely sources.
                     let possible = |&delete: &usize| replaced_by(delete).is_none();
                     let explained =
                         writes.deletes.iter().copied().rev().any(|delete| possible(&delete));
@@ -306,7 +308,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         None
     }
 
-    /// Whether the version of a write is above what its session did and saw before.
+    /// Checks that a write's version is above those that its session wrote or saw before.
     fn judge_write(&self, at: usize, past: &Dependencies) -> Option<Violation> {
         self.actions[at].and_then(Action::leaves)?;
         let version = self.version(at).filter(|_| self.operations[at].outcome == Outcome::Ok)?;
@@ -336,7 +338,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         None
     }
 
-    /// A read showed neither a write nor one that replaced it.
+    /// Reports a read that returned neither a required write nor one that overwrote it.
     fn missed(&self, at: usize, newer: usize, by: Guarantee, past: &Dependencies) -> Violation {
         let before = |&read: &usize| {
             let place = self.known.order.places[read];

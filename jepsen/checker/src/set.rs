@@ -1,27 +1,32 @@
-//! Does every read of a set hold all it must, and nothing that is impossible?
+//! Checks that every read of a set contains all required elements, and no impossible ones.
 //!
 //! ```text
-//!   process 0   add 7 ──ok──▶ read {7}        certain for it, and it was not removed
-//!   process 1   read {7} ──▶ remove 7 ──ok    observed the addition: it ends it
-//!   process 2   add 7 (at the same time)      not observed: it stays (add wins)
+//!   process 0   add 7 ──ok──▶ read {7}        the read must see the addition, and it was not removed
+//!   process 1   read {7} ──▶ remove 7 ──ok    the removal observed the addition, and cancels it
+//!   process 2   add 7 (concurrent)            the removal did not observe it, so it stays (add wins)
 //! ```
 //!
-//! A read holds an element if it shows an addition of it and no removal that had observed this addition. The
-//! operations that it certainly shows depend on its level, as for counters (eventual: none; causal and
-//! sequential: those of its own session; strict: also what the log acknowledged before; final: all that were
-//! acknowledged before); it may show every other operation that had begun. So, for each element:
-//! - *no phantom*: it was added, by an operation that did not fail and had begun;
-//! - *nothing lost*: a certain addition that no removal can have observed is there. A removal cannot have
-//!   observed an addition that was invoked after the removal returned;
-//! - *nothing back*: if a certain removal had certainly observed every addition, the element is not there. A
-//!   removal certainly observed what its session had added before; if both went through the log, what was
-//!   acknowledged before it was invoked; and, if the element was added once, what its session had seen: a
-//!   causal removal at any level except eventual, a removal through the log at the levels of the log;
-//! - no element twice in one answer.
+//! A read contains an element if it sees an addition of it, and sees no removal that observed that addition.
+//! As for counters, the operations that a read must see depend on its level. An eventual read must see none.
+//! A causal or sequential read must see those of its own session. A strict read must also see those that the
+//! log acknowledged before it, and a final read all that were acknowledged before it. A read may see any
+//! other operation that had begun. The checks for each element are:
+//! - *No phantoms*: the element was added by an operation that had begun and did not fail.
+//! - *No lost elements*: the element is present if the read must see an addition that no removal can have
+//!   observed. A removal cannot have observed an addition that was invoked after the removal returned.
+//! - *No resurrected elements*: the element is absent if the read must see removals that certainly observed
+//!   every addition.
+//! - *No duplicates* within one reply.
 //!
-//! A delete of the set is a removal of every element. Elements that are added once make this exact.
+//! A removal certainly observed an addition in three cases:
+//! - The addition is earlier in the removal's session.
+//! - Both went through the log, and the addition was acknowledged before the removal was invoked.
+//! - The element was added once, and the removal's session had read it. For a causal removal, that read may
+//!   be at any level except eventual. For a removal through the log, it must be strict or sequential.
 //!
-//! Flags and siblings are sets as well ([`steps`]).
+//! A delete of the set is a removal of every element. The check is exact if each element is added once.
+//!
+//! Flags and siblings are also checked as sets ([`steps`]).
 
 mod steps;
 
@@ -34,13 +39,13 @@ use crate::session_order::Clock;
 use crate::{History, Level, Violation};
 use steps::{ON, added, elements, removed};
 
-/// Checks every set of a history; operations that name no level are strict.
+/// Checks every set of a history. Operations without a level are strict.
 pub fn check(history: &History) -> Report {
     check_operations(&history.operations(), Level::Strict)
 }
 
-/// As [`check`], for the operations of one history in the order of their invocations; those that name no level are
-/// `unnamed`. Takes time proportional to the elements in all answers, and to those that should be there.
+/// Like [`check`], for the operations of one history in invocation order. Operations without a level use
+/// `unnamed`. Takes time proportional to the number of returned and expected elements in all reads.
 pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
     Report::new(operations, judge(operations, unnamed))
 }
@@ -51,16 +56,16 @@ struct Element {
     additions: Vec<usize>,
     removals: Vec<Removal>,
     failed: Option<usize>,
-    /// Where sessions first got it in an answer that was not eventual: the place, by chain.
+    /// For each chain, the position of its first read that returned the element and was not eventual.
     seen: BTreeMap<usize, u32>,
-    /// The same for answers of the log.
+    /// Like `seen`, but only for reads of the log.
     seen_in_log: BTreeMap<usize, u32>,
 }
 
 /// A removal of an element, or a delete of its set.
 struct Removal {
     operation: usize,
-    /// The additions it certainly observed, in their order.
+    /// The additions that the removal certainly observed, sorted.
     observed: Vec<usize>,
 }
 
@@ -152,7 +157,7 @@ fn note_seen(known: &Known<'_>, set: &mut BTreeMap<i64, Element>, read: usize, l
     }
 }
 
-/// Notes the additions that a removal of the element certainly observed, if there is such a removal.
+/// Records the additions that an operation certainly observed, if it is a removal of the element.
 fn note_observed(known: &Known<'_>, element: &mut Element, removal: usize, own: &Clock) {
     let found = element.removals.binary_search_by_key(&removal, |removal| removal.operation);
     if let Ok(found) = found {
@@ -229,7 +234,7 @@ fn judge_read(
                     && known.shows(read, own, removal.operation).is_some()
             })
         };
-        // The last addition first: it is the least likely to be removed.
+        // Check the last addition first, because it is the least likely to have been removed.
         let each = additions().rev().map(|&at| ended(at));
         if let Some(removals) = each.collect::<Option<Vec<_>>>() {
             let removal = removals[0].operation;
@@ -244,7 +249,7 @@ fn judge_read(
             return Some(violation("a removed element is back", &cited, why));
         }
     }
-    // The elements that it must hold.
+    // Check the elements that the read must contain.
     for (&value, element) in set {
         if held.contains(&value) {
             continue;

@@ -1,11 +1,11 @@
-//! Histories for tests: operations one after another, all acknowledged.
+//! Builds test histories without concurrency, in which every operation is acknowledged.
 
 use crate::history::{Extras, MicroOp, Operation, Outcome};
 
 /// The process whose reads are final.
 pub(crate) const LAST: u64 = 9;
 
-/// Operations, one after another: process, level and what it does.
+/// Builds consecutive operations, each from a process, a level and a micro-operation.
 pub(crate) fn run(steps: &[(u64, &str, MicroOp)]) -> Vec<Operation> {
     let at = |(at, (process, level, op)): (usize, &(u64, &str, MicroOp))| Operation {
         process: *process,

@@ -1,9 +1,9 @@
-//! The exit status of `latitude-checker`, which scripts rely on.
+//! Tests the exit status of `latitude-checker`, which scripts rely on.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Checks files below `tests/histories`; returns the exit status and the output.
+/// Checks files under `tests/histories`, and returns the exit status and the output.
 fn run(files: &[&str]) -> (Option<i32>, String) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories");
     let mut command = Command::new(env!("CARGO_BIN_EXE_latitude-checker"));

@@ -1,12 +1,13 @@
-//! Bad histories from a seed: a right run with one anomaly injected in it, and the checkers that reject it.
+//! Generates invalid histories from a seed, by injecting one anomaly into a valid run, and tests which
+//! checkers reject them.
 //!
 //! ```text
-//!   right run      w a 1   r a 1   w b 2   r b 2   w a 3  ...  r a 3 (final)   r b 2 (final)
-//!   injected          w x 7     w y 8    r y 8         r x null                at random places
+//!   valid run      w a 1   r a 1   w b 2   r b 2   w a 3  ...  r a 3 (final)   r b 2 (final)
+//!   injected          w x 7     w y 8    r y 8         r x null                at random positions
 //! ```
 //!
-//! The run is of a store in one place, one operation after the other, so every checker accepts it. Whether a
-//! checker rejects an anomaly follows from what its level promises: the table lists that for all of them.
+//! The run uses an unreplicated store and has no concurrency, so every checker accepts it. A checker's
+//! guarantees determine whether it rejects an anomaly. The table in `anomalies` lists the expected results.
 
 mod anomalies;
 
@@ -34,7 +35,7 @@ impl Numbers {
     }
 }
 
-/// A store in one place.
+/// An unreplicated store.
 #[derive(Default)]
 struct Store {
     registers: BTreeMap<String, Value>,
@@ -80,7 +81,7 @@ impl Store {
 
 const VALID: &str = "one operation after the other is a history";
 
-/// A right run with an anomaly in it.
+/// Generates a valid run, and injects an anomaly into it.
 fn plant(seed: u64, anomaly: &Planted) -> Vec<Operation> {
     let mut numbers = Numbers(seed);
     let recorder = Recorder::new(io::sink());
@@ -124,7 +125,8 @@ fn plant(seed: u64, anomaly: &Planted) -> Vec<Operation> {
     for (process, op, end) in steps.into_iter().rev() {
         record(*process, op.clone(), *end);
     }
-    // At the end every node reads every key that was used: its last value, or for the anomaly the value that it names.
+    // At the end, every node reads every key that was used. It gets the last value, unless the anomaly
+    // specifies one.
     for (at, node) in ["n1", "n2"].into_iter().enumerate() {
         let process = 200 + at as u64;
         for key in ["a", "b"] {
@@ -190,7 +192,7 @@ fn rejecting(operations: &[Operation], of: Type) -> Vec<&'static str> {
             note("durability", is_broken(&durability::check_operations(operations, Level::Strict)));
             note("convergence", is_broken(&convergence::check_operations(operations)));
         }
-        // Operations that name no level are checked as causal.
+        // Operations without a level are checked as causal.
         Type::Counter => {
             note("counter", is_broken(&counter::check_operations(operations, Level::Causal)))
         }

@@ -1,5 +1,5 @@
-//! Committed histories and their verdicts: those that must be rejected, with a reason that a person can
-//! follow, and those that look wrong and are right.
+//! Checks the committed histories against their expected verdicts. Invalid histories must be rejected with a
+//! readable explanation. Valid histories that look suspicious must be accepted.
 
 use std::error::Error;
 use std::fs;
@@ -11,25 +11,25 @@ use latitude_checker::sequential::{self, Method};
 use latitude_checker::{History, promise};
 use latitude_checker::{convergence, counter, durability, sessions, set};
 
-/// A report as in the text file beside a history, and its verdict.
+/// Checks linearizability. Returns the report in the format of the `.expected` files, and the verdict.
 fn strict(history: &History) -> (String, Verdict) {
     let report = linearizable::check(history);
     (format!("{}\n{}\n", report.counts, report.verdict), report.verdict)
 }
 
-/// As [`strict`], for sequential consistency.
+/// Like [`strict`], for sequential consistency.
 fn sequential(history: &History) -> (String, sequential::Report) {
     let report = sequential::check(history);
     (format!("{}\n{report}\n", report.counts), report)
 }
 
-/// As [`strict`], for causal convergence.
+/// Like [`strict`], for causal convergence.
 fn causal_verdict(history: &History) -> (String, causal::Verdict) {
     let report = causal::check(history);
     (format!("{}\n{}\n", report.counts, report.verdict), report.verdict)
 }
 
-/// Checks the histories whose names begin with that of a promise.
+/// Checks the histories whose file names begin with the name of a guarantee.
 fn promises(
     kind: &str,
     name: &str,
@@ -43,9 +43,9 @@ fn promises(
         .expect("the histories are there to be read")
 }
 
-/// Checks every history below `tests/histories/<kind>`, compares the verdict with the text file beside it and
-/// returns the verdicts. To see what changed, write the new texts with `UPDATE_EXPECTED=1`, and read the
-/// difference before committing it.
+/// Checks every history in `tests/histories/<kind>`, compares each report with its `.expected` file, and
+/// returns the verdicts. Set `UPDATE_EXPECTED=1` to rewrite the files, and review the diff before committing
+/// it.
 fn verdicts<V>(
     kind: &str,
     judge: impl Fn(&History) -> (String, V),
@@ -53,7 +53,7 @@ fn verdicts<V>(
     verdicts_of(kind, "", judge)
 }
 
-/// As [`verdicts`], for the files whose names begin with `begins`.
+/// Like [`verdicts`], for the files whose names begin with `begins`.
 fn verdicts_of<V>(
     kind: &str,
     begins: &str,

@@ -1,5 +1,5 @@
-//! Causal convergence by its definition, deliberately simple: tries every source of an absent key, and builds
-//! the order of writes one by one.
+//! A deliberately simple reference checker for causal convergence. It tries every source for each read of an
+//! absent key, and builds the order of the writes one write at a time.
 
 use crate::history::{MicroOp, Operation, Outcome, Value};
 
@@ -15,7 +15,7 @@ struct Event<'a> {
 /// Whether there is an order of the writes that explains every read.
 pub(super) fn some_order_exists(operations: &[Operation]) -> bool {
     let events: Vec<Event<'_>> = operations.iter().map(event).collect();
-    // Even an eventual read finds only what was written.
+    // Even an eventual read returns only values that were written.
     let thin = |event: &Event<'_>| {
         event.source.outcome == Outcome::Ok
             && matches!(event.finds, Some(Some(_)))
@@ -52,7 +52,7 @@ fn key<'a>(event: &Event<'a>) -> &'a str {
     event.source.micro_ops[0].key()
 }
 
-/// The writes that an event may have found, by their number.
+/// The indexes of the writes that an event may have read.
 fn sources(events: &[Event<'_>], finder: &Event<'_>) -> Vec<usize> {
     let fits = |write: &Event<'_>| write.leaves == finder.finds && key(write) == key(finder);
     let all: Vec<usize> = (0..events.len()).filter(|&at| fits(&events[at])).collect();
@@ -67,7 +67,7 @@ fn sources(events: &[Event<'_>], finder: &Event<'_>) -> Vec<usize> {
     all
 }
 
-/// Whether a read that found nothing shows the version of one delete.
+/// Whether a read of an absent key returned the version of exactly one delete.
 fn is_shown(events: &[Event<'_>], finder: &Event<'_>) -> bool {
     let shown = finder.source.extras.version.as_ref();
     let fits = |write: &&Event<'_>| {
@@ -79,7 +79,7 @@ fn is_shown(events: &[Event<'_>], finder: &Event<'_>) -> bool {
     shown.is_some() && finder.leaves.is_none() && events.iter().filter(fits).count() == 1
 }
 
-/// Chooses what each event found, from `next` on. `None` in `found`: the initial state, or nothing.
+/// Tries every source for each event from `next` on. `None` in `found` means the initial state, or no read.
 fn choose(events: &[Event<'_>], found: &mut Vec<Option<usize>>, next: usize) -> bool {
     let Some(event) = events.get(next) else { return fits(events, found) };
     let looks = event.finds.is_some()
@@ -103,7 +103,7 @@ fn choose(events: &[Event<'_>], found: &mut Vec<Option<usize>>, next: usize) -> 
 
 fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
     let count = events.len();
-    // An unknown operation happened if an operation that happened found it.
+    // An indeterminate operation happened if an operation that happened read its value.
     let mut happened: Vec<bool> =
         events.iter().map(|event| !event.source.outcome.is_unknown()).collect();
     for _ in 0..count {
@@ -117,7 +117,7 @@ fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
         let event = &events[at];
         happened[at] && event.finds.is_some() && !(event.eventual && event.leaves.is_none())
     };
-    // An operation that certainly found a value has a source for it.
+    // Every value that was certainly read must have a source.
     if (0..count).any(|at| looks(at) && events[at].finds != Some(None) && found[at].is_none()) {
         return false;
     }
@@ -180,7 +180,8 @@ fn close(pairs: &mut [Vec<bool>]) {
     }
 }
 
-/// Whether the rest can be ordered. A write that may come first can always come first.
+/// Whether the remaining operations can be ordered. Picking any one without predecessors never needs
+/// backtracking.
 fn extend(left: &[usize], before: &[Vec<bool>]) -> bool {
     let first = left.iter().position(|&at| !left.iter().any(|&other| before[other][at]));
     match first {

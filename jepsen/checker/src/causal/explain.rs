@@ -1,4 +1,4 @@
-//! Explains a bad pattern so that a person can follow it.
+//! Builds a readable explanation of a bad pattern.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,7 +9,7 @@ use crate::history::Outcome;
 use crate::linearizable::register::{Action, show};
 use crate::{Cited, Violation};
 
-/// The reason why a step comes before another.
+/// The reason why one step precedes another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Hop {
     /// Both are in one session.
@@ -18,11 +18,11 @@ enum Hop {
     Saw,
     /// Both write one key in one session, and the second is eventual.
     Own,
-    /// This step found the second though the first was in its past.
+    /// This step read the second write, although the first was in its past.
     Replaced(usize),
 }
 
-/// From a step to one after it.
+/// A chain of edges from a step to a later step.
 type Path = Vec<(usize, Hop, usize)>;
 
 pub(super) struct Explain<'p, 'a> {
@@ -35,12 +35,12 @@ impl<'p, 'a> Explain<'p, 'a> {
         Self { program, sources: &program.sources }
     }
 
-    /// The same, with what the steps found.
+    /// Sets the write that each step read.
     pub(super) fn with_sources(self, sources: &'p [Source]) -> Self {
         Self { sources, ..self }
     }
 
-    /// A value that only a conditional write could have left, which itself found a value that was never written.
+    /// Reports a read of a value from a conditional write whose own expected value was never written.
     pub(super) fn thin_swap(&self) -> Option<Violation> {
         let swap = self.program.thin_swap?;
         let steps = &self.program.steps;
@@ -91,7 +91,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         }
     }
 
-    /// The writes have no order: these steps are on cycles.
+    /// Explains why the writes have no valid order. `on_cycle` marks the steps that are on cycles.
     pub(super) fn no_order(
         &self,
         on_cycle: &[bool],
@@ -146,7 +146,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         (Pattern::CyclicCF, self.violation(at, rule, &cycle, &[], why))
     }
 
-    /// The first pair whose older write had the newer one in its past.
+    /// Finds the first edge whose `older` write has the `newer` write in its past.
     fn overwritten<'e>(&self, edges: &[&'e Replaced]) -> Option<&'e Replaced> {
         let keep: Vec<usize> = edges.iter().map(|edge| edge.older).collect();
         let settled = Program { sources: self.sources.to_vec(), ..self.program.clone() };
@@ -158,7 +158,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         })
     }
 
-    /// The shortest way from a newer write back to the older one, among the steps on cycles.
+    /// The shortest path from the newer write back to the older one, through steps that are on cycles.
     fn back(
         &self,
         older: usize,
@@ -202,7 +202,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         Vec::new()
     }
 
-    /// A cycle among steps that each wait for another of them.
+    /// Finds a cycle among steps that each wait for another of these steps.
     fn cycle(&self, left: &[usize]) -> Path {
         let among = |at: usize| left.binary_search(&at).is_ok();
         let mut way: Path = Vec::new();
@@ -226,7 +226,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         before(self.program, self.sources, at).map(move |before| (before, hop(before)))
     }
 
-    /// A path in words. A walk along sessions is one step.
+    /// Describes a path. Consecutive session edges are merged into one.
     fn told(&self, path: &Path) -> String {
         let mut parts: Vec<String> = Vec::new();
         let mut rest = path.as_slice();
@@ -241,7 +241,7 @@ impl<'p, 'a> Explain<'p, 'a> {
             let (one, other) = (self.line(from), self.line(to));
             let processes = [from, to].map(|at| self.program.steps[at].source.process);
             parts.push(match hop {
-                // The two halves of an eventual write.
+                // These are the two steps of one eventual write.
                 Hop::Session if one == other => continue,
                 Hop::Session if processes[0] == processes[1] => {
                     format!("line {one} comes before line {other} in process {}", processes[0])
@@ -273,7 +273,7 @@ impl<'p, 'a> Explain<'p, 'a> {
     ) -> Violation {
         let mut cited: Vec<usize> = others.to_vec();
         for (at, &(from, hop, to)) in path.iter().enumerate() {
-            // Only the ends of a walk along sessions are cited.
+            // Of consecutive session edges, cite only the first and the last step.
             let follows =
                 |next: usize| path.get(next).is_some_and(|&(_, other, _)| other == Hop::Session);
             let session = hop == Hop::Session;
@@ -306,7 +306,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         self.program.keys[self.program.steps[at].key].to_owned()
     }
 
-    /// The state a write left: `x = 1`, or `x = null` for a delete.
+    /// Formats the state that a step wrote: `x = 1`, or `x = null` for a delete.
     fn left(&self, at: usize) -> String {
         let step = &self.program.steps[at];
         let left = step.action.and_then(Action::leaves);
@@ -325,5 +325,5 @@ fn follow(came: &[Option<(usize, Hop)>], from: usize, to: usize) -> Path {
     path
 }
 
-/// How many cycles are compared to show the shortest.
+/// The number of cycles to compare when choosing the shortest one to report.
 const CYCLES_TRIED: usize = 32;

@@ -1,11 +1,12 @@
-//! A history as steps on registers, with the order that is known before any absent key is explained.
+//! Converts a history into steps on registers, with the order that is known before any read of an absent key
+//! has a source.
 //!
-//! Step `i` is operation `i`. An acknowledged eventual write is two steps: the write, which has no past, and
-//! the operation, which hands on its session's past and has the write in it:
+//! Step `i` is operation `i`. An acknowledged eventual write becomes two steps. One is the write, which has
+//! no past. The other is the operation, which passes on its session's past together with the write:
 //!
 //! ```text
 //!   process 0 ─▶ w x 1 ─────▶ (operation) ─▶ r x          r has both writes in its past;
-//!                   w x 2 ──────▲                         seeing x = 2 elsewhere does not bring x = 1
+//!                   w x 2 ──────▲                         reading x = 2 elsewhere does not imply x = 1
 //! ```
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,60 +18,61 @@ use crate::levels::Level;
 use crate::linearizable::register::{Action, State, action};
 use crate::session_order::{Place, SessionOrder};
 
-/// Something that happened to a key, or that hands on a past.
+/// A read or write of a key, or a step that only passes on a past.
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
     pub(super) source: &'a Operation,
-    /// Its effect on the register. `None`: none, or none that is checked.
+    /// The effect on the register. `None` if there is none, or if it is not checked.
     pub(super) action: Option<Action>,
-    /// The number of the key, if `action` is something.
+    /// The index of the key. Meaningful only if `action` is set.
     pub(super) key: usize,
     pub(super) level: Level,
-    /// Its place in its session; for an acknowledged eventual write, the place of its operation. `None`: its
-    /// outcome is unknown.
+    /// The position in the session. An acknowledged eventual write has the position of its operation. `None`
+    /// if the outcome is unknown.
     pub(super) place: Option<Place>,
-    /// Its number among the steps that are in a past only if an operation saw them: unknown writes, and eventual ones.
+    /// The index among the *loose* steps: indeterminate and eventual writes, which are in a past only if an
+    /// operation saw them.
     pub(super) loose: Option<usize>,
-    /// The steps just before it, and so indirectly everything before those.
+    /// The direct predecessors.
     pub(super) after: Vec<usize>,
 }
 
 impl Step<'_> {
-    /// The state it leaves, if it writes.
+    /// The state that the step writes, if any.
     pub(super) fn leaves(&self) -> Option<State> {
         self.action.and_then(Action::leaves)
     }
 
-    /// The line at which its effect was known.
+    /// The line of the step's return, or of its invocation if it never returned.
     pub(super) fn line(&self) -> usize {
         self.source.return_line.unwrap_or(self.source.invoke_line)
     }
 
-    /// Whether it certainly happened.
+    /// Whether the step's outcome is known.
     pub(super) fn is_certain(&self) -> bool {
         !self.source.outcome.is_unknown()
     }
 }
 
-/// What a step found.
+/// The write that a step read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Source {
-    /// It did not read, or may not have happened.
+    /// The step did not read, or may not have happened.
     Nothing,
     /// The initial state.
     Initial,
-    /// What this step wrote.
+    /// The write of this step.
     Step(usize),
-    /// An absent key that several deletes may explain.
+    /// Undecided: the key was absent, and several deletes could explain that.
     Open,
 }
 
-/// Writes of a key that are on one chain, in its order: the place of each, and the step.
+/// The writes of a key on one chain, in chain order, as pairs of position and step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Line(Vec<(u32, usize)>);
 
 impl Line {
-    /// Those up to a place of the chain.
+    /// The writes up to and including a position on the chain.
     pub(super) fn upto(&self, place: u32) -> impl DoubleEndedIterator<Item = usize> + '_ {
         let count = match self.0.last() {
             // Most pasts include all of a chain that has ended.
@@ -84,43 +86,44 @@ impl Line {
 /// The writes of a key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Writes {
-    /// The certain ones by chain, in its order.
+    /// The certain writes, by chain.
     pub(super) by_chain: BTreeMap<usize, Line>,
-    /// As `by_chain`, but of the log only.
+    /// Like `by_chain`, but only the log writes.
     pub(super) log_by_chain: BTreeMap<usize, Line>,
-    /// The loose ones by process, in its order.
+    /// The loose writes by process, in program order.
     pub(super) loose: BTreeMap<u64, Vec<usize>>,
-    /// The ones that may have left the key absent, in the order of their lines.
+    /// The deletes that may have happened, in line order.
     pub(super) deletes: Vec<usize>,
 }
 
-/// All sessions.
+/// The steps of all sessions.
 #[derive(Clone, Debug)]
 pub(super) struct Program<'a> {
     pub(super) operations: &'a [Operation],
-    /// The keys, by number.
+    /// The keys, by index.
     pub(super) keys: Vec<&'a str>,
     pub(super) steps: Vec<Step<'a>>,
     pub(super) sources: Vec<Source>,
-    /// An unknown conditional write that was seen, though the value it expected was never there.
+    /// An indeterminate conditional write whose value was read, although its expected value was never
+    /// written.
     pub(super) thin_swap: Option<usize>,
-    /// By key.
+    /// The writes of each key.
     pub(super) writes: Vec<Writes>,
-    /// The likely order of the writes, used only for guesses: by version if all acknowledged writes show one,
-    /// otherwise by line.
+    /// The likely order of the writes, used only to order guesses. It follows the versions if all
+    /// acknowledged writes have one, and the lines otherwise.
     pub(super) ranks: Vec<usize>,
     pub(super) chains: usize,
-    /// How many steps are loose.
+    /// The number of loose steps.
     pub(super) loose: usize,
-    /// For a step that reads the log: the last local writes of its own session to its key.
+    /// For each step that reads the log: its own session's last local writes to the key.
     pub(super) own_writes: Vec<Vec<usize>>,
-    /// Pairs of writes of one session to one key of which the second is eventual: it is above the first,
-    /// though it does not carry it.
+    /// Pairs of writes by one session to one key, where the second is eventual. The second overwrites the
+    /// first, although it does not depend on it.
     pub(super) own_order: Vec<(usize, usize)>,
 }
 
 impl<'a> Program<'a> {
-    /// Takes the operations of a history, in the order of their invocations.
+    /// Builds the program from the operations of a history, in invocation order.
     pub(super) fn new(operations: &'a [Operation]) -> Result<Self, Doubt> {
         let order = SessionOrder::new(operations);
         let mut program = Self {
@@ -158,7 +161,7 @@ impl<'a> Program<'a> {
         for (rank, &at) in writes.iter().enumerate() {
             self.ranks[at] = 2 * rank;
         }
-        // An unknown write probably comes after what was acknowledged before it began.
+        // An indeterminate write probably follows the writes that were acknowledged before it began.
         writes.sort_by_key(|&at| line(at));
         let mut highest = 0;
         for at in writes {
@@ -226,7 +229,7 @@ impl<'a> Program<'a> {
         Ok(())
     }
 
-    /// Finds the write that each step saw, and so the unknown writes that happened.
+    /// Finds the write that each step read. This also determines which indeterminate writes happened.
     fn find_sources(&mut self) -> Result<(), Doubt> {
         let mut writers: HashMap<(usize, i64), usize> = HashMap::new();
         let mut deletes: BTreeMap<(usize, &Version), Option<usize>> = BTreeMap::new();
@@ -275,7 +278,7 @@ impl<'a> Program<'a> {
                 (None, None) if deleted[step.key] => Source::Open,
                 (None, None) => Source::Initial,
                 (None, Some(_)) => {
-                    // If the step is certain, the check of the values finds this.
+                    // For a certain step, the thin-air check reports this case.
                     self.thin_swap = self.thin_swap.max((!step.is_certain()).then_some(at));
                     Source::Nothing
                 }
@@ -315,7 +318,7 @@ impl<'a> Program<'a> {
             .collect();
         order.walk(|at, own| {
             let step = &self.steps[at];
-            // For an acknowledged eventual write, the write itself.
+            // For an acknowledged eventual write, use the step of the write itself.
             let at = eventual.get(&step.source.invoke_line).copied().unwrap_or(at);
             let step = &self.steps[at];
             let looks = step.action.and_then(Action::finds).is_some();
@@ -336,7 +339,7 @@ impl<'a> Program<'a> {
         (self.own_writes, self.own_order) = (own_writes, own_order);
     }
 
-    /// The line of the first operation that found a key absent which any of several deletes may have removed.
+    /// The line of the first read of an absent key whose source is undecided.
     pub(super) fn line_open(&self) -> Option<usize> {
         let open = |at: &usize| self.sources[*at] == Source::Open;
         let lines = (0..self.steps.len()).filter(open).map(|at| self.steps[at].source.invoke_line);

@@ -1,4 +1,4 @@
-//! The checker against the definition, and against a store that is right by construction.
+//! Tests the checker against the reference checker, and against a store that is correct by construction.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ const LONG: Shape = Shape {
     final_reads: true,
 };
 
-/// Changes an operation's result, place or outcome.
+/// Changes an operation's result, position in the order, or outcome.
 fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
     let other = operations[numbers.below(operations.len())].clone();
     let at = numbers.below(operations.len());
@@ -66,9 +66,9 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
 #[derive(Default, Debug)]
 struct Tally {
     legal: Cell<usize>,
-    /// By pattern.
+    /// The number of invalid histories, by pattern.
     illegal: RefCell<BTreeMap<Pattern, usize>>,
-    /// With absent keys that a delete may explain.
+    /// The number of histories with a read of an absent key whose source is undecided.
     open: Cell<usize>,
 }
 
@@ -94,7 +94,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Runs the checker on small histories, right and wrong, and compares it with the definition.
+/// Compares the checker with the reference checker on small valid and invalid histories.
 fn checker_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tally {
     let tally = Tally::default();
     let config = Config {
@@ -180,7 +180,7 @@ proptest! {
             let report = check_operations(&simulate(seed, shape), Budget::default());
             prop_assert_eq!(&report.verdict, &Verdict::Causal, "{:?}", shape);
         }
-        // Versions tell deletes apart, except for a delete of unknown outcome and one that a conditional write found.
+        // Versions identify deletes, except an indeterminate delete and one that a conditional write saw.
         for levels in [CAUSAL, MIXED] {
             let shape = Shape { mix: DELETES, levels, version_percent: 100, trouble_percent: 0, ..LONG };
             let report = check_operations(&simulate(seed, shape), Budget::default());
@@ -203,7 +203,7 @@ fn key() -> String {
     "x".to_owned()
 }
 
-/// An operation of a session, with lines of its own.
+/// An operation that is invoked on `line` and returns on the next line.
 fn at(line: usize, process: u64, micro_op: MicroOp) -> Operation {
     Operation {
         process,
@@ -228,7 +228,7 @@ fn delete(key: &str) -> MicroOp {
     MicroOp::Delete { key: key.to_owned() }
 }
 
-/// Gives each operation, in the order of their invocations, its level.
+/// Assigns a level to each operation, in invocation order.
 fn with_levels(mut operations: Vec<Operation>, levels: &[Level]) -> Vec<Operation> {
     for (operation, level) in operations.iter_mut().zip(levels) {
         operation.extras.level = Some(level.to_string());
@@ -236,7 +236,7 @@ fn with_levels(mut operations: Vec<Operation>, levels: &[Level]) -> Vec<Operatio
     operations
 }
 
-/// One operation after the other: process, what it does.
+/// Builds a history without concurrency from pairs of process and micro-operation.
 fn run(steps: &[(u64, MicroOp)]) -> Vec<Operation> {
     let steps = steps.iter().enumerate();
     steps.map(|(index, (process, op))| at(2 * index + 1, *process, op.clone())).collect()
@@ -317,7 +317,7 @@ fn a_token_carries_what_had_completed_when_it_was_taken_over_and_no_more() {
     assert_eq!(pattern(&steps), None);
     steps[1].extras.token_from = Some(0);
     assert_eq!(pattern(&steps), Some(Pattern::WriteCOInitRead));
-    // The write had not returned when the token was handed on.
+    // The write had not returned when the token was passed on.
     steps[0].return_line = Some(4);
     steps[1].return_line = Some(5);
     steps[2].invoke_line = 6;
@@ -333,17 +333,17 @@ fn an_eventual_write_is_in_its_own_session_s_past_and_carries_none() {
     assert_eq!(pattern(&carried), Some(Pattern::WriteCOInitRead));
     let eventual = with_levels(run(&carries), &[Causal, Eventual, Causal, Causal]);
     assert_eq!(pattern(&eventual), None);
-    // The session itself has both in its past.
+    // The writer's own session has both writes in its past.
     for key in ["x", "y"] {
         let own = [(0, write("x", 1)), (0, write("y", 1)), (0, read(key, None))];
         let own = with_levels(run(&own), &[Causal, Eventual, Causal]);
         assert_eq!(pattern(&own), Some(Pattern::WriteCOInitRead), "{key}");
     }
-    // It replaces what its session wrote before.
+    // An eventual write overwrites its session's earlier writes.
     let own = [(0, write("x", 1)), (0, write("x", 2)), (0, read("x", Some(1)))];
     let own = with_levels(run(&own), &[Causal, Eventual, Causal]);
     assert_eq!(pattern(&own), Some(Pattern::CyclicCF));
-    // What follows it has it in its past.
+    // An eventual write is in the past of its session's later operations.
     let follows =
         [(0, write("x", 1)), (0, write("y", 1)), (1, read("y", Some(1))), (1, read("x", None))];
     let follows = with_levels(run(&follows), &[Eventual, Causal, Causal, Causal]);
@@ -370,7 +370,7 @@ fn a_strict_read_need_not_show_a_local_write_that_its_session_only_saw() {
     assert_eq!(pattern(&with_levels(run(&steps), &levels)), Some(Pattern::WriteCOInitRead));
     let levels = [Causal, Causal, Causal];
     assert_eq!(pattern(&with_levels(run(&steps), &levels)), Some(Pattern::WriteCOInitRead));
-    // It shows its own writes, and those that came with a token.
+    // A strict read reflects its session's own writes, and those that came with a token.
     let own = [(0, write("x", 1)), (0, read("x", None))];
     let own = with_levels(run(&own), &[Causal, Strict]);
     assert_eq!(pattern(&own), Some(Pattern::WriteCOInitRead));
@@ -452,7 +452,7 @@ fn what_cannot_be_judged_is_unknown_and_says_why() {
     let mut level = run(&[(0, write("x", 1))]);
     level[0].extras.level = Some("linear".to_owned());
     assert_eq!(doubt(&level), "line 1: there is no level linear");
-    // Many deletes, and not enough time to find out which one was seen.
+    // There are many deletes, and the budget is too small to find out which one was seen.
     let shape = Shape { mix: EVERYTHING, levels: CAUSAL, weak_percent: 1, ..LONG };
     let unclear = (0..200).any(|seed| {
         let shape = Shape { operations: 40, keys: 1, clients: 6, ..shape };
@@ -467,7 +467,7 @@ fn an_empty_history_is_causal() {
     assert_eq!(check(&History::default()).verdict, Verdict::Causal);
 }
 
-/// How often the verdict on a right run with deletes stays open.
+/// Measures how often a valid history with deletes gets the verdict unknown.
 #[test]
 #[ignore = "measures, and says nothing of right and wrong"]
 fn runs_with_deletes_are_measured() {

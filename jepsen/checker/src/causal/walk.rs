@@ -1,12 +1,12 @@
-//! The past of every step, as a clock, from the causes to the effects.
+//! Computes the past of every step as a vector clock, visiting causes before their effects.
 //!
 //! ```text
 //!   process 0   w x 1 ─▶ w x 2 ─────┐            past of r: process 0 up to 2, process 1 up to 1.
-//!   process 1   w x 3 ─▶ w y 4 ──┐  │ found      Last writes of x in it: w x 2 and w x 3. It found 2,
+//!   process 1   w x 3 ─▶ w y 4 ──┐  │ read       Its last writes of x are w x 2 and w x 3. r returned 2,
 //!   process 2             r y 4 ─▶ r x 2         so w x 3 comes before w x 2 in the order of writes.
 //! ```
 //!
-//! Only the last write of the key in each chain matters: the earlier ones come before it.
+//! Only the last write of the key on each chain matters, because the earlier ones precede it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -16,7 +16,7 @@ use super::program::{Program, Source, Step};
 use crate::levels::Level;
 use crate::session_order::Clock;
 
-/// The past of a step, and the step itself.
+/// The past of a step, including the step itself.
 #[derive(Clone, Debug)]
 pub(super) struct Dependencies {
     clock: Clock,
@@ -24,7 +24,7 @@ pub(super) struct Dependencies {
     loose: Vec<u64>,
 }
 
-/// `newer` was found by `finder`, which had `older` in its past.
+/// An edge in the order of the writes: `finder` read `newer`, and had `older` in its past.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replaced {
     pub(super) older: usize,
@@ -32,7 +32,7 @@ pub(super) struct Replaced {
     pub(super) finder: usize,
 }
 
-/// The result if every step has a past.
+/// The result of a walk that computed the past of every step.
 #[derive(Debug)]
 pub(super) struct Walked {
     pub(super) replaced: Vec<Replaced>,
@@ -45,26 +45,27 @@ pub(super) struct Walked {
 pub(super) enum Broken {
     /// These steps wait for each other.
     Cycle(Vec<usize>),
-    /// It found the initial state, with this write in its past.
+    /// The first step read the initial state, with the second step, a write, in its past.
     Initial(usize, usize),
-    /// It found an absent key, this write is in its past, and no delete comes after the write.
+    /// The first step read an absent key. The second step is a write in its past, and no delete follows that
+    /// write.
     Absent(usize, usize),
 }
 
-/// The explanation of an absent key if deletes and versions leave it open.
+/// How to treat a read of an absent key whose source the deletes and versions leave undecided.
 pub(super) enum Nulls<'g> {
-    /// Any possible one: such a step has a past without it.
+    /// Accept any possible delete, and leave it out of the read's past.
     Open,
-    /// The current guess.
+    /// Use the delete of the current guess.
     Guessed(&'g mut Guesses),
 }
 
-/// Choices of deletes, one after the other, the likeliest first.
+/// Enumerates the combinations of deletes, most likely first.
 #[derive(Debug, Default)]
 pub(super) struct Guesses {
-    /// The option taken at each choice, and whether there is another.
+    /// For each choice: the selected option, and whether there is another option.
     chosen: Vec<(usize, bool)>,
-    /// The next choice of this walk.
+    /// The index of the next choice in this walk.
     next: usize,
     /// The number of combinations tried.
     pub(super) made: usize,
@@ -98,7 +99,7 @@ impl Guesses {
     }
 }
 
-/// Visits all steps. Returns what each found, as far as it is known then, and the pasts of the steps in `keep`.
+/// Visits all steps. Returns the sources found so far, and the pasts of the steps in `keep`.
 pub(super) fn walk(
     program: &Program<'_>,
     nulls: &mut Nulls<'_>,
@@ -124,7 +125,7 @@ pub(super) fn cyclic(
     edges.extend(&program.own_order);
     edges.extend(replaced.iter().map(|edge| (edge.older, edge.newer)));
     let mut left = vec![true; count];
-    // A step that nothing precedes, or nothing follows, is on no cycle.
+    // A step without predecessors, or without successors, is not on a cycle.
     for reverse in [false, true] {
         let ends = |&(from, to): &(usize, usize)| if reverse { (to, from) } else { (from, to) };
         let mut incoming = vec![0u32; count];
@@ -156,7 +157,7 @@ pub(super) fn cyclic(
     left.contains(&true).then_some(left)
 }
 
-/// The steps just before a step: in its session, and the one it found.
+/// The direct predecessors of a step: those in its session, and the write that it read.
 pub(super) fn before<'p>(
     program: &'p Program<'_>,
     sources: &[Source],
@@ -198,11 +199,11 @@ struct Walk<'p, 'a> {
     replaced: Vec<Replaced>,
     pasts: Vec<Option<Rc<Dependencies>>>,
     keep: Vec<bool>,
-    /// How many of the steps just before it are not done.
+    /// For each step, the number of direct predecessors that are not done.
     waiting: Vec<u32>,
-    /// The steps just after.
+    /// The direct successors of each step.
     next: Vec<Vec<usize>>,
-    /// How many of those have not taken over the past yet.
+    /// For each step, the number of direct successors that still need its past.
     uses: Vec<u32>,
     done: Vec<bool>,
     ready: BinaryHeap<Reverse<(usize, usize)>>,
@@ -226,7 +227,8 @@ impl<'p, 'a> Walk<'p, 'a> {
         for &at in keep {
             walk.keep[at] = true;
         }
-        // If a step may have found any of several deletes, the pasts of the key's writes tell them apart.
+        // If a step may have read any of several deletes, the pasts of the key's writes are needed to choose
+        // among them.
         let mut open = vec![false; program.keys.len()];
         for (step, source) in program.steps.iter().zip(&program.sources) {
             open[step.key] |= *source == Source::Open;
@@ -296,7 +298,8 @@ impl<'p, 'a> Walk<'p, 'a> {
         if left.is_empty() { Ok(()) } else { Err(Broken::Cycle(left)) }
     }
 
-    /// The past of a step, without itself, and that of what it found. Pasts that no other step needs are dropped.
+    /// Returns the past of a step, excluding the step, and the past of the write that it read. Drops the
+    /// pasts that no other step needs.
     fn take_past(&mut self, at: usize) -> (Dependencies, Option<Rc<Dependencies>>) {
         let found = match self.sources[at] {
             Source::Step(found) => self.pasts[found].clone(),
@@ -330,14 +333,14 @@ impl<'p, 'a> Walk<'p, 'a> {
         self.pasts[at].clone().expect("the writes of a key with open questions are kept")
     }
 
-    /// Makes a step wait for the delete that it is assumed to have found.
+    /// Makes a step wait for the delete that it is assumed to have read.
     fn wait(&mut self, at: usize, delete: usize, past: Dependencies) {
         self.pasts[at] = Some(Rc::new(past));
         self.waiting[at] = 1;
         self.next[delete].push(at);
     }
 
-    /// The last writes of its key that a step had to take into account.
+    /// The latest writes of a step's key that must be visible to the step.
     fn seen(&self, at: usize, past: &Dependencies) -> Vec<usize> {
         let step = &self.program.steps[at];
         let writes = &self.program.writes[step.key];
@@ -360,7 +363,8 @@ impl<'p, 'a> Walk<'p, 'a> {
         seen
     }
 
-    /// Notes what a found write replaced, except for writes in its own past, which it replaces anyway.
+    /// Records that the write `found` overwrote the other writes visible to its reader. Skips the writes in
+    /// the past of `found`, which precede it anyway.
     fn replace(
         &mut self,
         finder: usize,
@@ -376,7 +380,7 @@ impl<'p, 'a> Walk<'p, 'a> {
         }
     }
 
-    /// The source of a step that found its key absent; `None`: it stays open.
+    /// Chooses the source of a read of an absent key. `None` leaves it undecided.
     fn look(
         &self,
         at: usize,
@@ -384,7 +388,7 @@ impl<'p, 'a> Walk<'p, 'a> {
         nulls: &mut Nulls<'_>,
     ) -> Result<Option<Source>, Broken> {
         let seen = self.seen(at, past);
-        // Nothing replaced the initial state. Choosing a delete instead would only add to the past.
+        // No write replaced the initial state. Choosing a delete instead would only enlarge the past.
         let Some(&write) = seen.first() else { return Ok(Some(Source::Initial)) };
         let steps = &self.program.steps;
         let is_before = |one: usize, other: usize| {
@@ -392,7 +396,7 @@ impl<'p, 'a> Walk<'p, 'a> {
             one != other && past.is_some_and(|past| past.holds(&steps[one]))
         };
         let deletes = |write: &&usize| steps[**write].leaves() == Some(None);
-        // A delete after everything else that had to be seen: having found it adds nothing.
+        // If a visible delete follows all other visible writes, choosing it adds nothing to the past.
         let last = |delete: &&usize| {
             seen.iter().all(|&other| other == **delete || is_before(other, **delete))
         };
@@ -416,8 +420,8 @@ impl<'p, 'a> Walk<'p, 'a> {
                 if open { Ok(None) } else { Err(Broken::Absent(at, write)) }
             }
             Nulls::Guessed(guesses) => {
-                // The likeliest first: the latest write that it had to see, if that is a delete; the first
-                // delete that began after that; the other deletes that it had to see; and the rest.
+                // Try the most likely deletes first: the latest visible write if it is a delete, then the
+                // deletes that began after that write, then the other visible deletes, then the rest.
                 let rank = |at: usize| self.program.ranks[at];
                 let newest = seen.iter().map(|&write| rank(write)).max().unwrap_or_default();
                 let begun = |delete: usize| line(delete) < steps[at].line();

@@ -4,7 +4,8 @@ use crate::numbers::Numbers;
 use crate::promise::Verdict;
 use crate::steps::run;
 
-/// A history in which reads saw everything certain and some of the rest, or a slightly wrong sum.
+/// Generates a history in which each read returns all certain additions plus some others, or a slightly wrong
+/// sum.
 fn history(
     seed: u64,
     count: usize,
@@ -67,7 +68,7 @@ fn history(
     let mut values = vec![None; operations.len()];
     known.order.walk(|at, own| {
         if matches!(operations[at].micro_ops.last(), Some(MicroOp::Read { .. })) {
-            // Operations further away are not in flight any more.
+            // Operations outside this window are not in flight.
             let recent = at.saturating_sub(40)..(at + 40).min(operations.len());
             let shown = |&write: &usize| {
                 let same =
@@ -95,7 +96,7 @@ fn history(
     operations
 }
 
-/// The definition: tries every choice of the possible additions.
+/// The reference checker: tries every subset of the possible additions.
 fn every_read_has_a_choice(operations: &[Operation]) -> bool {
     let known = Known::new(operations, Level::Strict).unwrap();
     let mut right = true;

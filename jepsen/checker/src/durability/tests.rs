@@ -19,7 +19,7 @@ const SMALL: Shape = Shape {
     final_reads: true,
 };
 
-/// The definition: every final read saw a write that no acknowledged write is certainly after.
+/// The reference checker: every final read returned a write that no acknowledged write certainly follows.
 fn nothing_is_lost(operations: &[Operation]) -> bool {
     let count = operations.len();
     let level = |op: &Operation| Level::of(op, Level::Strict).unwrap();

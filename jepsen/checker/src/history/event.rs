@@ -4,14 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use super::MicroOp;
 
-/// An event, in the order in which the recorder saw it.
+/// An event, as the recorder saw it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Event {
-    /// Grows from line to line.
+    /// Increases from line to line.
     pub index: u64,
-    /// Monotonic nanoseconds of the harness, for people to read: the order of the lines is the clock.
+    /// The harness's monotonic time in nanoseconds. It is only informational: checkers use the line order as
+    /// the clock.
     pub time_nanos: u64,
-    /// What was done: for a client `txn`, or why it failed; for the nemesis the fault.
+    /// For a client, `txn` or the reason for a failure. For the nemesis, the name of the fault.
     pub f: String,
     /// The client or the nemesis, and the details.
     pub body: Body,
@@ -24,16 +25,16 @@ pub enum Body {
     Client {
         /// The session.
         process: u64,
-        /// Whether it began, or how it ended.
+        /// The invocation, or the type of completion.
         phase: Phase,
-        /// What it does, in order; results of reads only in an `ok`.
+        /// The micro-operations, in order. Reads have results only in an `ok`.
         micro_ops: Vec<MicroOp>,
-        /// What else is known of it.
+        /// Optional details.
         extras: Extras,
     },
-    /// A fault was made or healed.
+    /// A fault was injected or healed.
     Nemesis {
-        /// Free form.
+        /// Free-form details.
         value: serde_json::Value,
     },
 }
@@ -42,22 +43,22 @@ pub enum Body {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// Sent.
+    /// The client sent the request.
     Invoke,
-    /// Certainly took effect.
+    /// The operation certainly took effect.
     Ok,
-    /// Certainly had no effect and never will.
+    /// The operation certainly had no effect, and never will.
     Fail,
-    /// Unknown: it may have taken effect, may do so later, or never.
+    /// The outcome is unknown: the operation may have taken effect, or may do so later or never.
     Info,
 }
 
-/// Optional facts about an operation. A completion's value replaces that of the invocation.
+/// Optional details of an operation. A value in the completion overrides the one in the invocation.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Extras {
-    /// The node asked, or the node that answered.
+    /// The node that received the request, or the node that replied.
     pub node: Option<String>,
-    /// The consistency level asked for.
+    /// The requested consistency level.
     pub level: Option<String>,
     /// The version of the key that was read or written.
     pub version: Option<Version>,
@@ -65,9 +66,9 @@ pub struct Extras {
     pub retry: Option<u32>,
     /// The process whose session token this one took over.
     pub token_from: Option<u64>,
-    /// What the server gave as proof of the write. Free form.
+    /// The server's receipt for the write, in free form.
     pub receipt: Option<serde_json::Value>,
-    /// A read after every fault was healed.
+    /// Whether this is a final read, sent after every fault had healed.
     pub is_final: bool,
 }
 
@@ -87,13 +88,13 @@ impl Extras {
     }
 }
 
-/// A place in the order of a key's versions: a log index or an origin timestamp is one number, a commit timestamp is
-/// its time and its node. Compares number by number, from the first on.
+/// A position in the order of a key's versions. A log index or an origin timestamp is one number. A commit
+/// timestamp is two: its time and its node. Versions compare lexicographically.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(from = "VersionForm", into = "VersionForm")]
 pub struct Version(pub Vec<u64>);
 
-/// How a version stands in a line: a number alone, or several in an array.
+/// The JSON form of a version: a single number, or an array of numbers.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum VersionForm {

@@ -1,5 +1,5 @@
-//! An event as a line of JSON. An unknown field is an error: a checker that ignored it might check another
-//! history than the one recorded.
+//! The JSON form of an event. An unknown field is an error, because a checker that ignored it might check a
+//! different history from the recorded one.
 
 use std::io::{self, Write};
 
@@ -49,7 +49,7 @@ enum Nemesis {
 }
 
 impl Event {
-    /// Writes the event and the end of its line in one call, so that lines of a shared file are whole.
+    /// Writes the event and its newline in one call, so that lines in a shared file do not interleave.
     pub(crate) fn write_line(&self, output: &mut impl Write) -> io::Result<()> {
         let mut line = serde_json::to_vec(self)?;
         line.push(b'\n');

@@ -1,4 +1,4 @@
-//! What an operation does to one key.
+//! Micro-operations: the steps of an operation, each on one key.
 
 use std::fmt;
 
@@ -6,78 +6,78 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
 
-/// One step of an operation, on one key. In a line: `["r","k7",null]`.
+/// One step of an operation, on one key. Its JSON form looks like `["r","k7",null]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MicroOp {
-    /// `["r",k,v]`: reads any type. `v` is null when invoked.
+    /// `["r",k,v]`: reads a key of any type. `v` is null in the invocation.
     Read {
         /// The key.
         key: String,
-        /// What was seen.
+        /// The returned value.
         value: Value,
     },
     /// `["w",k,v]`: writes a register.
     Write {
         /// The key.
         key: String,
-        /// Never written to this key before.
+        /// The value. It must not have been written to this key before.
         value: i64,
     },
     /// `["cas",k,[from,to]]`: writes `to` if the register holds `from`.
     CompareAndSet {
         /// The key.
         key: String,
-        /// `None`: if the key is absent.
+        /// The expected value, or `None` to expect an absent key.
         from: Option<i64>,
         /// The new value.
         to: i64,
     },
-    /// `["append",k,v]`: to a list.
+    /// `["append",k,v]`: appends to a list.
     Append {
         /// The key.
         key: String,
         /// The new last element.
         value: i64,
     },
-    /// `["add",k,n]`: to a counter, or an element to a set.
+    /// `["add",k,n]`: adds to a counter, or adds an element to a set.
     Add {
         /// The key.
         key: String,
-        /// How much, or which element.
+        /// The amount for a counter, or the element for a set.
         amount: i64,
     },
-    /// `["badd",k,[n,lo,hi]]`: to a counter, if it stays within bounds.
+    /// `["badd",k,[n,lo,hi]]`: adds to a counter, if the sum stays within the bounds.
     BoundedAdd {
         /// The key.
         key: String,
-        /// How much.
+        /// The amount to add.
         amount: i64,
-        /// The least the counter may become.
+        /// The lower bound, inclusive.
         low: i64,
-        /// The most the counter may become.
+        /// The upper bound, inclusive.
         high: i64,
     },
     /// `["pia",k,v]`: writes a register if the key is absent.
     PutIfAbsent {
         /// The key.
         key: String,
-        /// The first value.
+        /// The value to write.
         value: i64,
     },
     /// `["mput",k,[field,v]]`: writes a field of a map.
     MapPut {
         /// The key.
         key: String,
-        /// Which field.
+        /// The field.
         field: String,
-        /// Its value.
+        /// The new value of the field.
         value: i64,
     },
     /// `["mrm",k,field]`: removes a field of a map.
     MapRemove {
         /// The key.
         key: String,
-        /// Which field.
+        /// The field.
         field: String,
     },
     /// `["en",k,null]`: sets a flag.
@@ -94,34 +94,34 @@ pub enum MicroOp {
     Remove {
         /// The key.
         key: String,
-        /// Which element.
+        /// The element.
         element: i64,
     },
-    /// `["rep",k,[[a,b],v]]`: writes a sibling in the place of those that were read.
+    /// `["rep",k,[[a,b],v]]`: writes a sibling that replaces the siblings that were read.
     Replace {
         /// The key.
         key: String,
         /// The siblings that were read.
         read: Vec<i64>,
-        /// The new one.
+        /// The new sibling.
         value: i64,
     },
-    /// `["d",k,null]`: makes the key absent.
+    /// `["d",k,null]`: deletes the key.
     Delete {
         /// The key.
         key: String,
     },
 }
 
-/// What a read saw.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Value {
-    /// Nothing, or not known yet.
+    /// The key is absent, or the read has not returned yet.
     Absent,
     /// A register, counter or flag.
     Integer(i64),
-    /// A list in its order, or a set in any.
+    /// A list in order, or a set in any order.
     List(Vec<i64>),
 }
 
@@ -241,7 +241,7 @@ impl fmt::Display for Value {
     }
 }
 
-/// For people to read, without the key: `read 5`, `cas 1 -> 2`.
+/// A readable form without the key: `read 5`, `cas 1 -> 2`.
 impl fmt::Display for MicroOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

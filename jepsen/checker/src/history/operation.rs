@@ -1,50 +1,52 @@
-//! An invocation and its completion, put together.
+//! Pairs each invocation with its completion.
 
 use std::collections::BTreeMap;
 
 use super::{Body, CAS_MISMATCH, Event, Extras, MicroOp, Phase};
 
-/// A client's request and its answer. Lines count from 1 and are the clock.
+/// A client's request and its reply. Line numbers start at 1 and serve as the clock.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Operation {
     /// The session.
     pub process: u64,
     /// The line of its invocation.
     pub invoke_line: usize,
-    /// The line by which it certainly took effect, or certainly never will. `None`: there is none.
+    /// The line by which the operation certainly took effect or certainly failed. `None` if the outcome is
+    /// unknown.
     pub return_line: Option<usize>,
-    /// What it does, in order, with what its reads saw if it is [`Outcome::Ok`]. Never empty.
+    /// The micro-operations, in order. Reads have their results if the outcome is [`Outcome::Ok`]. Never
+    /// empty.
     pub micro_ops: Vec<MicroOp>,
     /// The outcome.
     pub outcome: Outcome,
-    /// Optional facts.
+    /// Optional details.
     pub extras: Extras,
 }
 
 /// The outcome of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Took effect.
+    /// The operation took effect.
     Ok,
-    /// Had no effect and never will.
+    /// The operation had no effect, and never will.
     Fail,
-    /// Failed, certainly because its conditional write found another value than it expected, or because its
-    /// bounded addition would have left the bounds.
+    /// The operation failed, certainly because its conditional write saw an unexpected value or its bounded
+    /// addition would have exceeded the bounds.
     Mismatch,
-    /// The client gave up on it: it may have taken effect, may do so later, or never.
+    /// The client gave up. The operation may have taken effect, or may do so later or never.
     Info,
-    /// The history ends before its completion. Checkers treat it like [`Outcome::Info`].
+    /// The history ends before the completion. Checkers treat this like [`Outcome::Info`].
     Pending,
 }
 
 impl Outcome {
-    /// Whether it stays unknown if and when the operation took effect.
+    /// Whether the operation is indeterminate: it is unknown if and when it took effect.
     pub fn is_unknown(self) -> bool {
         matches!(self, Self::Info | Self::Pending)
     }
 }
 
-/// Pairs the events of a valid history; in the order of the invocations.
+/// Pairs the events of a valid history into operations, in invocation order.
 pub(super) fn pair(events: &[Event]) -> Vec<Operation> {
     let mut operations: Vec<Operation> = Vec::with_capacity(events.len() / 2);
     let mut open = BTreeMap::new();

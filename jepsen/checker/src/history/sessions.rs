@@ -1,4 +1,4 @@
-//! The rules for a valid history, applied line by line. The reader and the recorder use them.
+//! Validates a history line by line, for both the reader and the recorder.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ enum State {
 }
 
 impl Sessions {
-    /// Takes the event of the next line, or returns why it is not valid there.
+    /// Applies the event of the next line, or returns why it is invalid there.
     pub(crate) fn step(&mut self, line: usize, event: &Event) -> Result<(), HistoryError> {
         let index = event.index;
         if let Some(previous) = self.index_last
@@ -38,7 +38,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// The open operation of a process.
+    /// The operation that a process has in flight.
     pub(crate) fn open(&self, process: u64) -> Option<&[MicroOp]> {
         match self.processes.get(&process)? {
             State::Open { micro_ops, .. } => Some(micro_ops),

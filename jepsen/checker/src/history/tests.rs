@@ -4,7 +4,7 @@ fn read(text: &str) -> Result<History, HistoryError> {
     History::read(text.as_bytes())
 }
 
-/// The history whose lines are these `(type, process, value)`.
+/// Formats a history with one line for each `(type, process, value)`.
 fn lines(events: &[(&str, u64, &str)]) -> String {
     let line = |(index, (phase, process, value)): (usize, &(&str, u64, &str))| {
         format!(

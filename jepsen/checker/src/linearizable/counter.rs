@@ -1,15 +1,15 @@
-//! One key as a counter: the sums that its operations require, and what they add.
+//! Models one key as a counter: each operation constrains the sum, and adds an amount.
 //!
 //! ```text
 //!   read 5                    the sum is 5
 //!   add 3                     adds 3 to any sum
-//!   add 3, read 5             the sum is 2, and 3 more afterwards; at one moment
-//!   add 3 within 0..=9        the sum is within -3..=6, and 3 more afterwards
-//!      found out of bounds    the sum is outside -3..=6
+//!   add 3, read 5             the sum is 2, then 3 is added, atomically
+//!   add 3 within 0..=9        the sum is within -3..=6, then 3 is added
+//!      failed: out of bounds  the sum is outside -3..=6
 //! ```
 //!
-//! So every operation requires that the sum is within or outside one interval. An absent counter is 0. A read
-//! in an operation of unknown outcome requires nothing.
+//! So every operation requires the sum to be inside or outside one interval. An absent counter is 0. A read
+//! in an indeterminate operation requires nothing.
 
 pub(super) mod bounds;
 
@@ -20,19 +20,19 @@ use super::kind::doubt;
 use super::object::{Object, Step};
 use crate::history::{MicroOp, Operation, Outcome, Value};
 
-/// What an operation does to the counter.
+/// The precondition and effect of an operation on the counter.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Action {
-    /// The interval; it is empty if no sum fits all that the operation found.
+    /// The interval. It is empty if no sum matches all the operation's results.
     low: i128,
     high: i128,
-    /// Whether the sum has to be inside the interval, or outside.
+    /// Whether the sum must be inside the interval or outside it.
     within: bool,
     amount: i128,
 }
 
 impl Action {
-    /// `None` if the operation had no effect and shows nothing.
+    /// Returns `None` if the operation had no effect and reveals nothing.
     fn of(operation: &Operation) -> Option<Self> {
         let outcome = operation.outcome;
         let mut action = Self { low: i128::MIN, high: i128::MAX, within: true, amount: 0 };
@@ -60,13 +60,13 @@ impl Action {
         }
     }
 
-    /// Requires that the sum, with the amount added so far, is within bounds.
+    /// Requires the sum, plus the amount added so far, to be within the bounds.
     fn narrow(&mut self, low: i64, high: i64) {
         self.low = self.low.max(i128::from(low) - self.amount);
         self.high = self.high.min(i128::from(high) - self.amount);
     }
 
-    /// Whether some sums are excluded.
+    /// Whether the action excludes any sums.
     fn demands(&self) -> bool {
         (self.low, self.high) != (i128::MIN, i128::MAX)
     }
@@ -76,16 +76,16 @@ impl Action {
     }
 }
 
-/// The operations of one key that matter for its order.
+/// The operations on one key that constrain its order.
 #[derive(Clone, Debug)]
 pub(super) struct Counter<'a> {
     key: &'a str,
-    /// In the order of their calls. Unknown steps that add nothing are left out.
+    /// The steps in call order, without indeterminate steps that add nothing.
     steps: Vec<Step<'a, Action>>,
 }
 
 impl<'a> Counter<'a> {
-    /// Takes the operations on `key`, in the order of their invocations.
+    /// Takes the operations on `key`, in invocation order.
     pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
         let mut steps = Vec::new();
         for &operation in operations {
@@ -98,7 +98,7 @@ impl<'a> Counter<'a> {
     }
 }
 
-/// Whether a counter has such an operation.
+/// Whether a counter supports this micro-operation.
 pub(super) fn is_of_counter(micro_op: &MicroOp) -> bool {
     match micro_op {
         MicroOp::Read { value, .. } => !matches!(value, Value::List(_)),
@@ -145,7 +145,7 @@ impl Object for Counter<'_> {
     }
 }
 
-/// The sums it requires, and the amount it adds.
+/// Describes the required sums and the added amount.
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { low, high, within, amount } = *self;

@@ -1,5 +1,5 @@
-//! For tests: the definitions of a counter and a list, simulated clients of right and faulty stores, and a
-//! search through all orders.
+//! Test support: reference models of a counter and a list, simulated clients of correct and faulty stores,
+//! and a brute-force search through all orders.
 
 use std::io;
 
@@ -18,17 +18,17 @@ pub(super) enum Held {
 /// A fault of a store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Fault {
-    /// Answers a read with an old state.
+    /// Returns an old state for a read.
     StaleRead,
-    /// Acknowledges an update and forgets it.
+    /// Acknowledges an update and then loses it.
     Lost,
     /// Applies an update twice.
     Doubled,
-    /// Puts an element before others.
+    /// Inserts an element before earlier ones.
     Reordered,
     /// Applies an update that no client sent.
     Phantom,
-    /// Adds though the bounds forbid it.
+    /// Applies an addition that exceeds its bounds.
     OutOfBounds,
 }
 
@@ -39,13 +39,15 @@ pub(super) struct Shape {
     pub(super) operations: usize,
     /// The content before the first operation.
     pub(super) empty: Held,
-    /// The operations to draw from; `+` between micro-operations.
+    /// The operations to choose from. `+` joins the micro-operations of one operation.
     pub(super) mix: &'static [&'static str],
-    /// Added or appended values are drawn from this many; `None`: each is larger than all before.
+    /// The number of distinct values to add or append. With `None`, each value is larger than all earlier
+    /// ones.
     pub(super) values: Option<usize>,
-    /// The percentage of operations that end unknown, and of those that fail before they take effect.
+    /// The percentage of operations that end indeterminate, or fail before they take effect.
     pub(super) trouble_percent: usize,
-    /// The fault, after how many operations it may begin, in what percentage of cases, and how often at most.
+    /// The fault, the number of operations before it can occur, its probability in percent, and its maximum
+    /// count.
     pub(super) fault: Option<(Fault, usize, usize, usize)>,
 }
 
@@ -54,7 +56,7 @@ pub(super) const ADDITIONS: &[&str] = &["r", "add"];
 pub(super) const LIST: &[&str] = &["r", "r", "append", "append", "append+r", "append+append"];
 pub(super) const APPENDS: &[&str] = &["r", "append"];
 
-/// The answer to a micro-operation, which changes `held`; `None`: it is out of bounds.
+/// Applies a micro-operation to `held` and returns the reply, or `None` if it is out of bounds.
 fn perform(op: &MicroOp, held: &mut Held) -> Option<MicroOp> {
     let answer = match (op, held) {
         (MicroOp::Read { key, .. }, Held::Sum(sum)) => {
@@ -80,7 +82,7 @@ fn perform(op: &MicroOp, held: &mut Held) -> Option<MicroOp> {
     Some(answer)
 }
 
-/// The answer to an operation; if it is out of bounds, it has no effect.
+/// Applies an operation and returns the reply. An operation that is out of bounds has no effect.
 fn perform_all(ops: &[MicroOp], held: &mut Held) -> Option<Vec<MicroOp>> {
     let mut after = held.clone();
     let answers = ops.iter().map(|op| perform(op, &mut after)).collect::<Option<_>>()?;
@@ -88,7 +90,7 @@ fn perform_all(ops: &[MicroOp], held: &mut Held) -> Option<Vec<MicroOp>> {
     Some(answers)
 }
 
-/// Tries every order that real time allows, with and without each unknown operation.
+/// Tries every order that real time allows, with and without each indeterminate operation.
 pub(super) fn some_order_is_legal(operations: &[Operation], empty: &Held) -> bool {
     fn extend(left: &[&Operation], held: &Held) -> bool {
         let Some(deadline) = left.iter().filter_map(|op| op.return_line).min() else { return true };
@@ -112,12 +114,13 @@ pub(super) fn some_order_is_legal(operations: &[Operation], empty: &Held) -> boo
 enum Client {
     Idle,
     Called(Vec<MicroOp>),
-    /// Took effect, with its answer; `None`: it was out of bounds.
+    /// The operation took effect with this reply. `None` means that it was out of bounds.
     Applied(Option<Vec<MicroOp>>),
 }
 
-/// A store and its concurrent clients: each operation takes effect at one moment between its call and its
-/// return; an unknown one before or after its `info`, or never. Also returns whether the fault occurred.
+/// Simulates a store with concurrent clients. Each operation takes effect atomically between its call and its
+/// return. An indeterminate one takes effect before or after its `info`, or never. Also returns whether the
+/// fault occurred.
 pub(super) fn simulate(seed: u64, shape: &Shape) -> (Vec<Operation>, bool) {
     let mut numbers = Numbers(seed);
     let recorder = Recorder::new(io::sink());

@@ -1,9 +1,9 @@
-//! Values that cannot have been there, in any order.
+//! Finds register values that are impossible in any order.
 
 use super::register::{Register, show};
 use crate::Violation;
 
-/// Finds a step that found a value which was never written, or only by a failed write.
+/// Finds a step that read a value that was never written, or only by a failed write.
 pub(crate) fn judge(register: &Register<'_>) -> Option<Violation> {
     let writers = register.writers();
     let certain = register.steps.iter().filter(|step| step.is_certain());

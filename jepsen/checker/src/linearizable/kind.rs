@@ -1,23 +1,24 @@
-//! The type of a key, according to the operations on it.
+//! Infers the type of a key from the operations on it.
 
 use super::{Doubt, counter, list, register};
 use crate::Cited;
 use crate::history::Operation;
 
-/// The objects that can be checked.
+/// The types that can be checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// Read, written, compared and set, put if absent, deleted; one at a time.
+    /// Supports read, write, compare-and-set, put-if-absent and delete, with one micro-operation per
+    /// operation.
     Register,
-    /// Read and added to, within bounds or not.
+    /// Supports read, add and bounded add.
     Counter,
-    /// Read and appended to.
+    /// Supports read and append.
     List,
 }
 
 impl Kind {
-    /// The first object that has all these operations, so a key that is only read and found absent is a
-    /// register. Every operation counts, also failed ones.
+    /// Returns the first type that supports all the operations, including failed ones. So a key that is only
+    /// read as absent is a register.
     pub(super) fn of(key: &str, operations: &[&Operation]) -> Result<Self, Doubt> {
         let mut kinds = vec![Self::Register, Self::Counter, Self::List];
         for operation in operations {
@@ -39,7 +40,7 @@ impl Kind {
     }
 }
 
-/// The doubt about a key whose type is unknown.
+/// The reason to report for a key whose type cannot be inferred.
 pub(super) fn doubt(key: &str, operation: &Operation) -> Doubt {
     let is_alone = operation.micro_ops.iter().all(|op| op.key() == key);
     let cited = if is_alone { Cited::new(key, operation) } else { Cited::across(operation) };

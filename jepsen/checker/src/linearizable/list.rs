@@ -1,12 +1,12 @@
-//! One key as a list: what its operations found, and what they appended.
+//! Models one key as a list: each operation may read the list and append to it.
 //!
 //! ```text
 //!   read [1, 2]               the list is [1, 2]
 //!   append 3                  appends 3 to any list
-//!   append 3, read [1, 3]     the list is [1], and [1, 3] afterwards; at one moment
+//!   append 3, read [1, 3]     the list is [1], then becomes [1, 3], atomically
 //! ```
 //!
-//! An absent list is empty. A read in an operation of unknown outcome requires nothing.
+//! An absent list is empty. A read in an indeterminate operation requires nothing.
 
 mod beginnings;
 pub(super) mod evident;
@@ -20,21 +20,21 @@ use crate::Violation;
 use crate::history::{MicroOp, Operation, Outcome, Value};
 pub(super) use beginnings::Beginnings;
 
-/// What an operation does to the list.
+/// The precondition and effect of an operation on the list.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Action<'a> {
     found: Found<'a>,
-    /// The values it appended, in order.
+    /// The appended values, in order.
     appends: Vec<i64>,
 }
 
-/// The list that an operation requires before it.
+/// The list that must exist just before an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Found<'a> {
     Anything,
     /// This list.
     List(&'a [i64]),
-    /// No list fits what the operation saw: this list contradicts its own appends or another of its reads.
+    /// No list is possible: this result contradicts the operation's own appends or another of its reads.
     Contradiction(&'a [i64]),
 }
 
@@ -53,7 +53,7 @@ impl<'a> Action<'a> {
         action
     }
 
-    /// Takes the result of a read that comes after the appends so far.
+    /// Records the result of a read that follows the operation's appends so far.
     fn find(&mut self, seen: &'a [i64]) {
         self.found = match (self.found, seen.strip_suffix(self.appends.as_slice())) {
             (Found::Contradiction(one), _) => Found::Contradiction(one),
@@ -63,24 +63,25 @@ impl<'a> Action<'a> {
         };
     }
 
-    /// The list before it, if that is known.
+    /// The list just before the operation, if it is known.
     fn before(&self) -> Option<&'a [i64]> {
         if let Found::List(list) = self.found { Some(list) } else { None }
     }
 }
 
-/// The operations of one key that matter for its order.
+/// The operations on one key that constrain its order.
 #[derive(Debug)]
 pub(super) struct List<'a> {
     key: &'a str,
-    /// In the order of their calls, without unknown reads and without unknown appends that no read saw.
+    /// The steps in call order, without indeterminate reads and without indeterminate appends that no read
+    /// saw.
     steps: Vec<Step<'a, Action<'a>>>,
     /// The values that failed operations would have appended.
     failed: HashMap<i64, &'a Operation>,
 }
 
 impl<'a> List<'a> {
-    /// Takes the operations on `key`, in the order of their invocations.
+    /// Takes the operations on `key`, in invocation order.
     pub(super) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
         let mut list = Self { key, steps: Vec::new(), failed: HashMap::new() };
         for &operation in operations {
@@ -101,8 +102,8 @@ impl<'a> List<'a> {
         Ok(list)
     }
 
-    /// Drops the unknown appends that no read saw. If an order has such an append, no read follows it, so the
-    /// order is as legal without it.
+    /// Drops the indeterminate appends that no read saw. In a legal order no read follows such an append, so
+    /// the order is also legal without it.
     fn prune(&mut self) {
         let seen = self.steps.iter().filter_map(|step| step.action.before()).flatten();
         let seen: HashSet<i64> = seen.copied().collect();
@@ -111,7 +112,7 @@ impl<'a> List<'a> {
         });
     }
 
-    /// The steps that certainly found a list, and that list.
+    /// The steps that certainly read a list, each with that list.
     fn finders(&self) -> impl Iterator<Item = (&Step<'a, Action<'a>>, &'a [i64])> {
         self.steps.iter().filter_map(|step| Some((step, step.action.before()?)))
     }
@@ -122,7 +123,7 @@ impl<'a> List<'a> {
     }
 }
 
-/// Whether a list has such an operation.
+/// Whether a list supports this micro-operation.
 pub(super) fn is_of_list(micro_op: &MicroOp) -> bool {
     match micro_op {
         MicroOp::Read { value, .. } => !matches!(value, Value::Integer(_)),
@@ -131,7 +132,7 @@ pub(super) fn is_of_list(micro_op: &MicroOp) -> bool {
     }
 }
 
-/// A list as text; of a long list only the end.
+/// Formats a list. A long list is shortened to its last elements.
 fn show(list: &[i64]) -> String {
     match list.len().checked_sub(ELEMENTS_SHOWN_MAX) {
         None | Some(0) => format!("{list:?}"),
@@ -142,5 +143,5 @@ fn show(list: &[i64]) -> String {
     }
 }
 
-/// The most elements of a list that an explanation names.
+/// The maximum number of list elements that an explanation prints.
 const ELEMENTS_SHOWN_MAX: usize = 8;

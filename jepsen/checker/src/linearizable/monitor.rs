@@ -1,19 +1,19 @@
-//! The versions in replies must not go down: a check that is cheap enough to run beside every test.
+//! Checks that the versions in replies never decrease. This is cheap enough to run with every test.
 //!
-//! A linearizable key shows each operation a version at least as new as every version shown by operations
-//! that returned before this one was invoked. This catches most stale reads of an old leader without knowing
-//! the values, but it trusts the replies: it is no proof.
+//! On a linearizable key, an operation's version is at least that of every operation that returned before it
+//! was invoked. This catches most stale reads from a deposed leader without looking at the values. It trusts
+//! the versions in the replies, so it does not prove linearizability.
 //!
-//! HAZARD: it holds only if the versions of a key have one order. Where log positions start over, as after a
-//! split, the recorder must prefix them with the epoch or the range.
+//! HAZARD: this holds only if the versions of a key are totally ordered. If log positions restart, as they do
+//! after a split, the recorder must prefix them with the epoch or the range.
 
 use std::collections::HashMap;
 
 use crate::history::{Operation, Outcome, Version};
 use crate::{Cited, Violation};
 
-/// Finds the first reply whose version is below one that returned before its operation was invoked.
-/// O(n log n), for the order of the lines.
+/// Finds the first reply whose version is below one that was returned before its operation was invoked. Takes
+/// O(n log n), to sort the lines.
 pub fn check(operations: &[Operation]) -> Option<Violation> {
     let mut moments: Vec<(usize, &Operation)> = Vec::new();
     for operation in operations.iter().filter(|op| op.outcome == Outcome::Ok) {

@@ -1,4 +1,4 @@
-//! A key as the search sees it: states, and steps that lead from one to another.
+//! The model of a key for the search: a state machine with operations as its steps.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -6,22 +6,23 @@ use std::hash::Hash;
 use crate::Cited;
 use crate::history::Operation;
 
-/// The return of an operation that may take effect at any later time.
+/// The return line of an indeterminate operation, which may take effect at any later time.
 pub(crate) const NEVER: usize = usize::MAX;
 
-/// An operation that took effect, or may have: all its micro-operations at one moment.
+/// An operation that took effect, or may have. All its micro-operations take effect atomically.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step<'a, A> {
     pub(crate) source: &'a Operation,
     pub(crate) action: A,
     /// The line of the invocation.
     pub(crate) call: usize,
-    /// The line of the return; [`NEVER`] if and only if it is unknown whether the operation took effect.
+    /// The line of the return. It is [`NEVER`] if and only if the operation is indeterminate.
     pub(crate) ret: usize,
 }
 
 impl<'a, A> Step<'a, A> {
-    /// The step of an operation that did not fail, or whose failure shows something.
+    /// Creates the step for an operation that did not fail, or whose failure reveals something about the
+    /// state.
     pub(super) fn new(source: &'a Operation, action: A) -> Self {
         let ret = if source.outcome.is_unknown() {
             NEVER
@@ -31,62 +32,62 @@ impl<'a, A> Step<'a, A> {
         Self { source, action, call: source.invoke_line, ret }
     }
 
-    /// Whether it certainly took effect.
+    /// Whether the step certainly took effect.
     pub(crate) fn is_certain(&self) -> bool {
         self.ret != NEVER
     }
 }
 
-/// An object: where it begins, and which steps are legal in which state.
+/// A data type's initial state, and the steps that are legal in each state.
 pub(super) trait Object: Clone {
-    /// The effect of a step. Steps with the same effect can replace each other.
+    /// The effect of a step. Steps with the same effect are interchangeable.
     type Action: Eq + Hash;
-    /// The state between two steps. States with the same possible continuations may be one.
+    /// The state between two steps. States with the same legal continuations may be merged.
     type State: Copy + Ord + Debug;
 
     /// The key.
     fn key(&self) -> &str;
 
-    /// In the order of their calls.
+    /// The steps, in call order.
     fn steps(&self) -> &[Step<'_, Self::Action>];
 
     /// The state before the first step.
     fn initial(&self) -> Self::State;
 
-    /// The state after a step; `None` if the step is not legal in this one.
+    /// The state after a step, or `None` if the step is illegal in `state`.
     fn after(&self, step: usize, state: Self::State) -> Option<Self::State>;
 
-    /// Whether a step leaves every state as it is.
+    /// Whether a step never changes the state.
     fn looks(&self, step: usize) -> bool;
 
     /// A number that identifies the state.
     fn number(state: Self::State) -> u128;
 
-    /// Foresight: false only if no legal order continues with this legal step, because of what steps that are
-    /// not taken yet certainly found.
+    /// Lookahead for a legal step. Returns false only if the certain reads that are not taken yet rule out
+    /// every order that continues with this step.
     fn is_promising(&self, _step: usize, _state: Self::State, _after: Self::State) -> bool {
         true
     }
 
-    /// Notes that a step was taken.
+    /// Called when the search takes a step.
     fn take(&mut self, _step: usize) {}
 
-    /// Notes that a step was put back.
+    /// Called when the search undoes a step.
     fn put_back(&mut self, _step: usize) {}
 
-    /// A state as text.
+    /// Formats a state.
     fn show(&self, state: Self::State) -> String;
 
-    /// The state that a step requires before it, as text: `found 5`.
+    /// Describes the state that a step requires, such as `saw 5`.
     fn demand(&self, step: usize) -> String;
 
-    /// Whether one step left the state that another requires.
+    /// Whether `writer` produced the state that `finder` requires.
     fn made(&self, _writer: usize, _finder: usize) -> bool {
         false
     }
 }
 
-/// Operations on a key, to cite in a violation: in the order of their invocations, without duplicates.
+/// Formats operations on a key for a violation, in invocation order and without duplicates.
 pub(super) fn cite(key: &str, operations: &[&Operation]) -> Vec<Cited> {
     let mut cited: Vec<_> = operations.iter().map(|op| Cited::new(key, op)).collect();
     cited.sort();

@@ -1,4 +1,4 @@
-//! The checkers of counters and lists against every permutation, and against right and faulty stores.
+//! Tests the counter and list checkers against a brute-force search, and against correct and faulty stores.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,9 @@ fn judged(operations: &[Operation], empty: &Held) -> (Found, Option<Violation>) 
     }
 }
 
-/// Runs the checkers on small histories, right and wrong, and compares each with the definition. For each fault, and
-/// without one, at least `least` histories must be illegal, and without a fault as many must be legal.
+/// Compares the checkers with the reference model on small valid and invalid histories. Each fault must
+/// produce at least `least` illegal histories. The runs without a fault must produce at least `least` illegal
+/// ones and `least` legal ones.
 fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
     let (mut legal, mut quick) = (0, 0);
     let mut illegal: BTreeMap<Option<Fault>, usize> = BTreeMap::new();
@@ -40,7 +41,7 @@ fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
         let right = some_order_is_legal(&operations, &shape.empty);
         assert!(right || faulty, "{at}: what is right is linearizable\n{operations:#?}");
         for operation in &mut operations {
-            // Every other line stays free, so that a corruption can put a return there.
+            // Leave every second line free, so that a corruption can move a return there.
             operation.invoke_line *= 2;
             operation.return_line = operation.return_line.map(|line| line * 2);
         }
@@ -61,7 +62,7 @@ fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
             quick += 1;
         }
         let verdict = check_operations(&operations, Budget::default()).verdict;
-        // A key that is only read, and found absent or a number, is a register.
+        // A key that is only read, as absent or as a number, counts as a register.
         let is_kind = operations.iter().flat_map(|op| &op.micro_ops).any(|op| {
             !matches!(op, MicroOp::Read { value: Value::Absent | Value::Integer(_), .. })
         });
@@ -126,7 +127,7 @@ fn one_fault_in_a_long_run_is_a_violation() {
     use Fault::{Doubled, Lost, Phantom, Reordered, StaleRead};
     for fault in [StaleRead, Lost, Doubled, Reordered, Phantom] {
         for seed in 0..20 {
-            // Sums and lists that only grow, so that no state comes back.
+            // These sums and lists only grow, so no state recurs.
             for (empty, mix) in [(Held::Sum(0), ADDITIONS), (nothing(), APPENDS)] {
                 if fault == Reordered && empty != nothing() {
                     continue;
@@ -148,7 +149,7 @@ fn one_fault_in_a_long_run_is_a_violation() {
     }
 }
 
-/// An operation on key `k`; without a return its outcome is unknown.
+/// An operation on key `k`. It is indeterminate if it has no return.
 fn operation(call: usize, ret: Option<usize>, micro_ops: &[MicroOp]) -> Operation {
     Operation {
         process: call as u64,
@@ -243,7 +244,7 @@ fn an_absent_counter_is_0_and_an_absent_list_is_empty() {
     ]));
 }
 
-/// This many concurrent operations, and some more beside them.
+/// Builds `count` concurrent operations, and one more concurrent operation that consists of `more`.
 fn beside(
     count: usize,
     certain: bool,
@@ -263,12 +264,12 @@ fn orders_that_come_to_the_same_are_tried_once() {
     // Ten additions have 3,628,800 orders, and 1,024 subsets.
     let odd = verdict(&beside(10, true, |_| add(2), &[sum(7)]));
     assert!(matches!(odd, Verdict::Violation(_)), "{odd}");
-    // Sixty additions of unknown outcome have 2^60 subsets, but they are all alike.
+    // Sixty indeterminate additions have 2^60 subsets, but the additions are interchangeable.
     let odd = verdict(&beside(60, false, |_| add(2), &[sum(7)]));
     assert!(matches!(odd, Verdict::Violation(_)), "{odd}");
     let even = verdict(&beside(60, false, |_| add(2), &[sum(8)]));
     assert_eq!(even, Verdict::Linearizable);
-    // All orders of appended lists that no read finds are one state.
+    // All orders of the appends that give a list that no read returns are one state.
     let mut appends = beside(10, true, |at| append(at as i64), &[list(&[])]);
     appends
         .extend([operation(90, Some(91), &[append(11)]), operation(92, Some(93), &[append(12)])]);

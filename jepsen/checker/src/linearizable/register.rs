@@ -1,4 +1,4 @@
-//! One key as a register, and what its operations require of a legal order.
+//! Models one key as a register, with the constraints that its operations put on a legal order.
 
 mod numbered;
 
@@ -11,24 +11,24 @@ use crate::Cited;
 use crate::history::{MicroOp, Operation, Outcome, Value};
 pub(super) use numbered::Numbered;
 
-/// What a register holds: `None` if the key is absent, as at first.
+/// The value of a register. `None` means absent, which is the initial state.
 pub(crate) type State = Option<i64>;
 
-/// What an operation does to the register.
+/// The precondition and effect of an operation on the register.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Action {
-    /// Saw this state.
+    /// A read of this state.
     Read(State),
-    /// Left this state in any case: a write or a delete.
+    /// An unconditional write or delete that sets this state.
     Write(State),
-    /// Found the first state and left the second: a cas or a put-if-absent.
+    /// A cas or put-if-absent that replaced the first state with the second.
     Swap(State, State),
-    /// A conditional write that failed because this state was not there.
+    /// A conditional write that failed because the register did not hold this state.
     Mismatch(State),
 }
 
 impl Action {
-    /// The state it finds.
+    /// The state that the action reads, if any.
     pub(crate) fn finds(self) -> Option<State> {
         match self {
             Self::Read(state) | Self::Swap(state, _) => Some(state),
@@ -36,7 +36,7 @@ impl Action {
         }
     }
 
-    /// The state it leaves, if it writes.
+    /// The state that the action writes, if any.
     pub(crate) fn leaves(self) -> Option<State> {
         match self {
             Self::Write(state) | Self::Swap(_, state) => Some(state),
@@ -45,18 +45,19 @@ impl Action {
     }
 }
 
-/// The operations of one key that matter for its order.
+/// The operations on one key that constrain its order.
 #[derive(Debug)]
 pub(crate) struct Register<'a> {
     pub(crate) key: &'a str,
-    /// In the order of their calls, without unknown reads and without unknown writes that no step saw.
+    /// The steps in call order, without indeterminate reads and without indeterminate writes that no step
+    /// saw.
     pub(crate) steps: Vec<Step<'a, Action>>,
-    /// The values that failed writes would have left, with the writes.
+    /// The failed writes, by the state that they would have written.
     pub(crate) failed: HashMap<State, &'a Operation>,
 }
 
 impl<'a> Register<'a> {
-    /// Takes the operations on `key`, in the order of their invocations.
+    /// Takes the operations on `key`, in invocation order.
     pub(crate) fn new(key: &'a str, operations: &[&'a Operation]) -> Result<Self, Doubt> {
         let mut register = Self { key, steps: Vec::new(), failed: HashMap::new() };
         for &operation in operations {
@@ -82,14 +83,14 @@ impl<'a> Register<'a> {
         Ok(register)
     }
 
-    /// Drops the unknown writes whose state no step found. If an order has such a write, the next step finds
-    /// nothing or writes blindly, so the order is as legal without it. A mismatch is the one step that any
-    /// other state explains; if there is one, all writes stay.
+    /// Drops the indeterminate writes whose state no step read. In a legal order, the step after such a write
+    /// reads nothing or writes blindly, so the order is also legal without it. The exception is a mismatch,
+    /// which any other state can explain. If the key has a mismatch, all writes are kept.
     fn prune(&mut self) {
         if self.steps.iter().any(|step| matches!(step.action, Action::Mismatch(_))) {
             return;
         }
-        // If an unknown cas is dropped, the value it found may now be unseen: repeat until nothing changes.
+        // Dropping an indeterminate cas may leave its expected value unread. Repeat until nothing changes.
         loop {
             let found: HashSet<State> =
                 self.steps.iter().filter_map(|step| step.action.finds()).collect();
@@ -104,7 +105,7 @@ impl<'a> Register<'a> {
         }
     }
 
-    /// Every state that may be written, with its writers; the initial state has none.
+    /// Every state that may have been written, with its writers. The initial state needs no writer.
     pub(crate) fn writers(&self) -> HashMap<State, Vec<usize>> {
         let mut writers: HashMap<State, Vec<usize>> = HashMap::from([(None, Vec::new())]);
         for (at, step) in self.steps.iter().enumerate() {
@@ -115,18 +116,19 @@ impl<'a> Register<'a> {
         writers
     }
 
-    /// The operations to cite in a violation: in the order of their invocations, without duplicates.
+    /// Formats operations for a violation, in invocation order and without duplicates.
     pub(crate) fn cite(&self, operations: &[&Operation]) -> Vec<Cited> {
         cite(self.key, operations)
     }
 }
 
-/// A state as text.
+/// Formats a state.
 pub(crate) fn show(state: State) -> String {
     state.map_or_else(|| "null".to_owned(), |value| value.to_string())
 }
 
-/// The effect of a single step on a register; `None` for anything else.
+/// The action of an operation that consists of one register micro-operation, or `None` for any other
+/// operation.
 pub(crate) fn action(operation: &Operation) -> Option<Action> {
     let [micro_op] = operation.micro_ops.as_slice() else { return None };
     match micro_op {

@@ -1,28 +1,31 @@
-//! A search for a legal order of any object: Wing and Gong's, with Lowe's memory of configurations.
+//! Searches for a legal order of the operations on any object. This is Wing and Gong's algorithm, with Lowe's
+//! cache of configurations.
 //!
-//! The calls and returns still to be ordered form a list in line order. A step may come next if its call is
-//! before the first return: then no remaining step returned before it was called.
+//! The calls and returns that remain to be ordered form a list in line order. A step may come next if its
+//! call precedes the first return, because then no remaining step returned before it was called.
 //!
 //! ```text
 //!   call a · call b · ret b · call c · ret a · ret c        a or b may come next, c may not yet
-//!        take b: lift its call and return ──▶ call a · call c · ret a · ret c      state: b's
-//!        stuck at a return: put the last step back and try the one after it
+//!        take b: unlink its call and return ──▶ call a · call c · ret a · ret c      state: after b
+//!        stuck at a return: undo the last step and try the one after it
 //! ```
 //!
-//! A step of unknown outcome has a call and no return: it may be taken at any later time, or never. It has a list of
-//! its own, which is tried when the certain steps are stuck. An order is found when no return is left.
+//! An indeterminate step has a call and no return, so it may be taken at any later time, or never. These
+//! steps are in a separate list, which the search tries when the certain steps are stuck. An order is found
+//! when no return remains.
 //!
-//! What keeps the search short:
-//! - A configuration is the state, the certain steps taken and the unknown steps taken. One whose state and
-//!   certain steps were reached before with the same or fewer unknown steps is not entered: no order needs an
-//!   unknown step. The certain steps are kept as the words of a bitset between the first not taken and the
-//!   last taken, so their size depends on the concurrency, not on the history.
-//! - A step that only reads is taken as soon as it is legal, and no other is tried instead: it changes
-//!   nothing for the others.
-//! - Of unknown steps with the same effect, the one called first is taken first.
-//! - Knowledge of later steps is used ([`Object::is_promising`]): a value that will not come back is not
-//!   replaced before all its certain finders are taken. (With this foresight the search gives up before the
-//!   line that is impossible.)
+//! The search is pruned in four ways:
+//! - A configuration consists of the state, the certain steps taken, and the indeterminate steps taken. It is
+//!   skipped if the same state and certain steps were reached before with a subset of its indeterminate
+//!   steps, because no order requires an indeterminate step. The certain steps are stored as the part of a
+//!   bitset between the first step not taken and the last step taken. Their size thus depends on the
+//!   concurrency, not on the length of the history.
+//! - A read-only step is taken as soon as it is legal, without trying alternatives, because it does not
+//!   affect other steps.
+//! - Indeterminate steps with the same effect are taken in call order.
+//! - The search looks ahead ([`Object::is_promising`]): a value that cannot recur is not overwritten until
+//!   all its certain readers are taken. With lookahead, the search fails before it reaches the impossible
+//!   line.
 
 mod bits;
 mod explain;
@@ -36,22 +39,22 @@ use crate::Violation;
 use bits::{Bits, is_subset};
 use explain::Stop;
 
-/// How a search ended.
+/// The result of a search.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// A legal order.
+    /// There is a legal order.
     Order,
-    /// Every order fails.
+    /// No order is legal.
     Violation(Violation),
-    /// Neither, within the budget.
+    /// The budget ran out before the search could decide.
     OutOfBudget,
 }
 
 /// Searches for a legal order.
 pub(super) fn judge(object: &impl Object, budget: Budget) -> Found {
     match Search::new(object.clone(), Foresight::Used).run(budget) {
-        // Runs again without foresight for the explanation, because foresight gives up long before the
-        // impossible line. It is slower, so it may run out of budget.
+        // Search again without lookahead to get a better explanation, because lookahead fails long before the
+        // impossible line. This search is slower, so it may run out of budget.
         Found::Violation(early) => match Search::new(object.clone(), Foresight::None).run(budget) {
             Found::Violation(exact) => Found::Violation(exact),
             Found::Order | Found::OutOfBudget => Found::Violation(early),
@@ -60,30 +63,30 @@ pub(super) fn judge(object: &impl Object, budget: Budget) -> Found {
     }
 }
 
-/// Whether a search considers what later steps will find.
+/// Whether a search prunes by the results of later reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Foresight {
     Used,
     None,
 }
 
-/// The place of a step among the others.
+/// The search's bookkeeping for one step.
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// Whether every legal order contains it.
+    /// Whether every legal order contains the step.
     certain: bool,
-    /// Its place in the bitset of its kind.
+    /// The step's index in the bitset of certain steps, or in that of indeterminate steps.
     bit: usize,
-    /// For an unknown step: the last unknown step with the same effect that was called before it.
+    /// For an indeterminate step: the previous indeterminate step with the same effect, in call order.
     twin: Option<usize>,
 }
 
-/// A step taken, and the state to return to.
+/// A step that was taken, with the state to restore when it is undone.
 #[derive(Clone, Copy, Debug)]
 struct Taken<S> {
     step: usize,
     state_before: S,
-    /// Taken because it only reads: there is no alternative to try.
+    /// Whether the step was taken because it is read-only, so that there is no alternative to try.
     forced: bool,
 }
 
@@ -99,8 +102,8 @@ struct Search<O: Object> {
     object: O,
     places: Vec<Place>,
     foresight: Foresight,
-    /// Two rings of nodes: the call of step i is node 2i + 1, its return node 2i + 2; node 0 is both
-    /// ends of the certain steps, node [`Self::unknown_end`] those of the unknown.
+    /// Two circular linked lists. The call of step i is node 2i + 1, and its return is node 2i + 2. Node 0 is
+    /// the sentinel of the certain steps, and node [`Self::unknown_end`] is that of the indeterminate steps.
     next: Vec<usize>,
     previous: Vec<usize>,
     returns_left: usize,
@@ -108,7 +111,7 @@ struct Search<O: Object> {
     state: O::State,
     certain_taken: Bits,
     unknown_taken: Bits,
-    /// For each state and set of certain steps, the sets of unknown steps with which they were reached.
+    /// For each state and set of certain steps, the sets of indeterminate steps with which they were reached.
     visited: HashMap<Box<[u64]>, Vec<Box<[u64]>>>,
     spent: Spent,
     /// A buffer for the next key of `visited`.
@@ -116,7 +119,7 @@ struct Search<O: Object> {
     stop: Option<Stop<O::State>>,
 }
 
-/// Comparisons of sets of unknown steps that are allowed for each configuration.
+/// The number of comparisons between sets of indeterminate steps that the budget allows per configuration.
 const COMPARISONS_PER_CONFIGURATION: usize = 32;
 
 impl<O: Object> Search<O> {
@@ -191,8 +194,8 @@ impl<O: Object> Search<O> {
         Found::Order
     }
 
-    /// The first step from `node` on that may come next, and the state after it: first the certain steps up
-    /// to the first return, then the unknown ones called before it.
+    /// Finds the first step from `node` on that may come next, and the state after it. Tries the certain
+    /// steps up to the first return, then the indeterminate steps called before that return.
     fn candidate(&mut self, mut node: usize) -> Option<(usize, O::State)> {
         let mut deadline = None;
         while node != self.unknown_end() {
@@ -217,7 +220,7 @@ impl<O: Object> Search<O> {
         None
     }
 
-    /// The line before which the next step was called.
+    /// The line of the first remaining return. The next step must have been called before it.
     fn first_return(&self) -> usize {
         let mut node = self.next[0];
         while is_call(node) {
@@ -226,12 +229,12 @@ impl<O: Object> Search<O> {
         self.object.steps()[step_of(node)].ret
     }
 
-    /// Both ends of the ring of unknown steps: the node after the last step's.
+    /// The sentinel of the list of indeterminate steps. It is the node after those of the last step.
     fn unknown_end(&self) -> usize {
         self.next.len() - 1
     }
 
-    /// The state after a step; `None` if it may not be taken in the current one.
+    /// The state after a step, or `None` if the step may not be taken in the current state.
     fn after(&self, step: usize) -> Option<O::State> {
         let is_taken = |twin: usize| self.unknown_taken.has(self.places[twin].bit);
         if !self.places[step].twin.is_none_or(is_taken) {
@@ -244,8 +247,8 @@ impl<O: Object> Search<O> {
         promising.then_some(after)
     }
 
-    /// Takes every step that only reads and may come next. One pass is enough: each step removes its own
-    /// return and leaves the state as it is.
+    /// Takes every read-only step that may come next. One pass is enough, because each step only removes its
+    /// own return and does not change the state.
     fn take_looks(&mut self) {
         let mut node = self.next[0];
         while is_call(node) {
@@ -262,7 +265,7 @@ impl<O: Object> Search<O> {
         self.state = state;
         self.object.take(step);
         let Place { certain, bit, .. } = self.places[step];
-        // The return first, so that the lifted call still links to the node after both.
+        // Unlink the return first, so that the unlinked call still points to the node after both.
         if certain {
             self.lift(return_node(step));
             self.returns_left -= 1;
@@ -273,7 +276,7 @@ impl<O: Object> Search<O> {
         self.lift(call_node(step));
     }
 
-    /// Puts steps back up to the last one that had alternatives, and returns that one.
+    /// Undoes steps up to and including the last one that had alternatives, and returns that step.
     fn put_back(&mut self) -> Option<usize> {
         while let Some(Taken { step, state_before, forced }) = self.taken.pop() {
             self.state = state_before;
@@ -300,14 +303,14 @@ impl<O: Object> Search<O> {
         self.previous[after] = before;
     }
 
-    /// Undoes [`Self::lift`]; nodes are put back in the reverse of the order they were lifted in.
+    /// Undoes [`Self::lift`]. Nodes must be relinked in the reverse order of their removal.
     fn unlift(&mut self, node: usize) {
         let (before, after) = (self.previous[node], self.next[node]);
         self.next[before] = node;
         self.previous[after] = node;
     }
 
-    /// Remembers the configuration. Returns false if it need not be entered.
+    /// Caches the current configuration. Returns false if the search can skip it.
     fn enter(&mut self) -> bool {
         self.scratch.clear();
         let number = O::number(self.state);
@@ -330,7 +333,7 @@ impl<O: Object> Search<O> {
     }
 }
 
-/// The place of each step.
+/// Computes the bookkeeping for each step.
 fn places<A: Eq + Hash>(steps: &[Step<'_, A>]) -> Vec<Place> {
     let (mut certain_count, mut unknown_count) = (0, 0);
     let mut alike: HashMap<&A, usize> = HashMap::new();

@@ -1,4 +1,4 @@
-//! The checkers against a deliberately simple one, and against a register that is right by construction.
+//! Tests the checkers against a brute-force search, and against a register that is correct by construction.
 
 use std::cell::Cell;
 use std::io;
@@ -17,11 +17,11 @@ use crate::numbers::Numbers;
 struct Shape {
     clients: usize,
     operations: usize,
-    /// The micro-operations to draw from.
+    /// The micro-operations to choose from.
     mix: &'static [&'static str],
-    /// Values are drawn from this many; `None`: each is written once.
+    /// The number of distinct values. With `None`, each value is written once.
     values: Option<usize>,
-    /// The percentage of operations that end unknown, and of those that fail before they take effect.
+    /// The percentage of operations that end indeterminate, or fail before they take effect.
     trouble_percent: usize,
 }
 
@@ -33,12 +33,12 @@ const EVERYTHING: &[&str] = &["r", "r", "w", "cas", "cas", "pia", "d"];
 enum Client {
     Idle,
     Called(MicroOp),
-    /// Took effect, with its answer; `None` for a mismatch.
+    /// The operation took effect with this reply. `None` means a mismatch.
     Applied(Option<MicroOp>),
 }
 
-/// A register and its concurrent clients: each operation takes effect at one moment between its call
-/// and its return; an unknown one before or after its `info`, or never.
+/// Simulates a register with concurrent clients. Each operation takes effect atomically between its call and
+/// its return. An indeterminate one takes effect before or after its `info`, or never.
 fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
     let mut numbers = Numbers(seed);
     let recorder = Recorder::new(io::sink());
@@ -107,7 +107,8 @@ fn draw(numbers: &mut Numbers, shape: Shape, state: State, fresh: &mut i64) -> M
     }
 }
 
-/// The definition of a register, for the simulator and the simple checker: the answer, or `None` for a mismatch.
+/// The reference model of a register, for the simulator and the brute-force search. Returns the reply, or
+/// `None` for a mismatch.
 fn apply(op: &MicroOp, state: &mut State) -> Option<MicroOp> {
     match op {
         MicroOp::Read { key, .. } => {
@@ -123,7 +124,7 @@ fn apply(op: &MicroOp, state: &mut State) -> Option<MicroOp> {
     Some(op.clone())
 }
 
-/// Tries every order that real time allows, with and without each unknown operation.
+/// Tries every order that real time allows, with and without each indeterminate operation.
 fn some_order_is_legal(operations: &[Operation]) -> bool {
     fn extend(left: &[&Operation], state: State) -> bool {
         let certain = |op: &&&Operation| op.return_line.is_some();
@@ -172,7 +173,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
     }
 }
 
-/// Runs every checker on small histories, right and wrong, and compares each with the simple one.
+/// Compares every checker with the brute-force search on small valid and invalid histories.
 fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let (legal, illegal, by_zones) = (Cell::new(0), Cell::new(0), Cell::new(0));
     let config = Config { cases: 6_000, failure_persistence: None, ..Config::default() };
@@ -184,7 +185,7 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
         let mut numbers = Numbers(!seed);
         prop_assert!(some_order_is_legal(&operations), "a simulated register is linearizable");
         for operation in &mut operations {
-            // Every other line stays free, so that a corruption can put a return there.
+            // Leave every second line free, so that a corruption can move a return there.
             operation.invoke_line *= 2;
             operation.return_line = operation.return_line.map(|line| line * 2);
         }

@@ -1,27 +1,28 @@
-//! Registers whose values are written once, in O(n log n).
+//! Checks registers whose values are written once, in O(n log n).
 //!
-//! A value that is written once is current once, without a gap. So the steps that write or find it, its
-//! cluster, are adjacent in every legal order, and whole clusters are ordered:
+//! Such a value is current during one unbroken interval. So the steps that write or read it, called its
+//! *cluster*, are adjacent in every legal order, and it is enough to order whole clusters:
 //!
 //! ```text
-//!   f = least return of the cluster, s = greatest call
+//!   f = earliest return in the cluster, s = latest call
 //!
-//!   write 1 ├──┤f                      f < s: the forward zone [f, s]; throughout it the value is
-//!    read 1        s├───┤              certainly current
-//!   write 2 s├──────────┤f             f > s: the backward zone [s, f]; the value may have been
-//!    read 2   s├────┤                  current for a moment in it
+//!   write 1 ├──┤f                      f < s: the forward zone [f, s]. The value is certainly
+//!    read 1        s├───┤              current throughout the zone
+//!   write 2 s├──────────┤f             f > s: the backward zone [s, f]. The value may have been
+//!    read 2   s├────┤                  current for only an instant in the zone
 //! ```
 //!
-//! Cluster A precedes B if some step of A returned before some step of B was called: `f(A) < s(B)`. It
-//! is a contradiction if they precede each other, which two backward zones never do:
+//! Cluster A precedes cluster B if some step of A returned before some step of B was called: `f(A) < s(B)`.
+//! Two clusters must not precede each other, and two backward zones never do. So the violations are:
 //! - two forward zones that overlap,
 //! - a backward zone inside a forward zone,
+//! - within a cluster, a step that returned before the write was called.
 //!
-//! and within a cluster, a step that returned before its write was called. If all steps are reads and writes and every
-//! value is written once, nothing else can be wrong (Gibbons and Korach). If there are other steps, a violation found
-//! here is still one, but there may be others.
+//! If all steps are reads and writes and every value is written once, there are no other violations (Gibbons
+//! and Korach). With other kinds of step, a violation found here is still real, but there may be others.
 //!
-//! A step that found a value and left another belongs to both clusters. The initial null is a virtual write at line 0.
+//! A step that read one value and wrote another belongs to both clusters. The initial null is a virtual write
+//! at line 0.
 
 use std::collections::HashMap;
 
@@ -37,15 +38,15 @@ pub(super) fn is_complete(register: &Register<'_>) -> bool {
         && register.writers().values().all(|writers| writers.len() <= 1)
 }
 
-/// The steps that write or find one value.
+/// The steps that write or read one value.
 #[derive(Debug)]
 struct Cluster {
     state: State,
-    /// The step that wrote it; `None`: the virtual first write.
+    /// The step that wrote the value, or `None` for the virtual initial write.
     writer: Option<usize>,
-    /// The least return and its step.
+    /// The earliest return, and its step.
     f: (usize, Option<usize>),
-    /// The greatest call and its step.
+    /// The latest call, and its step.
     s: (usize, Option<usize>),
 }
 
@@ -59,11 +60,11 @@ pub(super) fn judge(register: &Register<'_>) -> Option<Violation> {
     let (forward, backward): (Vec<_>, Vec<_>) =
         clusters.iter().partition(|cluster| cluster.f.0 < cluster.s.0);
 
-    // Sorted by f, two zones overlap only if two neighbours do.
+    // With the zones sorted by f, any overlap implies an overlap between two neighbours.
     if let Some(pair) = forward.windows(2).find(|pair| pair[1].f.0 < pair[0].s.0) {
         return Some(contradiction(register, pair[0], pair[1]));
     }
-    // So the forward zones are disjoint, and only the last to begin before s can enclose [s, f].
+    // The forward zones are disjoint here, so only the last one that begins before s can enclose [s, f].
     backward.into_iter().find_map(|inner| {
         let after = forward.partition_point(|outer| outer.f.0 < inner.s.0);
         let outer = forward[..after].last()?;
@@ -71,7 +72,7 @@ pub(super) fn judge(register: &Register<'_>) -> Option<Violation> {
     })
 }
 
-/// The clusters of the values that are written once, or the violation of one that is wrong by itself.
+/// Builds the clusters of the values that are written once. Fails if a single cluster contains a violation.
 fn clusters(register: &Register<'_>) -> Result<Vec<Cluster>, Violation> {
     let steps = &register.steps;
     let mut clusters: HashMap<State, Cluster> = HashMap::new();
@@ -89,7 +90,7 @@ fn clusters(register: &Register<'_>) -> Result<Vec<Cluster>, Violation> {
     }
     let mut swaps: HashMap<State, usize> = HashMap::new();
     for (at, step) in steps.iter().enumerate() {
-        // An unknown swap may never have found anything.
+        // An indeterminate swap may never have read anything.
         let Some(state) = step.action.finds().filter(|_| step.is_certain()) else { continue };
         let Some(cluster) = clusters.get_mut(&state) else { continue };
         if let Some(writer) = cluster.writer
@@ -105,7 +106,7 @@ fn clusters(register: &Register<'_>) -> Result<Vec<Cluster>, Violation> {
         cluster.f = cluster.f.min((step.ret, Some(at)));
         cluster.s = cluster.s.max((step.call, Some(at)));
     }
-    // A value of an unknown write that no step certainly found may never have been there.
+    // The value of an indeterminate write may never have been current, unless a certain step read it.
     Ok(clusters.into_values().filter(|cluster| cluster.f.0 != NEVER).collect())
 }
 
@@ -142,10 +143,10 @@ fn swapped_twice(register: &Register<'_>, state: State, first: usize, second: us
     }
 }
 
-/// `one` and `other` precede each other.
+/// Reports that `one` and `other` precede each other.
 fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Violation {
-    // The initial value is always the older one; otherwise the step that was called last is the one that saw
-    // a wrong value.
+    // The initial value is always the older one. Otherwise, the step that was called last saw the wrong
+    // value.
     let age = |cluster: &Cluster| (cluster.writer.is_none(), cluster.s);
     let (old, new) = if age(one) > age(other) { (one, other) } else { (other, one) };
     let step = |at: Option<usize>| at.map(|at| &register.steps[at]);
@@ -182,7 +183,7 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
     Violation { key: register.key.to_owned(), rule, operations: register.cite(&sources), why }
 }
 
-/// How the return of a step shows that its cluster's value was current.
+/// Describes how the return of a step proves that its cluster's value was current.
 fn shown(step: &Step<'_, Action>, state: State) -> String {
     let verb = match step.action {
         Action::Read(_) => "returned",

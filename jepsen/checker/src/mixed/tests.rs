@@ -1,4 +1,5 @@
-//! Tests against a log that folds local writes at random times, and against the definitions, by trying every order.
+//! Tests the projections against a log that folds local writes at random times, and against a brute-force
+//! search.
 
 use super::*;
 use crate::history::Extras;
@@ -7,19 +8,19 @@ use crate::{linearizable, sequential};
 
 type Cell = (Option<i64>, Option<Version>);
 
-/// A log, local writes that are not folded yet, and clients.
+/// A model of a log, its clients, and the local writes that are not folded yet.
 struct World {
     random: Numbers,
     line: usize,
     time: u64,
-    /// The content of each key after each entry, with the entry's place; all keys in one order.
+    /// The log entries of all keys in one order: position, key, new value and version.
     log: Vec<(Version, String, Option<i64>, Version)>,
     unfolded: Vec<(usize, String, Option<i64>, Version)>,
-    /// The place of each session in the log.
+    /// The position of each session in the log.
     stands: BTreeMap<u64, usize>,
     operations: Vec<Operation>,
     folded: Vec<Folded>,
-    /// Whether the versions do not tell the order of the writes.
+    /// Whether a version is hidden, so that the versions do not determine the order of the writes.
     by_values: bool,
 }
 
@@ -40,7 +41,7 @@ impl World {
         }
     }
 
-    /// Hides the version in the answer to some log write. Returns whether there was one.
+    /// Hides the version in the reply to a log write. Returns whether there was such a write.
     fn hide_a_version(&mut self) -> bool {
         let is_log = |op: &Operation| op.extras.level.as_deref() != Some("causal");
         let writes =
@@ -55,7 +56,7 @@ impl World {
         found.map_or((None, None), |(.., value, version)| (*value, Some(version.clone())))
     }
 
-    /// Folds a waiting write: it has an effect if the key has no larger version.
+    /// Folds a pending write. It has an effect unless the key already has a later version.
     fn fold(&mut self, at: usize) {
         let (_, key, value, version) = self.unfolded.remove(at);
         self.time += 1;
@@ -138,7 +139,7 @@ impl World {
         world
     }
 
-    /// Changes what some read has seen of its key.
+    /// Changes the result of a random read to the key's state at a random position.
     fn change_a_read(&mut self) -> bool {
         let reads: Vec<_> = (0..self.operations.len())
             .filter(|at| matches!(self.operations[*at].micro_ops[0], MicroOp::Read { .. }))
@@ -176,9 +177,9 @@ impl World {
         self.folded.iter().find(|folded| Some(&folded.version) == version)
     }
 
-    /// The definitions. `strict`: one order in which every operation that returned before another was sent
-    /// comes before it, with each local write anywhere after it was sent, or nowhere. Otherwise: one order in
-    /// which the places of the writes rise, if they are known, and every session is in its order.
+    /// The reference checker. With `strict`, it searches for an order that respects real time, with each
+    /// local write anywhere after it was sent, or omitted. Otherwise it searches for an order that respects
+    /// every session, and in which the positions of the writes increase if they are known.
     fn some_order_exists(&self, strict: bool) -> bool {
         let judged = |op: &&Operation| match op.extras.level.as_deref() {
             Some("causal") => self.fold_of(op).is_some(),
@@ -206,7 +207,8 @@ impl World {
             let same_key = a.micro_ops[0].key() == b.micro_ops[0].key();
             match (strict, is_local(a)) {
                 (true, local) => !local && earlier,
-                // If two local writes both had an effect, the first came first: the other one is larger.
+                // If two local writes both had an effect, the first was folded first, because the second has
+                // a later version.
                 (false, true) => same_session && same_key,
                 (false, false) => same_session,
             }
@@ -271,7 +273,8 @@ fn both_projections_are_judged_as_their_definitions_say() {
     assert!(counts.iter().flatten().all(|count| *count > 200), "{counts:?}");
 }
 
-/// Then an order is searched for in which a local write is independent of its session's operations on other keys.
+/// The search then looks for an order in which a local write is independent of its session's operations on
+/// other keys.
 #[test]
 fn where_versions_do_not_tell_the_values_are_judged_as_the_definition_says() {
     let mut counts = [0; 2];
@@ -287,8 +290,8 @@ fn where_versions_do_not_tell_the_values_are_judged_as_the_definition_says() {
     assert!(counts.iter().all(|count| *count > 200), "{counts:?}");
 }
 
-/// Without deletes, which answers do not tell apart: the verdict from what was shown equals that of the
-/// definition, which knows every fold.
+/// The verdict from the replies alone equals that of the reference checker, which knows every fold. Deletes
+/// are excluded, because replies do not identify them.
 #[test]
 fn what_was_shown_is_enough_to_judge_the_strict_projection() {
     let mut counts = [0; 2];
@@ -301,7 +304,8 @@ fn what_was_shown_is_enough_to_judge_the_strict_projection() {
         if world.operations.iter().any(deletes) {
             continue;
         }
-        // As in a store, the versions of log writes and of local ones compare: both begin with the time.
+        // As in a real store, the versions of log writes and local writes are comparable: both begin with the
+        // time.
         let operations = strict(&world.operations, &shown(&world.operations));
         let report = linearizable::check_operations(&operations, linearizable::Budget::default());
         let judged = report.verdict == linearizable::Verdict::Linearizable;
@@ -312,7 +316,7 @@ fn what_was_shown_is_enough_to_judge_the_strict_projection() {
     assert!(counts.iter().all(|count| *count > 200), "{counts:?}");
 }
 
-/// A local write of unknown outcome is identified by its value; a delete has nothing that identifies it.
+/// An indeterminate local write is identified by its value. An indeterminate delete cannot be identified.
 #[test]
 fn unacknowledged_writes_are_found_in_the_log() {
     for seed in 0..2_000 {

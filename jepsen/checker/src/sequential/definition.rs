@@ -1,4 +1,4 @@
-//! Sequential consistency by its definition, deliberately simple: tries every order.
+//! A deliberately simple reference checker for sequential consistency. It tries every order.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,9 @@ pub(super) fn some_order_exists(operations: &[Operation]) -> bool {
     extend(&operations.iter().collect::<Vec<_>>(), &State::default(), None)
 }
 
-/// Whether there is a legal order in which the versions of the writes rise, every reply carries the version
-/// at its place, and each write of unknown outcome has one of the versions in the replies, or another one.
+/// Whether there is a legal order in which the versions of the writes increase, and every reply carries the
+/// version at its position. An indeterminate write may have any version from the replies, or one that no
+/// reply has.
 pub(super) fn some_order_has_the_versions(operations: &[Operation]) -> bool {
     let seen: Vec<Version> = operations.iter().filter_map(|op| op.extras.version.clone()).collect();
     extend(&operations.iter().collect::<Vec<_>>(), &State::default(), Some(&seen))
@@ -43,7 +44,7 @@ fn extend(left: &[&Operation], state: &State, versions: Option<&[Version]>) -> b
     })
 }
 
-/// The states after an operation; none if it is not legal here.
+/// The possible states after an operation. Empty if the operation is illegal here.
 fn outcomes(op: &Operation, state: &State, versions: Option<&[Version]>) -> Vec<State> {
     let key = op.micro_ops[0].key();
     let (value, version) = state.cells.get(key).cloned().unwrap_or_default();
@@ -70,7 +71,7 @@ fn outcomes(op: &Operation, state: &State, versions: Option<&[Version]>) -> Vec<
     if !legal {
         return Vec::new();
     }
-    // `None`: a version that no reply carries. Such versions need not be distinguished.
+    // `None` represents any version that no reply carries. Such versions need not be distinguished.
     let candidates: Vec<Option<Version>> = match versions {
         None => vec![None],
         Some(_) if !op.outcome.is_unknown() => vec![shown.cloned()],

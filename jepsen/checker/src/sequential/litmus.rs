@@ -1,12 +1,13 @@
-//! Small programs, each with an outcome that distinguishes sequential consistency from something weaker.
+//! Litmus tests: small programs, each with an outcome that distinguishes sequential consistency from a weaker
+//! model.
 //!
-//! A test runs the sessions of a [`Litmus`] concurrently against a database, repeatedly on fresh keys, and
-//! calls [`Litmus::judge`] for each outcome, which decides from the definition. The forbidden outcomes listed
-//! here are the classic ones, for people and for the tests of the checker.
+//! A test runs the sessions of a [`Litmus`] concurrently against a database, repeatedly and on fresh keys. It
+//! passes each outcome to [`Litmus::judge`], which decides from the definition. The forbidden outcomes listed
+//! here are the classic ones. They serve as documentation and as tests of the checker.
 //!
 //! ```text
-//!   store buffering    w x 1 ─▶ r y null      Each read came before the other's write, which came
-//!                      w y 1 ─▶ r x null      before the other's read: a circle.
+//!   store buffering    w x 1 ─▶ r y null      Each read precedes the other session's write, which
+//!                      w y 1 ─▶ r x null      precedes that session's read: a cycle.
 //! ```
 //!
 //! Sources: Adve and Gharachorloo, "Shared memory consistency models" (1996); Alglave, Maranget and
@@ -24,19 +25,19 @@ pub enum Step {
     Read(&'static str),
 }
 
-/// What each session's reads saw, in the order of its program; `None`: the key was absent.
+/// The results of each session's reads, in program order. `None` means that the key was absent.
 pub type Outcomes = Vec<Vec<Option<i64>>>;
 
 /// A small program.
 #[derive(Clone, Copy, Debug)]
 pub struct Litmus {
-    /// Its name in the literature.
+    /// The name used in the literature.
     pub name: &'static str,
-    /// What its forbidden outcomes prove.
+    /// The anomaly that the forbidden outcomes demonstrate.
     pub shows: &'static str,
-    /// The steps of each session. All keys are absent at first; a value is written once.
+    /// The steps of each session. All keys start absent, and each value is written once.
     pub sessions: &'static [&'static [Step]],
-    /// Outcomes that sequential consistency forbids: for each session, what its reads saw.
+    /// Outcomes that sequential consistency forbids, as the results of each session's reads.
     pub forbidden: &'static [&'static [&'static [Option<i64>]]],
 }
 
@@ -129,7 +130,7 @@ pub const ALL: &[Litmus] = &[
 ];
 
 impl Litmus {
-    /// Every conceivable outcome: each read saw an absent key or some value written to it.
+    /// Every conceivable outcome: each read returns absent, or any value written to its key.
     pub fn outcomes(&self) -> Vec<Outcomes> {
         let steps = || self.sessions.iter().flat_map(|steps| steps.iter());
         let mut all: Vec<Outcomes> = vec![vec![Vec::new(); self.sessions.len()]];
@@ -156,8 +157,8 @@ impl Litmus {
         all
     }
 
-    /// The operations of a run with this outcome, with all sessions concurrent. `None`: the number of values
-    /// does not match the number of reads.
+    /// The operations of a run with this outcome, with all sessions concurrent. Returns `None` if the number
+    /// of values does not match the number of reads.
     pub fn operations(&self, outcome: &[Vec<Option<i64>>]) -> Option<Vec<Operation>> {
         let reads = |steps: &[Step]| steps.iter().filter(|step| matches!(step, Read(_))).count();
         let fits = outcome.len() == self.sessions.len()
@@ -176,7 +177,8 @@ impl Litmus {
                         MicroOp::Read { key: key.to_owned(), value }
                     }
                 };
-                // All first steps are invoked, then all return, then the same with the second steps.
+                // All first steps are invoked, then all of them return. The later steps follow the same
+                // pattern.
                 let line = at * 2 * self.sessions.len() + process + 1;
                 operations.push(Operation {
                     process: process as u64,
@@ -192,7 +194,8 @@ impl Litmus {
         Some(operations)
     }
 
-    /// Checks an outcome from the definition. `None`: the number of values does not match the number of reads.
+    /// Checks an outcome against the definition. Returns `None` if the number of values does not match the
+    /// number of reads.
     pub fn judge(&self, outcome: &[Vec<Option<i64>>]) -> Option<Report> {
         Some(check_operations(&self.operations(outcome)?, Budget::default()))
     }

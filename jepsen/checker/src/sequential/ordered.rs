@@ -1,40 +1,47 @@
-//! Sequential consistency by versions: exact, in O(n log n), for real histories.
+//! Checks sequential consistency by versions. The check is exact and takes O(n log n), so it suits real
+//! histories.
 //!
-//! The versions fix the order of the writes ([`WriteOrder`]). The other steps are placed between them: each
-//! step gets a *place*, the number of the last write before it.
+//! The versions fix the order of the writes ([`WriteOrder`]). The other steps are placed between the writes.
+//! Each step gets a *place*: the number of the last write before it.
 //!
 //! ```text
 //!   writes      1: x := 1      2: y := 1      3: x := 2      4: y := 2
 //!   session          r x 1 ─────────▶ r y 1 ──────▶ r x 1 !
 //!   place              1                2       1 ≤ place < 3, and not below 2: place 2
-//!                                                 after a w y 2 at place 4: none is left
+//!                                                 after a w y 2 at place 4, no place would be valid
 //! ```
 //!
-//! A step's place is at least that of each step before it in its session, and of those before it through a
-//! token. In addition:
-//! - a write has the place of its own version, strictly above all steps that come before it;
-//! - a read of version v is at v or above, and below the next write of the key;
-//! - a read of an absent key without a version is where the key is absent: before its first write, or between
-//!   a delete and the next write;
-//! - a mismatch with the version it found is a read of that; without it, it is where the key holds another
-//!   value than it expected.
+//! A step's place is at least that of each step that precedes it in its session or through a token. In
+//! addition:
+//! - A write has the place of its own version, which must be strictly above the places of all its
+//!   predecessors.
+//! - A read of version v is at v or above, and below the next write of the key.
+//! - A read of an absent key without a version is where the key is absent: before its first write, or between
+//!   a delete and the next write.
+//! - A mismatch that reports a version is a read of that version. A mismatch without one is where the key
+//!   does not hold the expected value.
 //!
-//! **The greedy walk is complete.** Visit the steps in the order of their invocations, which agrees with all sessions
-//! and tokens, and give each the least place that its rule allows. By induction every step then is at or below its
-//! place in *any* legal order with these versions: its predecessors are, and each rule's set of places depends only on
-//! the versions and that lower bound. So if a step finds no place here, it has none in any order. Conversely, if all
-//! find one, this is an order: by place, the write of the place first, then the others in the order of their
-//! invocations. (A write has all its predecessors strictly below it, so no step of its own session comes before it at
-//! its place wrongly.)
+//! **The greedy walk is complete.** Visit the steps in invocation order, which agrees with all sessions and
+//! tokens. Give each step the lowest place that its rule allows. By induction, every step is then at or below
+//! its place in *any* legal order with these versions: its predecessors are, and the places that a rule
+//! allows depend only on the versions and on that lower bound. So if a step has no valid place here, it has
+//! none in any order. Conversely, if all steps have a place, they form a legal order: sort by place, with
+//! each place's write first and its other steps in invocation order. All predecessors of a write are strictly
+//! below it, so putting the write first at its place does not violate its session's order.
 //!
-//! **Unknown writes.** One whose version was found is in the order, and must be above what its process had completed.
-//! Nothing comes after it in its session, so after the walk each such version is matched with an unknown write that
-//! fits. One that was never found ("loose") has no known place: it may explain an absent key (a delete), a mismatch, or
-//! what a cas found. If only mismatches found a write, its value may be open. So the walk is done twice. The first walk
-//! ignores such writes: if all steps find a place, that is an order, because a loose write need not have happened. (One
-//! exception is exact: a cas that found what only an unknown blind write leaves has such a write just before it, where
-//! no other step sees it; those are matched too.) The second walk assumes loose writes wherever they help: if a step
-//! still finds no place, no order has one. Otherwise the result is unclear, and the search must decide.
+//! **Indeterminate writes.** If a reply has the version of an indeterminate write, that write is in the
+//! order. It must be above its process's completed operations. Nothing follows it in its session, so after
+//! the walk each such version is matched with a suitable indeterminate write.
+//!
+//! An indeterminate write whose version no reply has is *loose*: its place is unknown. It may explain an
+//! absent key (if it is a delete), a mismatch, or the value that a cas saw. Also, if only mismatches saw a
+//! write, its value may be unknown. So there are two walks:
+//! 1. The first walk ignores loose writes. If all steps get a place, the order is legal, because a loose
+//!    write need not have happened. One exception is handled exactly. If a cas saw a value that only an
+//!    indeterminate blind write can have written, that write comes just before the cas, where no other step
+//!    sees it. These writes are matched too.
+//! 2. The second walk assumes loose writes wherever they help. If a step still has no place, there is no
+//!    legal order. Otherwise the result is inconclusive, and the search must decide.
 
 use std::collections::BTreeSet;
 
@@ -43,19 +50,19 @@ use super::write_order::WriteOrder;
 use crate::Violation;
 use crate::linearizable::register::{Action, State, show};
 
-/// How the walk ended.
+/// The result of a check by versions.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// A legal order.
+    /// There is a legal order.
     Order,
     /// No order agrees with the versions.
     Violation(Violation),
-    /// It depends on writes of unknown outcome whose versions were never found.
+    /// The result depends on indeterminate writes whose versions no reply has.
     Unclear,
 }
 
-/// Whether every reply carries the version that this method needs: replies to certain writes, and to reads
-/// that found a value.
+/// Whether the replies have the versions that this method needs: those of certain writes, and of reads that
+/// returned a value.
 pub(super) fn is_possible(program: &Program<'_>) -> bool {
     let silent = |step: &Step<'_>| {
         step.certain
@@ -65,7 +72,7 @@ pub(super) fn is_possible(program: &Program<'_>) -> bool {
     !program.steps.iter().any(silent)
 }
 
-/// Checks a program for which it [`is_possible`].
+/// Checks a program for which [`is_possible`] is true.
 pub(super) fn judge(program: &Program<'_>) -> Found {
     let order = match WriteOrder::new(program) {
         Ok(order) => order,
@@ -84,18 +91,18 @@ pub(super) fn judge(program: &Program<'_>) -> Found {
     }
 }
 
-/// Whether loose writes and open values are assumed to be what helps, or not.
+/// Whether a walk assumes that loose writes and unknown values are as favourable as possible.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     None,
     Benefit,
 }
 
-/// The place of a step.
+/// The place of a step, and the step that caused it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stand {
     place: usize,
-    /// The step, in its past or itself, that requires this place.
+    /// The step that requires this place: the step itself, or one in its past.
     by: Option<usize>,
 }
 
@@ -103,15 +110,15 @@ struct Walk<'w, 'a> {
     program: &'w Program<'a>,
     order: &'w WriteOrder<'a>,
     doubt: Doubt,
-    /// The places of the steps so far. Unknown writes have the place of their past.
+    /// The places of the steps visited so far. An indeterminate write has the place of its past.
     stands: Vec<Stand>,
-    /// Certain cas that found a value that only an unknown write can have left just before them.
+    /// The certain cas steps whose expected value can only come from an indeterminate write just before them.
     hidden: Vec<usize>,
 }
 
-/// A place in the order that some unknown write must take.
+/// A place in the order that some indeterminate write must fill.
 struct Slot {
-    /// The place itself, or that of the cas that the write comes just before.
+    /// The write's own place, or that of the cas that it directly precedes.
     place: usize,
     candidates: Vec<usize>,
 }
@@ -131,7 +138,7 @@ impl Walk<'_, '_> {
         self.match_unknown()
     }
 
-    /// The least place of a certain step.
+    /// The lowest valid place of a certain step.
     fn place(
         &mut self,
         at: usize,
@@ -174,7 +181,7 @@ impl Walk<'_, '_> {
         if write > past.place { Ok(write) } else { Err(self.behind(at, write, past)) }
     }
 
-    /// The least place at which the key holds a wanted state.
+    /// The lowest place, from the step's past on, at which the key holds a wanted state.
     fn least(
         &self,
         at: usize,
@@ -200,15 +207,15 @@ impl Walk<'_, '_> {
         self.doubt == Doubt::Benefit && self.order.may_be_left(self.program, key, wanted)
     }
 
-    /// The unknown writes of a key that leave a state unconditionally.
+    /// The indeterminate writes that unconditionally set a key to a state.
     fn blind_writers(&self, key: usize, state: State) -> impl Iterator<Item = usize> {
         let steps = &self.program.steps;
         let writes = move |&at: &usize| steps[at].action == Some(Action::Write(state));
         self.program.unknown_writes(key).filter(writes)
     }
 
-    /// Assigns a different unknown write to every version that no reply owns, and to every cas that found a
-    /// hidden write (augmenting paths).
+    /// Assigns a distinct indeterminate write to every version without an acknowledged write, and to every
+    /// cas in `hidden`. This is bipartite matching by augmenting paths.
     fn match_unknown(&self) -> Result<(), Violation> {
         let mut slots = Vec::new();
         for (index, write) in self.order.writes.iter().enumerate() {
@@ -241,7 +248,7 @@ impl Walk<'_, '_> {
         Ok(())
     }
 
-    /// Whether an unknown write may have a place.
+    /// Whether an indeterminate write can be at a place.
     fn fits(&self, candidate: usize, place: usize) -> bool {
         let step = &self.program.steps[candidate];
         let finds = match step.finds() {
@@ -255,7 +262,7 @@ impl Walk<'_, '_> {
     }
 }
 
-/// Finds an unknown write for a slot, and moves other slots to other writes if necessary.
+/// Finds an indeterminate write for a slot, and reassigns other slots if necessary.
 fn augment(
     slots: &[Slot],
     at: usize,
@@ -284,7 +291,7 @@ impl Walk<'_, '_> {
         self.program.keys[self.program.steps[at].key]
     }
 
-    /// `version 4.1`, or the beginning.
+    /// Formats the version at a place, such as `version 4.1`. Place 0 is the initial state.
     fn version(&self, place: usize) -> String {
         match place.checked_sub(1) {
             Some(index) => format!("version {}", self.order.versions[index]),
@@ -292,7 +299,7 @@ impl Walk<'_, '_> {
         }
     }
 
-    /// `its session stood at version 7.1 by line 4 (process 0)`.
+    /// Describes a session's progress, such as `its session had reached version 7.1 by line 4`.
     fn stood(&self, at: usize, past: Stand) -> String {
         let mut text = format!("its session stood at {}", self.version(past.place));
         if let Some(by) = past.by {
@@ -365,7 +372,8 @@ impl Walk<'_, '_> {
         )
     }
 
-    /// A read of an absent key, or a mismatch, although the key is never in such a state again.
+    /// Reports a read of an absent key, or a mismatch, that no state of the key from the session's place on
+    /// can explain.
     fn never_again(&self, at: usize, state: State, past: Stand) -> Violation {
         let step = &self.program.steps[at];
         let last = self.order.last(step.key, past.place);
@@ -422,10 +430,10 @@ impl Walk<'_, '_> {
     }
 }
 
-/// A state as text.
+/// Formats a state that may be unknown.
 fn said(state: Option<State>) -> String {
     state.map_or_else(|| "some value".to_owned(), show)
 }
 
-/// The most unknown writes that an explanation cites.
+/// The maximum number of indeterminate writes that an explanation cites.
 const CANDIDATES_SHOWN_MAX: usize = 3;

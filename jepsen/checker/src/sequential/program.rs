@@ -1,4 +1,4 @@
-//! A history as sessions of steps on registers.
+//! Converts a history into sessions of steps on registers.
 
 use std::collections::BTreeMap;
 
@@ -11,32 +11,32 @@ use crate::linearizable::register::{Action, State, action};
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
     pub(super) source: &'a Operation,
-    /// Its effect on the register. `None`: none, or none that is checked. Such a step is certain and only
-    /// passes the order on from the steps before it to those after it.
+    /// The effect on the register. `None` if there is none, or if it is not checked. Such a step is certain,
+    /// and only orders its predecessors before its successors.
     pub(super) action: Option<Action>,
-    /// The number of the key, if `action` is something.
+    /// The index of the key. Meaningful only if `action` is set.
     pub(super) key: usize,
-    /// Whether it certainly happened. Otherwise it is a write, and no step comes after it.
+    /// Whether the outcome is known. If not, the step is a write and has no successors.
     pub(super) certain: bool,
-    /// Whether it is a local write: only `after` orders it, not its place in its process.
+    /// Whether the step is a local write. Only `after` orders such a step, not its position in its process.
     pub(super) local: bool,
-    /// The certain steps just before it, of its process and of the one whose token it took over, and so
-    /// indirectly everything before those.
+    /// The direct predecessors: the last certain step of its own process, and that of the process whose token
+    /// it took over.
     pub(super) after: Vec<usize>,
 }
 
 impl Step<'_> {
-    /// The state it certainly found.
+    /// The state that the step certainly read.
     pub(super) fn finds(&self) -> Option<State> {
         self.action.and_then(Action::finds)
     }
 
-    /// The state it leaves, if it writes.
+    /// The state that the step writes, if any.
     pub(super) fn leaves(&self) -> Option<State> {
         self.action.and_then(Action::leaves)
     }
 
-    /// The state it certainly did not find.
+    /// The state that the step certainly did not see.
     pub(super) fn avoids(&self) -> Option<State> {
         match self.action {
             Some(Action::Mismatch(state)) => Some(state),
@@ -44,34 +44,34 @@ impl Step<'_> {
         }
     }
 
-    /// The line at which its effect was known.
+    /// The line of the step's return, or of its invocation if it never returned.
     pub(super) fn line(&self) -> usize {
         self.source.return_line.unwrap_or(self.source.invoke_line)
     }
 }
 
-/// All sessions.
+/// The steps of all sessions.
 #[derive(Clone, Debug)]
 pub(super) struct Program<'a> {
-    /// The operations it was made of.
+    /// The operations from which the steps were built.
     pub(super) operations: &'a [Operation],
-    /// The invocations that are local writes, and whether their session knows that they happened.
+    /// Maps the invocation line of each local write to whether the write was acknowledged.
     pub(super) local: BTreeMap<usize, bool>,
-    /// The keys, by number.
+    /// The keys, by index.
     pub(super) keys: Vec<&'a str>,
-    /// In the order of their invocations, so all of `after` comes before a step.
+    /// The steps in invocation order, so every step comes after its predecessors.
     pub(super) steps: Vec<Step<'a>>,
 }
 
 impl<'a> Program<'a> {
-    /// Takes the operations of a history, in the order of their invocations.
+    /// Builds the program from the operations of a history, in invocation order.
     pub(super) fn new(operations: &'a [Operation]) -> Result<Self, Doubt> {
         Self::mixed(operations, &BTreeMap::new())
     }
 
-    /// The same, with local writes: `local` has their invocations, and whether their session knows that they
-    /// happened. Such a write comes after what its session has completed, and before what the session does
-    /// afterwards to that key; it is not ordered with other operations.
+    /// Like [`Self::new`], with local writes. `local` maps their invocation lines to whether they were
+    /// acknowledged. A local write follows its session's completed operations, and precedes the session's
+    /// later operations on the same key. It is not ordered with other operations.
     pub(super) fn mixed(
         operations: &'a [Operation],
         local: &BTreeMap<usize, bool>,
@@ -107,7 +107,7 @@ impl<'a> Program<'a> {
             let sessions = [Some(operation.process), operation.extras.token_from];
             for process in sessions.into_iter().flatten() {
                 let Some(steps) = completed.get(&process) else { continue };
-                // A process has one operation open at a time, so its steps returned in their order.
+                // A process has one operation in flight at a time, so its steps returned in order.
                 let returned = |step: &usize| {
                     let line = program.steps[*step].source.return_line;
                     line.is_some_and(|line| line < operation.invoke_line)
@@ -133,7 +133,7 @@ impl<'a> Program<'a> {
                 own.insert(operation.process, known);
             }
             if is_local == Some(false) {
-                // If there are several unknown ones, this place may belong to another.
+                // If several local writes are indeterminate, this position may belong to another of them.
                 after.clear();
             }
             after.sort_unstable();
@@ -149,17 +149,17 @@ impl<'a> Program<'a> {
 
     /// The operations that are checked, including failed ones.
     pub(super) fn judged(&self) -> impl Iterator<Item = &'a Operation> {
-        // A write at a weaker level is here only if it has a place in the order.
+        // A write at a weaker level is included only if it has a position in the order.
         self.operations.iter().filter(|operation| !matches!(is_judged(operation), Ok(false)))
     }
 
-    /// The steps that may have left a state in a key without certainly having done so.
+    /// The indeterminate writes of a key.
     pub(super) fn unknown_writes(&self, key: usize) -> impl Iterator<Item = usize> {
         let of_key = move |(_, step): &(usize, &Step<'_>)| !step.certain && step.key == key;
         self.steps.iter().enumerate().filter(of_key).map(|(at, _)| at)
     }
 
-    /// Steps to cite in a violation: in the order of their invocations, without duplicates.
+    /// Formats steps for a violation, in invocation order and without duplicates.
     pub(super) fn cite(&self, steps: &[usize]) -> Vec<Cited> {
         let mut cited: Vec<_> =
             steps.iter().map(|&step| Cited::across(self.steps[step].source)).collect();
@@ -169,7 +169,7 @@ impl<'a> Program<'a> {
     }
 }
 
-/// Whether the operation's level promises a place in the order.
+/// Whether the operation's level guarantees it a position in the order.
 fn is_judged(operation: &Operation) -> Result<bool, Doubt> {
     match operation.extras.level.as_deref() {
         None | Some("strict" | "sequential") => return Ok(true),

@@ -1,22 +1,25 @@
-//! Sequential consistency by search: exact without versions, for small histories.
+//! Checks sequential consistency by search. The search is exact without versions, but suits only small
+//! histories.
 //!
-//! A configuration is the progress of each session, the content of each key, and the writes of unknown outcome that
-//! were used. From it every session's next step may come, and every unknown write whose past is taken.
+//! A configuration consists of the progress of each session, the value of each key, and the indeterminate
+//! writes used so far. The next step can be that of any session, or any indeterminate write whose
+//! predecessors are taken.
 //!
 //! ```text
-//!   process 0   w x 1 │ r y 0             x = 1, y = null      next: r y 0 does not fit,
-//!   process 1         │ w y 1   r x 1                                w y 1 does
+//!   process 0   w x 1 │ r y 0             x = 1, y = null      next: r y 0 is illegal,
+//!   process 1         │ w y 1   r x 1                                w y 1 is legal
 //! ```
 //!
-//! What keeps the search short:
-//! - A configuration reached before with the same or fewer unknown writes is not entered: no order needs one.
-//! - A step that only reads is taken as soon as it fits, and no other is tried instead: it changes nothing
-//!   for the others.
-//! - A value with one writer is not replaced before all its certain finders are taken: it will not come back.
-//!   (With this foresight the search gives up before the step that is impossible.)
-//! - An unknown write whose value is never found is not tried, unless there is a mismatch on its key.
+//! The search is pruned in four ways:
+//! - A configuration is skipped if it was reached before with a subset of its indeterminate writes, because
+//!   no order requires such a write.
+//! - A read-only step is taken as soon as it is legal, without trying alternatives, because it does not
+//!   affect other steps.
+//! - A value with a single writer cannot recur, so it is not overwritten until all its certain readers are
+//!   taken. With this lookahead, the search fails before it reaches the impossible step.
+//! - An indeterminate write whose value is never read is not tried, unless its key has a mismatch.
 //!
-//! The writes are tried in the order of their returns, which is right for most of a real history.
+//! Writes are tried in return order, which is the correct order for most of a real history.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -26,14 +29,14 @@ use crate::history::{Operation, Outcome};
 use crate::linearizable::register::{State, show};
 use crate::{Cited, Violation};
 
-/// How a search ended.
+/// The result of a search.
 #[derive(Debug)]
 pub(super) enum Found {
-    /// A legal order.
+    /// There is a legal order.
     Order,
-    /// Every order fails.
+    /// No order is legal.
     Violation(Violation),
-    /// Neither, within the budget.
+    /// The budget ran out before the search could decide.
     OutOfBudget,
 }
 
@@ -46,7 +49,7 @@ pub(super) fn judge(program: &Program<'_>, budget: Budget) -> Found {
     }
 }
 
-/// Whether a search considers what later steps will find.
+/// Whether a search prunes by the results of later reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Foresight {
     Used,
@@ -55,12 +58,12 @@ enum Foresight {
 
 enum Outcomes {
     Order,
-    /// No order, and the configuration that came nearest to one.
+    /// There is no legal order. This is the configuration with the most progress.
     None(Node),
     OutOfBudget,
 }
 
-/// What a step requires and does, with small numbers for the states of all keys.
+/// The precondition and effect of a step, with the states of all keys as small integers.
 #[derive(Clone, Copy, Debug, Default)]
 struct Demand {
     key: usize,
@@ -72,32 +75,34 @@ struct Demand {
 /// A configuration, and the steps to try from it.
 #[derive(Clone, Debug)]
 struct Node {
-    /// Certain steps taken of each session.
+    /// The number of certain steps taken in each session.
     taken: Vec<u32>,
-    /// The content of each key.
+    /// The state of each key.
     holds: Vec<u32>,
-    /// The unknown writes used, as a bitset.
+    /// The indeterminate writes used, as a bitset.
     used: Vec<u64>,
-    /// The number of certain finders of each state that are not taken yet.
+    /// For each state, the number of certain readers that are not taken yet.
     finders_left: Vec<u32>,
-    /// Writes still to be tried, from the last one to the first.
+    /// The writes that remain to be tried, from the last to the first.
     choices: Vec<usize>,
 }
 
 struct Search<'p, 'a> {
     program: &'p Program<'a>,
     foresight: Foresight,
-    /// The certain steps of each process; a local write is a session of its own.
+    /// The certain steps of each process. Each local write is a separate session.
     sessions: Vec<Vec<usize>>,
-    /// For a certain step its session and its place there; for an unknown one its bit.
+    /// For a certain step, its session and its index there. For an indeterminate step, its word and bit in
+    /// `used`.
     rank: Vec<(usize, usize)>,
     unknown: Vec<usize>,
     demands: Vec<Demand>,
-    /// A key and a state, by number; the first are the absent states of all keys.
+    /// The key and state of each state number. The absent states of all keys come first.
     states: Vec<(usize, State)>,
-    /// Whether a state is current at most once, because it has one writer.
+    /// For each state, whether it can be current only once because it has a single writer.
     single: Vec<bool>,
-    /// For each set of steps taken and content of the keys, the sets of unknown writes used.
+    /// For each combination of session progress and key states, the sets of indeterminate writes with which
+    /// it was reached.
     visited: HashMap<Box<[u32]>, Vec<Box<[u64]>>>,
     spent: Spent,
 }
@@ -109,7 +114,7 @@ struct Spent {
     comparisons: usize,
 }
 
-/// Comparisons of sets of unknown writes that are allowed for each configuration.
+/// The number of comparisons between sets of indeterminate writes that the budget allows per configuration.
 const COMPARISONS_PER_CONFIGURATION: usize = 32;
 
 impl<'p, 'a> Search<'p, 'a> {
@@ -226,7 +231,7 @@ impl<'p, 'a> Search<'p, 'a> {
         Outcomes::None(nearest)
     }
 
-    /// Whether all steps that must come before a step are taken.
+    /// Whether all predecessors of a step are taken.
     fn is_next(&self, node: &Node, step: usize) -> bool {
         self.program.steps[step].after.iter().all(|&before| {
             let (session, place) = self.rank[before];
@@ -234,7 +239,7 @@ impl<'p, 'a> Search<'p, 'a> {
         })
     }
 
-    /// Whether a step finds the state it requires, and replaces none that is still needed.
+    /// Whether a step's precondition holds, and it overwrites no state that is still needed.
     fn fits(&self, node: &Node, step: usize) -> bool {
         if self.program.steps[step].action.is_none() {
             return true;
@@ -270,7 +275,7 @@ impl<'p, 'a> Search<'p, 'a> {
         self.sessions[session].get(node.taken[session] as usize).copied()
     }
 
-    /// Takes every step that only reads and may come next.
+    /// Takes every read-only step that may come next.
     fn take_looks(&self, node: &mut Node) {
         let mut moved = true;
         while moved {
@@ -288,7 +293,7 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Notes the writes that may come next.
+    /// Stores the writes that may come next in `node.choices`.
     fn choose(&self, node: &mut Node) {
         let may_come = |step: &usize| {
             self.demands[*step].leaves.is_some()
@@ -308,7 +313,7 @@ impl<'p, 'a> Search<'p, 'a> {
         node.choices = choices;
     }
 
-    /// Remembers a configuration. Returns false if it need not be entered.
+    /// Caches a configuration. Returns false if the search can skip it.
     fn enter(&mut self, node: &Node) -> bool {
         let key: Box<[u32]> = node.taken.iter().chain(&node.holds).copied().collect();
         let reached = self.visited.entry(key).or_default();
@@ -327,12 +332,12 @@ fn is_subset(fewer: &[u64], more: &[u64]) -> bool {
     fewer.iter().zip(more).all(|(fewer, more)| fewer & !more == 0)
 }
 
-/// The unknown writes whose state some step finds, or that may explain a mismatch. Without one of the others
-/// an order is as legal: the next step of the key finds nothing, or writes blindly.
+/// The indeterminate writes whose state some step reads, or that may explain a mismatch. A legal order stays
+/// legal without any of the others, because the next step on the key reads nothing or writes blindly.
 fn useful(program: &Program<'_>, demands: &[Demand]) -> Vec<usize> {
     let unknown = |at: &usize| !program.steps[*at].certain;
     let mut left: Vec<usize> = (0..program.steps.len()).filter(unknown).collect();
-    // If an unknown cas is dropped, the value it found may now be unseen: repeat until nothing changes.
+    // Dropping an indeterminate cas may leave its expected value unread. Repeat until nothing changes.
     loop {
         let mut found: Vec<bool> = Vec::new();
         let mut avoided = vec![false; program.keys.len()];
@@ -357,15 +362,15 @@ fn useful(program: &Program<'_>, demands: &[Demand]) -> Vec<usize> {
     }
 }
 
-/// If at most this many operations were answered, all are shown.
+/// An explanation cites all completed operations if there are at most this many.
 const WHOLE_MAX: usize = 10;
-/// The most writers of a found value that an explanation names.
+/// The maximum number of writers of a read value that an explanation cites.
 const WRITERS_SHOWN_MAX: usize = 2;
 
-/// Explains which first lines fit no order.
+/// Finds and explains the shortest prefix of the history that has no legal order.
 fn explain(program: &Program<'_>, budget: Budget) -> Violation {
-    // Without the answers after a line a history only fits more orders. So the first answer that breaks it is
-    // found by halving.
+    // Removing the replies after a line only allows more orders. So a binary search finds the first reply
+    // that makes the history invalid.
     let mut returns: Vec<usize> =
         program.steps.iter().filter_map(|step| step.source.return_line).collect();
     returns.sort_unstable();
@@ -396,13 +401,13 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
     }
 }
 
-/// The program of a part of another's operations, as known just after a line.
+/// Builds the program for a prefix of the operations of `whole`.
 fn in_part<'a>(whole: &Program<'_>, operations: &'a [Operation]) -> Program<'a> {
     Program::mixed(operations, &whole.local).expect("what is read whole is read in part")
 }
 
-/// The history as it was known just after a line. Operations that were answered later may have happened, and
-/// are ordered only after those that were answered by then.
+/// The history as it was known just after a line. Operations that returned later become indeterminate, and
+/// are ordered only after those that had returned by then.
 fn until(operations: &[Operation], line: usize) -> Vec<Operation> {
     let known = |op: &Operation| match (op.return_line, op.outcome) {
         (Some(ret), Outcome::Fail | Outcome::Mismatch) if ret > line => None,
@@ -414,7 +419,7 @@ fn until(operations: &[Operation], line: usize) -> Vec<Operation> {
     operations.iter().filter_map(known).collect()
 }
 
-/// The steps to show, and the reason why they fit no order.
+/// Returns the steps to cite, and the reason why they have no legal order.
 fn describe(program: &Program<'_>, line: usize, budget: Budget) -> (Vec<usize>, String) {
     let last = program.steps.iter().position(|step| step.source.return_line == Some(line));
     let last = last.expect("the line is a return of a step");
@@ -423,7 +428,7 @@ fn describe(program: &Program<'_>, line: usize, budget: Budget) -> (Vec<usize>, 
     let states = search.states.clone();
     let mut why = format!("no order holds all that was answered up to line {line}");
     let mut cited = vec![last];
-    // Slower than with foresight, so it may run out of budget.
+    // This search is slower than one with lookahead, so it may run out of budget.
     if let Outcomes::None(nearest) = search.run(budget) {
         why += "; the one that gets furthest stops with";
         let mut stops = Vec::new();

@@ -1,4 +1,4 @@
-//! The checkers against the definition, and against a store that is right by construction.
+//! Tests the checkers against the reference checker, and against a store that is correct by construction.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -21,17 +21,17 @@ struct Shape {
     clients: usize,
     operations: usize,
     keys: usize,
-    /// The micro-operations to draw from.
+    /// The micro-operations to choose from.
     mix: &'static [&'static str],
-    /// Values are drawn from this many; `None`: each is written once.
+    /// The number of distinct values. With `None`, each value is written once.
     values: Option<usize>,
-    /// The percentage of operations that end unknown, and of those that fail.
+    /// The percentage of operations that end indeterminate or fail.
     trouble_percent: usize,
     /// The percentage of operations with another client's token.
     token_percent: usize,
-    /// The percentage of operations that ignore what their session has seen.
+    /// The percentage of operations that ignore their session's progress.
     weak_percent: usize,
-    /// The percentage of mismatches that do not show the version they found.
+    /// The percentage of mismatches that do not report the version that they saw.
     silent_percent: usize,
 }
 
@@ -39,7 +39,7 @@ const PLAIN: &[&str] = &["r", "r", "w"];
 const CONDITIONAL: &[&str] = &["r", "r", "w", "cas", "pia"];
 const EVERYTHING: &[&str] = &["r", "r", "r", "w", "w", "cas", "pia", "d"];
 
-/// A log of all writes, as a database has it.
+/// The simulated database's log of all writes.
 #[derive(Default)]
 struct Log(Vec<(String, State, Version)>);
 
@@ -50,7 +50,7 @@ impl Log {
         last.map_or((None, None), |(_, state, version)| (*state, Some(version.clone())))
     }
 
-    /// Appends the write of an operation; `None`: its condition does not hold.
+    /// Appends the write of an operation. Returns `None` if its condition does not hold.
     fn append(&mut self, op: &MicroOp, numbers: &mut Numbers) -> Option<Version> {
         let (found, _) = self.at(op.key(), self.0.len());
         let state = match op {
@@ -60,7 +60,7 @@ impl Log {
             MicroOp::PutIfAbsent { value, .. } if found.is_none() => Some(*value),
             _ => return None,
         };
-        // A commit timestamp is a time and a node; entries of one time differ by the node.
+        // A commit timestamp is a time and a node. Entries with the same time differ by node.
         let (time, node) = self.0.last().map_or((0, 0), |(.., last)| (last.0[0], last.0[1]));
         let stamp = if numbers.percent(30) { vec![time, node + 1] } else { vec![time + 3, 1] };
         self.0.push((op.key().to_owned(), state, Version(stamp.clone())));
@@ -70,14 +70,14 @@ impl Log {
 
 struct Client {
     process: u64,
-    /// The part of the log that its session has seen.
+    /// The length of the log prefix that the session has seen.
     place: usize,
     open: Option<MicroOp>,
 }
 
-/// A sequentially consistent store: writes go through one log, and a read is answered from any prefix of it
-/// that includes what its session has seen. An unknown write comes later, or never. With `weak_percent` the
-/// store breaks the promise.
+/// Simulates a sequentially consistent store. Writes go through one log. A read is served from any prefix of
+/// the log that includes everything its session has seen. An indeterminate write takes effect later, or
+/// never. `weak_percent` makes the store violate the guarantee.
 fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
     let mut numbers = Numbers(seed);
     let recorder = Recorder::new(io::sink());
@@ -122,7 +122,7 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
                 late.push(op);
             }
             client.process = recorder.info(process, time, Extras::default()).unwrap();
-            // Its token is lost as well.
+            // The client also loses its token.
             client.place = 0;
             continue;
         }
@@ -132,7 +132,7 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
             }
             client.place += numbers.below(log.0.len() - client.place + 1);
             let (state, version) = log.at(&key, client.place);
-            // Sometimes the version of a delete is shown, as a database might do.
+            // Sometimes return the version of a delete, as a database might.
             let version = version.filter(|_| state.is_some() || numbers.percent(20));
             let value = state.map_or(Value::Absent, Value::Integer);
             let extras = Extras { version, ..Extras::default() };
@@ -177,7 +177,7 @@ fn draw(numbers: &mut Numbers, shape: Shape, log: &Log, fresh: &mut i64) -> Micr
     }
 }
 
-/// Changes an operation's result, place or outcome.
+/// Changes an operation's result, position in the order, or outcome.
 fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
     let other = operations[numbers.below(operations.len())].clone();
     let at = numbers.below(operations.len());
@@ -219,7 +219,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
 struct Tally {
     legal: Cell<usize>,
     illegal: Cell<usize>,
-    /// Checked by versions, and found to have an order, or to have none.
+    /// The numbers of histories that the check by versions accepted, rejected, or could not decide.
     ordered: Cell<usize>,
     disordered: Cell<usize>,
     unclear: Cell<usize>,
@@ -262,7 +262,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Runs all checkers on small histories, right and wrong, and compares each with the definition.
+/// Compares all checkers with the reference checker on small valid and invalid histories.
 fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let tally = Tally::default();
     let config = Config { cases: 10_000, failure_persistence: None, ..Config::default() };
@@ -392,7 +392,7 @@ proptest! {
 
     #[test]
     fn a_long_run_of_a_sequential_store_fits_by_versions(seed: u64) {
-        // Unknown deletes, and unknown cas that only a cas found, need the search.
+        // Indeterminate deletes need the search, and so does an indeterminate cas that only another cas saw.
         let shapes = [
             (PLAIN, None, 4),
             (CONDITIONAL, Some(20), 0),
@@ -430,7 +430,7 @@ proptest! {
     }
 }
 
-/// If a checker needs more, the other one is under test.
+/// A small budget. A test that needs more is exercising the search instead of the check by versions.
 const SMALL: Budget = Budget { configurations: 20_000 };
 
 const LONG: Shape = Shape {

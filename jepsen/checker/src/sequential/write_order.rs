@@ -1,4 +1,4 @@
-//! The one order of all writes, as the versions in the replies show it.
+//! The total order of all writes, derived from the versions in the replies.
 //!
 //! ```text
 //!   place     0        1          2          3          n
@@ -7,8 +7,8 @@
 //!                  └────── reads at place 1: after x := 1, before y := 1
 //! ```
 //!
-//! A version is known from the reply to its write, or from the replies to operations that found it. If only
-//! the latter know it, it belongs to a write of unknown outcome, which is identified later.
+//! A version is known from the reply to its write, or from the replies to operations that read it. If only
+//! readers report a version, it belongs to an indeterminate write, which is identified later.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,14 @@ use crate::linearizable::register::{State, show};
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     pub(super) key: usize,
-    /// The state it left. `None`: only mismatches found it, and it may be one of several unknown writes.
+    /// The written state. `None` if only mismatches saw the write, and it may be any of several indeterminate
+    /// writes.
     pub(super) state: Option<State>,
-    /// The step that wrote it, if its reply shows the version.
+    /// The step that wrote it, if that step's reply has the version.
     pub(super) owner: Option<usize>,
-    /// The first step whose reply shows the version.
+    /// The first step whose reply has the version.
     pub(super) witness: usize,
-    /// If no reply owns it: the unknown writes that may be this one.
+    /// If there is no owner: the indeterminate writes that may have this version.
     pub(super) candidates: Vec<usize>,
 }
 
@@ -37,19 +38,20 @@ pub(super) struct WriteOrder<'a> {
     /// The write at place `i + 1`. Place 0 is before all writes.
     pub(super) writes: Vec<Write>,
     pub(super) versions: Vec<&'a Version>,
-    /// The places of each key's writes, rising.
+    /// The places of each key's writes, in ascending order.
     of_key: Vec<Vec<usize>>,
-    /// Unknown writes that need not have any of the versions: they may be anywhere, or nowhere.
+    /// The indeterminate writes that need not have any of the known versions. They may be anywhere in the
+    /// order, or absent.
     pub(super) loose: Vec<usize>,
 }
 
-/// What replies show of a version.
+/// The information that the replies give about one version.
 struct Known {
     key: usize,
     state: Option<State>,
     owner: Option<usize>,
     witness: usize,
-    /// Steps that found another state than this there, by a mismatch.
+    /// The mismatches that saw this version, and so rule out their expected state for it.
     avoided: Vec<usize>,
 }
 
@@ -115,12 +117,12 @@ impl<'a> WriteOrder<'a> {
         Ok(order)
     }
 
-    /// Whether nothing is open: there are no loose writes, and no open values.
+    /// Whether the order is fully known: there are no loose writes and no unknown values.
     pub(super) fn is_certain(&self) -> bool {
         self.loose.is_empty() && self.writes.iter().all(|write| write.state.is_some())
     }
 
-    /// The write at a place; `None` before all writes.
+    /// The write at a place, or `None` for place 0.
     pub(super) fn write(&self, place: usize) -> Option<&Write> {
         self.writes.get(place.checked_sub(1)?)
     }
@@ -145,7 +147,7 @@ impl<'a> WriteOrder<'a> {
         places.get(places.partition_point(|&of_key| of_key <= place)).copied()
     }
 
-    /// The state of a key just after `place`; `None`: it holds an unknown value.
+    /// The state of a key just after `place`, or `None` if its value is unknown.
     pub(super) fn state(&self, key: usize, place: usize) -> Option<State> {
         self.write(self.last(key, place)).map_or(Some(None), |write| write.state)
     }
@@ -164,7 +166,7 @@ impl<'a> WriteOrder<'a> {
         Some(at)
     }
 
-    /// Whether an unknown write may have left a wanted state in a key unseen.
+    /// Whether a loose write may have set a key to a wanted state without being seen.
     pub(super) fn may_be_left(
         &self,
         program: &Program<'_>,
@@ -199,7 +201,7 @@ impl Known {
                 return Err(never_written(program, version, key, state, witness));
             }
         }
-        // If all candidates left the same state, this is the state.
+        // If all candidates write the same state, the state is known.
         let left = |at: usize| program.steps[at].leaves();
         let first = candidates.first().and_then(|&first| left(first));
         let state = state.or(first.filter(|_| candidates.iter().all(|&at| left(at) == first)));
@@ -221,7 +223,7 @@ fn twice(program: &Program<'_>, version: &Version, one: usize, other: usize) -> 
     }
 }
 
-/// A reply contradicts an earlier one about a version.
+/// Reports a reply that contradicts an earlier one about a version.
 fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -> Violation {
     let step = &program.steps[at];
     let said = |state: Option<State>| state.map_or("some value".to_owned(), show);
@@ -244,7 +246,8 @@ fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -
     }
 }
 
-/// A version that no reply owns, of a value that no unknown write could have left.
+/// Reports a version that has no acknowledged write, and whose value no indeterminate write could have
+/// written.
 fn never_written(
     program: &Program<'_>,
     version: &Version,

@@ -1,4 +1,4 @@
-//! The session guarantees by their definition, deliberately simple: over all pairs of operations.
+//! A deliberately simple reference checker for the session guarantees. It compares all pairs of operations.
 
 use crate::Level;
 use crate::history::{Operation, Outcome, Version};
@@ -57,13 +57,13 @@ impl<'a> Pairs<'a> {
         self.action(at).finds().filter(|_| self.ok(at) && self.level(at) != Level::Eventual)
     }
 
-    /// The state that an operation wrote which may have happened.
+    /// The state that an operation wrote, if it may have happened.
     fn left(&self, at: usize) -> Option<State> {
         let happened = self.ok(at) || self.operations[at].outcome.is_unknown();
         self.action(at).leaves().filter(|_| happened)
     }
 
-    /// The write of a value that a read saw, if it carries its session's past.
+    /// The write whose value a read saw, if that write carries its session's past.
     fn source(&self, read: usize) -> Option<usize> {
         let found = self.found(read)?;
         found?;
@@ -95,7 +95,7 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// Whether every session has its guarantees.
+/// Whether all guarantees hold for every session.
 pub(super) fn all_are_kept(operations: &[Operation]) -> bool {
     let pairs = Pairs::new(operations);
     pairs.all().all(|at| read_is_right(&pairs, at) && write_is_right(&pairs, at))

@@ -97,7 +97,7 @@ fn read(key: &str, value: Option<i64>) -> MicroOp {
     MicroOp::Read { key: key.to_owned(), value }
 }
 
-/// The rule that is broken, if one is.
+/// The violated rule, if any.
 fn rule(operations: &[Operation]) -> Option<&'static str> {
     match check_operations(operations, Level::Causal).verdict {
         Verdict::Kept => None,
@@ -128,7 +128,7 @@ fn each_guarantee_is_told_by_its_name() {
         (2, read("x", None)),
     ];
     assert_eq!(rule(&run(&follows)), Some(Guarantee::WritesFollowReads.broken()));
-    // Long fork, and two writers that each see the other's write last: no guarantee is broken.
+    // Neither a long fork, nor two writers that each see the other's write last, violates a guarantee.
     let fork = [
         (0, write("x", 1)),
         (1, write("y", 1)),

@@ -1,16 +1,16 @@
-//! Sets, flags and siblings as elements that are added and removed.
+//! Interprets operations on sets, flags and siblings as additions and removals of elements.
 //!
-//! A flag that is on holds the element 1. Each sibling is an element: a write in the place of some removes those and
-//! adds one.
+//! An enabled flag contains the element 1. Each sibling is an element: a write that replaces siblings removes
+//! them and adds one.
 
 use std::slice;
 
 use crate::history::{MicroOp, Value};
 
-/// The element of a flag that is on.
+/// The element that represents an enabled flag.
 pub(super) const ON: i64 = 1;
 
-/// The elements that a read found.
+/// The elements that a read returned.
 pub(super) fn elements(value: &Value) -> &[i64] {
     match value {
         Value::List(list) => list,
@@ -29,7 +29,7 @@ pub(super) fn added(step: &MicroOp) -> Option<i64> {
     }
 }
 
-/// The elements that a step removes, if it names them.
+/// The elements that a step removes explicitly.
 pub(super) fn removed(step: &MicroOp) -> &[i64] {
     match step {
         MicroOp::Remove { element, .. } => slice::from_ref(element),

@@ -10,13 +10,13 @@ struct Shape {
     operations: usize,
     keys: usize,
     clients: usize,
-    /// Elements are drawn from this many; `None`: each is added once.
+    /// The number of distinct elements. With `None`, each element is added once.
     elements: Option<usize>,
-    /// The percentage of reads with an element too many or too few.
+    /// The percentage of reads with an extra or a missing element.
     wrong_percent: usize,
 }
 
-/// A set in one place, and reads that are right, or have an element too many or too few.
+/// Simulates unreplicated sets. Each read is correct, or has an extra or a missing element.
 fn history(seed: u64, shape: Shape) -> Vec<Operation> {
     let mut numbers = Numbers(seed);
     let mut operations: Vec<Operation> = Vec::new();
@@ -92,8 +92,8 @@ fn history(seed: u64, shape: Shape) -> Vec<Operation> {
     operations
 }
 
-/// The definition: for each element of each read there is a choice of the operations that are shown and of
-/// what the removals had observed.
+/// The reference checker. For each element of each read, some choice of visible operations, and of the
+/// additions that the removals observed, must explain the result.
 fn every_read_has_a_choice(operations: &[Operation]) -> bool {
     let known = Known::new(operations, Level::Strict).unwrap();
     let mut clocks = Vec::new();
@@ -144,7 +144,8 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
                 (a.outcome == Outcome::Ok && (mine || (log && before)))
                     || (saw && (0..operations.len()).any(seen))
             };
-            // Each operation is shown or not; a removal observed as much as possible, or as little.
+            // Each operation is visible or not. The removals observed either as much or as little as
+            // possible.
             (0..1u32 << shown.len()).any(|choice| {
                 let chosen: Vec<usize> =
                     (0..shown.len()).filter(|bit| choice >> bit & 1 == 1).map(|bit| shown[bit]).collect();
@@ -200,7 +201,7 @@ fn read(list: &[i64]) -> MicroOp {
     MicroOp::Read { key: "s".to_owned(), value: Value::List(list.to_vec()) }
 }
 
-/// The rule that is broken, if one is.
+/// The violated rule, if any.
 fn rule(operations: &[Operation]) -> Option<&'static str> {
     match check_operations(operations, Level::Strict).verdict {
         Verdict::Kept => None,
@@ -219,7 +220,7 @@ fn an_addition_wins_over_a_removal_that_did_not_observe_it() {
     };
     assert_eq!(end(&[], &[]), Some("an added element is missing"));
     assert_eq!(end(&[], &[7]), None);
-    // Whether it observed the addition is unknown.
+    // It is unknown whether the removal observed the addition.
     let blind = [(1, "causal", remove(7))];
     assert_eq!(end(&blind, &[7]), None);
     assert_eq!(end(&blind, &[]), None);
@@ -244,12 +245,13 @@ fn a_delete_is_a_removal_of_every_element() {
         steps.push((9, "strict", read(list)));
         rule(&run(&steps))
     };
-    // Through the log it observes what the log has acknowledged; for the other addition that is unknown.
+    // A delete through the log observes the additions that the log acknowledged. It may or may not observe
+    // the local one.
     let by_log = [(2, "strict", delete())];
     assert_eq!(end(&by_log, &[7]), None);
     assert_eq!(end(&by_log, &[]), None);
     assert_eq!(end(&by_log, &[8]), Some("a removed element is back"));
-    // A delete ends what its session has seen, also if it does not go through the log.
+    // A delete removes the elements that its session has seen, even if it does not go through the log.
     let seen = [(2, "causal", read(&[7, 8])), (2, "causal", delete())];
     assert_eq!(end(&seen, &[8]), Some("a removed element is back"));
     assert_eq!(end(&seen, &[]), None);

@@ -7,11 +7,11 @@ use latitude_checker::history::{MicroOp, Value};
 pub(crate) enum End {
     Ok,
     Unknown,
-    /// Acknowledged, and a final read of this node.
+    /// An acknowledged final read on this node.
     Final(&'static str),
 }
 
-/// One operation of an anomaly: the process, what it does, and how it ends.
+/// One operation of an anomaly: its process, its micro-operation, and its outcome.
 pub(crate) type Step = (u64, MicroOp, End);
 
 use End::{Final, Ok, Unknown};
@@ -61,7 +61,7 @@ pub(crate) struct Planted {
     pub(crate) rejected_by: &'static [&'static str],
 }
 
-/// Every anomaly. Values from 1,000 on are its own.
+/// All anomalies. Register values from 1,000 on are reserved for them.
 pub(crate) fn anomalies() -> Vec<Planted> {
     let register =
         |name, steps, rejected_by| Planted { name, of: Type::Register, steps, rejected_by };

@@ -1,14 +1,13 @@
-//! Sums that a counter cannot have had, in any order. O(n log n).
+//! Finds counter values that are impossible in any order, in O(n log n).
 //!
 //! ```text
-//!   add 5 ├───┤                         what had returned:     5
-//!   add -2        ├────────────┤        possible besides:       -2 and 3
-//!   add 3 (unknown)  ├───────           so the read found 3 to 8
+//!   add 5 ├───┤                         completed before the read:  5
+//!   add -2        ├────────────┤        concurrent:                 -2 and 3
+//!   add 3 (unknown)  ├───────           so the read must return 3 to 8
 //!   read             ├────┤
 //! ```
 //!
-//! The search finds everything that is found here, and more; but with many additions of unknown outcome it
-//! may not finish.
+//! The search finds all these violations and more, but it may not finish if many additions are indeterminate.
 
 use super::{Action, Counter};
 use crate::Violation;
@@ -16,7 +15,7 @@ use crate::counter::Sums;
 use crate::history::Operation;
 use crate::linearizable::object::{Step, cite};
 
-/// Finds a step that requires a sum below or above all that were possible.
+/// Finds a step that requires a sum below or above all possible sums.
 pub(in crate::linearizable) fn judge(counter: &Counter<'_>) -> Option<Violation> {
     let (mut begun, mut returned) = (Sums::default(), Sums::default());
     for step in &counter.steps {
@@ -30,7 +29,7 @@ pub(in crate::linearizable) fn judge(counter: &Counter<'_>) -> Option<Violation>
     certain.into_iter().filter(|step| step.action.within).find_map(|step| {
         let Action { low, high, amount, .. } = step.action;
         let before = returned.below(step.call as u64);
-        // Everything that had begun, except the step itself.
+        // All additions that had begun, except the step itself.
         let all = begun.below(step.ret as u64);
         let least = before.up + all.down - amount.min(0);
         let most = before.down + all.up - amount.max(0);
@@ -66,5 +65,5 @@ fn violation(
     Violation { key: counter.key.to_owned(), rule, operations: cite(counter.key, &sources), why }
 }
 
-/// Additions that an explanation cites at most.
+/// The maximum number of additions that an explanation cites.
 const ADDITIONS_SHOWN_MAX: usize = 5;

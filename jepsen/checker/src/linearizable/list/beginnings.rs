@@ -1,31 +1,31 @@
-//! The states of a list in the search: prefixes of the lists that were found.
+//! The search states of a list: the prefixes of the lists that were read.
 //!
 //! ```text
-//!   found: [1, 2, 3], [1, 4]       0 ──1──▶ 1 ──2──▶ 2 ──3──▶ 3
+//!   read:  [1, 2, 3], [1, 4]       0 ──1──▶ 1 ──2──▶ 2 ──3──▶ 3
 //!                                           └───4──▶ 4
-//!   any other list                 never found, nor any continuation of it: all of them are one state
+//!   any other list                 neither it nor any extension was read: all such lists are one state
 //! ```
 //!
-//! Lists only grow, so no list comes back. So the search leaves no list before all its certain finders are
-//! taken, and enters no list that is never found before all certain finders are taken.
+//! Lists only grow, so a state never recurs. The search therefore stays in a state until it has taken all the
+//! certain steps that read it. It enters a list that is never read only after it has taken all certain reads.
 
 use std::collections::HashMap;
 
 use super::{Action, Found, List, show};
 use crate::linearizable::object::{Object, Step};
 
-/// Every list that is no prefix of a list that was found.
+/// The state of every list that is not a prefix of a list that was read.
 const NEVER_FOUND: usize = usize::MAX;
 
-/// See the module. Prefixes have numbers; that of the empty list is 0.
+/// A list whose search states are numbered prefixes. The empty list is number 0.
 #[derive(Clone, Debug)]
 pub(in crate::linearizable) struct Beginnings<'r, 'a> {
     list: &'r List<'a>,
-    /// The prefix that is one element longer.
+    /// Maps a prefix and an element to the extended prefix.
     longer: HashMap<(usize, i64), usize>,
-    /// The prefix that each step found.
+    /// The prefix that each step read.
     found: Vec<Option<usize>>,
-    /// The number of certain finders of each prefix, and of all, that are not taken yet.
+    /// The number of certain readers not taken yet, for each prefix and in total.
     finders_left: Vec<usize>,
     all_finders_left: usize,
 }
@@ -48,7 +48,7 @@ impl<'r, 'a> Beginnings<'r, 'a> {
         finders.sort_by_key(|(_, before)| before.len());
         let mut last: (&[i64], usize) = (&[], 0);
         for (at, before) in finders {
-            // In a right history each list is a prefix of the next.
+            // In a valid history, each list is a prefix of the next.
             let (from, more) = match before.strip_prefix(last.0) {
                 Some(more) => (last.1, more),
                 None => (0, before),
@@ -63,7 +63,7 @@ impl<'r, 'a> Beginnings<'r, 'a> {
         beginnings
     }
 
-    /// The number of the prefix that is one element longer.
+    /// Returns the number of a prefix extended by one element, and assigns one if it is new.
     fn enter(&mut self, number: usize, element: i64) -> usize {
         let fresh = self.finders_left.len();
         let longer = *self.longer.entry((number, element)).or_insert(fresh);

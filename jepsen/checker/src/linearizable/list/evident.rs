@@ -1,6 +1,6 @@
-//! Lists that cannot have been there, and lists that cannot have followed each other.
+//! Finds impossible lists, and pairs of lists that cannot follow each other.
 //!
-//! The search finds everything that is found here, and more; these violations have better explanations.
+//! The search finds all these violations and more, but these checks give better explanations.
 
 use std::collections::HashMap;
 
@@ -11,11 +11,11 @@ use crate::linearizable::object::Step;
 
 /// A step on a list.
 type ListStep<'a> = Step<'a, Action<'a>>;
-/// A step and the list it found.
+/// A step, and the list that it read.
 type Finder<'l, 'a> = (&'l ListStep<'a>, &'a [i64]);
 
-/// Finds elements that were never appended or are there too often, two lists of which neither is a prefix of
-/// the other, elements that are missing later, and elements before others that were there earlier.
+/// Finds elements that were never appended or occur too often, pairs of lists where neither is a prefix of
+/// the other, lost elements, and elements in the wrong order.
 pub(in crate::linearizable) fn judge(list: &List<'_>) -> Option<Violation> {
     let mut finders: Vec<_> = list.finders().collect();
     finders.sort_by_key(|(_, found)| found.len());
@@ -43,7 +43,7 @@ fn contradiction(list: &List<'_>) -> Option<Violation> {
     })
 }
 
-/// An element that was never appended. `finders` are in the order of the lengths of their lists.
+/// Finds an element that was never appended. `finders` must be sorted by list length.
 fn from_nowhere(
     list: &List<'_>,
     finders: &[Finder<'_, '_>],
@@ -72,7 +72,7 @@ fn from_nowhere(
     None
 }
 
-/// Two lists of which neither is a prefix of the other.
+/// Finds two lists where neither is a prefix of the other.
 fn forked(list: &List<'_>, finders: &[Finder<'_, '_>]) -> Option<Violation> {
     let pair = finders.windows(2).find(|pair| !pair[1].1.starts_with(pair[0].1))?;
     let ((one, shorter), (other, longer)) = (pair[0], pair[1]);
@@ -87,8 +87,8 @@ fn forked(list: &List<'_>, finders: &[Finder<'_, '_>]) -> Option<Violation> {
     Some(list.violation(rule, &[one.source, other.source], why))
 }
 
-/// An element that is there more often than appends of it had begun, in the longest list, of which the others
-/// are prefixes.
+/// Finds an element that occurs more often than appends of it had begun. Checks only the longest list,
+/// because the others are its prefixes.
 fn too_often(
     list: &List<'_>,
     finders: &[Finder<'_, '_>],
@@ -102,7 +102,7 @@ fn too_often(
         (element, *count)
     };
     let counted: Vec<(i64, usize)> = longest.iter().map(&mut count).collect();
-    // From the last element backwards, with the earliest return of a step that found it.
+    // Go backwards from the last element, and track the earliest return of a step that read the element.
     let mut finders = finders.iter().rev().peekable();
     let mut earliest: Option<&ListStep<'_>> = None;
     for (at, &(element, count)) in counted.iter().enumerate().rev() {
@@ -120,7 +120,7 @@ fn too_often(
     None
 }
 
-/// `finder` saw an element more often than it was appended.
+/// Reports that `finder` saw an element more often than it was appended.
 fn appended_less(
     list: &List<'_>,
     finder: &ListStep<'_>,
@@ -146,7 +146,8 @@ fn appended_less(
     list.violation(rule, &sources, why)
 }
 
-/// An element that was certainly there when an operation began that did not find it, in lists that [`forked`] accepts.
+/// Finds an element that a read missed, although it was certainly in the list when the read began. The lists
+/// must have passed [`forked`].
 fn missing(list: &List<'_>) -> Option<Violation> {
     let finders: Vec<_> = list.finders().collect();
     let longest = finders.iter().map(|(_, found)| found).max_by_key(|found| found.len())?;
@@ -154,7 +155,7 @@ fn missing(list: &List<'_>) -> Option<Violation> {
     for (at, &element) in longest.iter().enumerate() {
         lengths.entry(element).or_insert(at + 1);
     }
-    // The shortest list found by this finder and those that began after it.
+    // For each reader, the shortest list read by it or by a reader that began later.
     let mut shortest = finders.clone();
     for at in (1..shortest.len()).rev() {
         if shortest[at].1.len() < shortest[at - 1].1.len() {
@@ -162,7 +163,7 @@ fn missing(list: &List<'_>) -> Option<Violation> {
         }
     }
     list.steps.iter().filter(|step| step.is_certain()).find_map(|step| {
-        // The least length of the list once the step has returned.
+        // The minimum length of the list after the step has returned.
         let length = match (step.action.before(), step.action.appends.as_slice()) {
             (Some(before), appends) => before.len() + appends.len(),
             (None, [.., last]) => lengths.get(last).copied().unwrap_or(usize::MAX),
@@ -174,7 +175,8 @@ fn missing(list: &List<'_>) -> Option<Violation> {
     })
 }
 
-/// An element before one whose append had returned when its own began, among elements that were appended once.
+/// Finds an element that precedes another, although its append began after the other's had returned.
+/// Considers only elements that were appended once.
 fn misplaced(
     list: &List<'_>,
     finders: &[Finder<'_, '_>],
@@ -198,7 +200,7 @@ fn misplaced(
     None
 }
 
-/// `finder` found a list without an element that was there when `step` returned.
+/// Reports that `finder` missed an element that was in the list when `step` returned.
 fn lost(list: &List<'_>, step: &ListStep<'_>, finder: &ListStep<'_>, found: &[i64]) -> Violation {
     let (rule, was) = match step.action.before() {
         None => ("an acknowledged append is missing", "acknowledged an append".to_owned()),
@@ -209,5 +211,5 @@ fn lost(list: &List<'_>, step: &ListStep<'_>, finder: &ListStep<'_>, found: &[i6
     list.violation(rule, &[step.source, finder.source], why)
 }
 
-/// The most appends of one element that an explanation cites.
+/// The maximum number of appends of one element that an explanation cites.
 const APPENDS_SHOWN_MAX: usize = 2;

@@ -1,13 +1,14 @@
-//! A register in the search: states are small numbers, and values with one writer are known.
+//! The search model of a register. States are small integers, and values with a single writer are marked.
 //!
-//! Such a value is not replaced before all its certain finders are taken, because it will not come back.
+//! Such a value never recurs, so the search does not overwrite it until it has taken all the certain steps
+//! that read it.
 
 use std::collections::{BTreeSet, HashMap};
 
 use super::{Action, Register, State, show};
 use crate::linearizable::object::{Object, Step};
 
-/// What a step requires and does, with numbers for states.
+/// The precondition and effect of a step, with states as numbers.
 #[derive(Clone, Copy, Debug)]
 struct Demand {
     finds: Option<usize>,
@@ -16,16 +17,16 @@ struct Demand {
     certain: bool,
 }
 
-/// See the module.
+/// A register whose states are numbered for the search.
 #[derive(Clone, Debug)]
 pub(crate) struct Numbered<'r, 'a> {
     register: &'r Register<'a>,
-    /// In their order, so that the first is the initial one.
+    /// The states, sorted, so that the initial state comes first.
     states: Vec<State>,
     demands: Vec<Demand>,
-    /// Whether a state is current only once, because it has one writer.
+    /// For each state, whether it can be current only once because it has a single writer.
     single: Vec<bool>,
-    /// The number of certain finders of each state that are not taken yet.
+    /// For each state, the number of certain readers that are not taken yet.
     finders_left: Vec<usize>,
 }
 

@@ -1,11 +1,11 @@
-//! Sets of steps that differ only a little.
+//! Bitsets of steps, with a compact form for sets that differ only slightly.
 
 /// A set of steps. Only the part that differs between configurations is compared.
 #[derive(Debug)]
 pub(super) struct Bits {
     pub(super) words: Vec<u64>,
     count: usize,
-    /// Every word before it is full.
+    /// The number of leading words that are known to be full.
     full: usize,
 }
 
@@ -29,8 +29,8 @@ impl Bits {
         self.full = self.full.min(bit / 64);
     }
 
-    /// Appends the number of full words at the front and the words from there to the last set bit:
-    /// equal if and only if the sets are.
+    /// Appends a compact form of the set: the number of leading full words, then the words up to the last set
+    /// bit. Two forms are equal if and only if the sets are.
     pub(super) fn window(&mut self, output: &mut Vec<u64>) {
         while self.words.get(self.full) == Some(&u64::MAX) {
             self.full += 1;

@@ -1,31 +1,31 @@
-//! Explains a search that found no order: the return that no order gets past.
+//! Explains a failed search by the return that no legal order gets past.
 
 use super::{Foresight, Object, Search, Taken, is_call, step_of};
 use crate::Violation;
 use crate::history::Operation;
 use crate::linearizable::object::cite;
 
-/// The last return that stopped an order.
+/// The latest return at which an order got stuck.
 #[derive(Debug)]
 pub(super) struct Stop<S> {
     step: usize,
-    /// The states there, in different orders.
+    /// The states that different orders had at that return.
     states: Vec<S>,
-    /// The step that left the first of them.
+    /// The step that wrote the first of these states.
     last_write: Option<usize>,
-    /// Steps that were called and are not taken.
+    /// The steps that had been called but not taken.
     waiting: Vec<usize>,
 }
 
-/// The most states that an explanation names.
+/// The maximum number of states that an explanation lists.
 const STATES_SHOWN_MAX: usize = 4;
-/// The most writers of the found value that an explanation names, the latest ones.
+/// The maximum number of writers of the read value that an explanation cites. It cites the latest ones.
 const WRITERS_SHOWN_MAX: usize = 2;
-/// The most waiting steps that an explanation names.
+/// The maximum number of waiting steps that an explanation cites.
 const WAITING_SHOWN_MAX: usize = 3;
 
 impl<O: Object> Search<O> {
-    /// Notes that an order stopped at the return of a step.
+    /// Records that an order got stuck at the return of a step.
     pub(super) fn note_stop(&mut self, step: usize) {
         let line = |step: usize| self.object.steps()[step].ret;
         match &mut self.stop {
