@@ -46,7 +46,7 @@ async fn readers_get_a_learner(bed: &Bed) -> Result<()> {
         |ranges: &[RangeStatus]| ranges[0].replicas.iter().any(|one| one.node == ap && one.learner);
     let check = async {
         let range = until(bed, "read", "ap has a learner", is_near).await?[0].range_id;
-        says(bed, &format!("admin explain-range r{range}"), "as long as ap reads much").await
+        says(bed, &format!("admin explain-range r{range}"), "while ap has a high read rate").await
     };
     under_load(1, async |_| Ok(read.get("k").await.map(drop)?), check).await
 }

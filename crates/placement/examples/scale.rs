@@ -1,7 +1,7 @@
 //! Runs the planner in its simulator and prints the table of `docs/operating/scaling.md`:
 //! `cargo run --release -p latitude-placement --example scale -- NODES RANGES`.
 
-#![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "it measures, for a person")]
+#![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "it prints measurements")]
 
 #[path = "../tests/world/mod.rs"]
 mod world;
@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let number = |at, default| std::env::args().nth(at).map_or(Ok(default), |text| text.parse());
     let (nodes, ranges): (u32, u32) = (number(1, 300)?, number(2, 100_000)?);
     if nodes < 12 || ranges < nodes {
-        return Err("it takes at least 12 nodes, and as many ranges as nodes".into());
+        return Err("NODES must be at least 12, and RANGES at least NODES".into());
     }
     let began = Instant::now();
     let mut world = World::new(nodes, ranges.into());

@@ -216,13 +216,14 @@ impl<'a> Load<'a> {
             while let Some(node) = queue.pop_front() {
                 if self.nodes[&node].leaders + 2 <= self.nodes[&giver].leaders {
                     let mut taker = node;
-                    self.nodes.get_mut(&taker).expect("reached by its id").leaders += 1;
+                    self.nodes.get_mut(&taker).expect("only live nodes are reached").leaders += 1;
                     while taker != giver {
                         let range = reached[&taker];
                         let from = std::mem::replace(&mut leaders[range], taker);
                         taker = from;
                     }
-                    self.nodes.get_mut(&giver).expect("one of the keys").leaders -= 1;
+                    self.nodes.get_mut(&giver).expect("the node was taken from the map").leaders -=
+                        1;
                     return true;
                 }
                 for (range, set) in sets.iter().enumerate().filter(|(i, _)| leaders[*i] == node) {
@@ -352,7 +353,7 @@ mod tests {
                     Policy::Spread => {
                         prop_assert_eq!(set.len(), spread);
                         let all: BTreeSet<_> = nodes.iter().filter(|n| n.live).map(|n| &n.region).collect();
-                        prop_assert_eq!(regions.len(), all.len().min(spread), "as many regions as can be");
+                        prop_assert_eq!(regions.len(), all.len().min(spread), "as many regions as possible");
                     }
                     Policy::PerRegion(wanted) => {
                         prop_assert_eq!(regions.len(), wanted.iter().count());

@@ -21,10 +21,12 @@ impl PerRegion {
     pub fn new(regions: Vec<(String, u32)>) -> Result<Self, Unsatisfiable> {
         for (at, (region, count)) in regions.iter().enumerate() {
             if *count == 0 {
-                return Err(Unsatisfiable { message: format!("region {region} is to hold none") });
+                return Err(Unsatisfiable {
+                    message: format!("region {region} must have at least one replica"),
+                });
             }
             if regions[..at].iter().any(|(earlier, _)| earlier == region) {
-                return Err(Unsatisfiable { message: format!("region {region} is named twice") });
+                return Err(Unsatisfiable { message: format!("region {region} is listed twice") });
             }
         }
         Ok(Self(regions))
@@ -75,7 +77,9 @@ impl fmt::Display for Policy {
 
 /// A policy was neither `spread` nor a list of regions.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{policy:?} is not a placement: {problem}; write for example eu=1,us=1,ap=1, or spread")]
+#[error(
+    "{policy:?} is not a valid placement: {problem}; use a list such as eu=1,us=1,ap=1, or spread"
+)]
 pub struct ParsePolicyError {
     policy: String,
     problem: String,
@@ -144,9 +148,9 @@ mod tests {
             ("eu", "\"eu\" is not region=replicas"),
             ("=1", "\"=1\" is not region=replicas"),
             ("eu=1,", "\"\" is not region=replicas"),
-            ("eu=0", "region eu is to hold none"),
+            ("eu=0", "region eu must have at least one replica"),
             ("eu=-1", "\"-1\" is not a number of replicas"),
-            ("eu=1,us=1,eu=2", "region eu is named twice"),
+            ("eu=1,us=1,eu=2", "region eu is listed twice"),
         ] {
             assert_eq!(policy.parse::<Policy>().unwrap_err().problem, problem);
         }

@@ -23,7 +23,7 @@ pub fn split_points(ranges: usize) -> Result<Vec<Vec<u8>>, Unsatisfiable> {
     if ranges == 0 || ranges > SPLIT_RANGES_MAX {
         return Err(Unsatisfiable {
             message: format!(
-                "a keyspace begins with 1 to {SPLIT_RANGES_MAX} ranges, not with {ranges}"
+                "a new keyspace must have 1 to {SPLIT_RANGES_MAX} ranges, not {ranges}"
             ),
         });
     }

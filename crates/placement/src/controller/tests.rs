@@ -125,7 +125,11 @@ fn a_leader_that_is_to_go_hands_over_before_anything_else() {
     assert_eq!(next_steps(&log_only, &actual), [Step::Transfer(r(2, 1))], "n4 does not vote yet");
     let mut strange = actual.clone();
     strange.origins.remove(&NodeId(2));
-    assert_eq!(next_steps(&desired, &strange), [Step::Transfer(r(3, 1))], "n2 is no origin yet");
+    assert_eq!(
+        next_steps(&desired, &strange),
+        [Step::Transfer(r(3, 1))],
+        "n2 is not an origin yet"
+    );
     // The leader skips a replica to which a transfer could fail, or has just failed.
     for spoil in [
         |peer: &mut Peer| peer.answers = false,
@@ -147,7 +151,7 @@ fn a_voter_that_is_no_origin_yet_leads_no_longer_than_it_must() {
     let actual = actual().with_n4(|_| {}).led_by(r(4, 2)).has(&[&[r(1, 1), r(2, 1), r(4, 2)]], &[]);
     assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(1, 1))]);
     let log_only = Desired { log_only: true, ..desired };
-    assert_eq!(next_steps(&log_only, &actual), [], "there is nothing that it does not know");
+    assert_eq!(next_steps(&log_only, &actual), [], "a log-only range has no origins");
 }
 
 /// C is dead and N is replacing B. If N dies too, {A, N, C} has no quorum.
@@ -158,7 +162,11 @@ fn voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum() {
     let actual = actual().with_n4(|_| {}).has(&[&old([1, 2, 3])], N4);
     let joint = [configure(&[&old([1, 2, 3]), &next], &[])];
     assert_eq!(next_steps(&desired, &actual), joint);
-    assert_eq!(next_steps(&desired, &actual.clone().without(2)), joint, "the one that goes");
+    assert_eq!(
+        next_steps(&desired, &actual.clone().without(2)),
+        joint,
+        "only the departing voter is down"
+    );
     assert_eq!(next_steps(&desired, &actual.without(3)), []);
 }
 
@@ -171,7 +179,7 @@ fn voters_of_which_none_stays_change_while_all_answer() {
     assert_eq!(next_steps(&desired, &actual), [configure(&[&old([1]), N4], &[])]);
     assert_eq!(next_steps(&desired, &actual.clone().without(4)), []);
     let grown = Desired { next: Some(voters([r(1, 1), r(4, 2)])), ..desired };
-    assert_eq!(next_steps(&grown, &actual.without(4)), [], "n1 stays, but is no majority");
+    assert_eq!(next_steps(&grown, &actual.without(4)), [], "n1 stays, but is not a majority");
     let shrunk = Desired { next: Some(voters(old([1]))), ..self::desired() };
     let actual = self::actual().without(3);
     assert_eq!(next_steps(&shrunk, &actual), [configure(&[&old([1, 2, 3]), &old([1])], &[])]);
@@ -278,9 +286,13 @@ fn a_node_takes_local_writes_once_all_other_members_count_it() {
     one_told.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
     assert_eq!(next_steps(&desired, &one_told), [Step::Seal(NodeId(3))], "it never catches up");
     one_told.origins.insert(NodeId(3), OriginState::Sealed(6));
-    assert_eq!(next_steps(&desired, &one_told)[..1], [Step::Admit(NodeId(4))], "n3 is not asked");
+    assert_eq!(
+        next_steps(&desired, &one_told)[..1],
+        [Step::Admit(NodeId(4))],
+        "n3 need not confirm"
+    );
     let behind = actual.told(7).with_n4(|n4| n4.is_caught_up = false);
-    assert_eq!(next_steps(&desired, &behind), [], "all its streams would stand still");
+    assert_eq!(next_steps(&desired, &behind), [], "all its streams would stall");
 }
 
 /// A node's local writes may exist only on its own disk, and the node may serve sessions until it learns of
@@ -292,14 +304,14 @@ fn a_replica_is_removed_once_its_node_has_stopped_and_all_know() {
     assert_eq!(next_steps(&desired, &actual.clone().told(7))[..], [Step::Admit(NodeId(4))]);
     actual.origins.insert(NodeId(4), OriginState::Active);
     actual.is_settled = false;
-    assert_eq!(next_steps(&desired, &actual), [], "clients have not heard of n4 yet");
+    assert_eq!(next_steps(&desired, &actual), [], "clients do not know of n4 yet");
     actual.is_settled = true;
     assert_eq!(next_steps(&desired, &actual), [Step::Seal(NodeId(3))]);
     state(&mut actual, OriginState::Sealing);
     assert_eq!(next_steps(&desired, &actual), []);
     let mut gone = actual.clone();
     gone.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
-    assert_eq!(next_steps(&desired, &gone), [Step::Seal(NodeId(3))], "it never says that it has");
+    assert_eq!(next_steps(&desired, &gone), [Step::Seal(NodeId(3))], "n3 never confirms its seal");
     state(&mut actual, OriginState::Sealed(9));
     let ask = Step::Ask { members: [r(2, 1), r(4, 2)].into(), at: 9 };
     assert_eq!(next_steps(&desired, &actual.clone().told(8)), [ask]);

@@ -33,19 +33,19 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
     let keyspace = &cluster.keyspaces[&range.keyspace];
     let voters = match &keyspace.voters {
         Policy::Spread => {
-            "Voters are spread over regions, then zones, on nodes that hold little.".into()
+            "Voters are spread over regions, then zones, on the least loaded nodes.".into()
         }
         Policy::PerRegion(regions) => format!("The keyspace places voters at {regions}."),
     };
     let leader = match (&keyspace.prefer, range.traffic.dominant(), lead::region(cluster, range)) {
         (Some(Prefer::FollowLoad), Some(region), _) => {
-            format!("The leader follows load, and {region} sends most of what needs it.")
+            format!("The leader follows load, and {region} sends most of the operations that need the leader.")
         }
         (Some(Prefer::FollowLoad), None, _) => {
-            "The leader follows load, and no region sends 60 % of what needs it.".into()
+            "The leader follows load, and no region sends 60 % of the operations that need the leader.".into()
         }
         (_, _, Some(region)) => format!("The keyspace prefers leaders in {region}."),
-        (_, _, None) => "Any voter may lead: leaders are spread by load and number.".into(),
+        (_, _, None) => "Any voter may lead: leaders are balanced by load and by count.".into(),
     };
     let mut reasons = vec![voters, leader];
     for node in range.record.at_rest.learners.iter().map(|learner| learner.node) {
@@ -53,13 +53,15 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
         if keyspace.learners.iter().any(|(demanded, _)| demanded == region) {
             reasons.push(format!("{node} is a learner that the keyspace places in {region}."));
         } else if readers::remain(cluster, range, region) {
-            reasons.push(format!("{node} is a learner for as long as {region} reads much."));
+            reasons.push(format!("{node} is a learner while {region} has a high read rate."));
         }
     }
     if range.record.next.is_some() || !range.record.leaving.is_empty() {
-        reasons.push("Its replicas are changing: see `latitude admin moves`.".into());
+        reasons.push("The range's replicas are changing: see `latitude admin moves`.".into());
     } else if range.rests {
-        reasons.push("It stays for now: it has just moved, or is about to split.".into());
+        reasons.push(
+            "The range stays in place for now: it has just moved, or is about to split.".into(),
+        );
     }
     reasons
 }
@@ -67,7 +69,7 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
 fn proposed(proposal: &Proposal) -> String {
     let what = match (&proposal.action, proposal.from, proposal.to) {
         (Action::Cancel, ..) => "cancel its move".into(),
-        (Action::Prefer(node), ..) => format!("have {node} lead"),
+        (Action::Prefer(node), ..) => format!("make {node} the leader"),
         (_, Some(from), Some(to)) => format!("move a replica from {from} to {to}"),
         (_, None, Some(to)) => format!("add a replica on {to}"),
         (_, Some(from), None) => format!("remove the replica on {from}"),
@@ -84,7 +86,7 @@ fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
     for node in at_rest.iter().map(|replica| replica.node) {
         if cluster.nodes.get(&node).is_some_and(|node| !node.health.answers()) {
             advice.push(format!(
-                "{node} does not answer, so only repairs move it: start {node} again."
+                "{node} is unreachable, so the range moves only for repairs: restart {node}."
             ));
         }
     }
@@ -92,17 +94,19 @@ fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
     if let Some(region) = range.traffic.dominant().filter(|region| !leads_in(region)) {
         let share =
             range.traffic.sent_by(region, Kind::LED).mean / range.traffic.total(Kind::LED).mean;
-        let fact = format!("{region} sends {:.0} % of what needs the leader", share * 100.0);
+        let fact =
+            format!("{region} sends {:.0} % of the operations that need the leader", share * 100.0);
         if !has_node(region) {
             advice.push(format!("{fact}: start a node there."));
         } else if !lead::votes_in(cluster, range, region) {
-            advice.push(format!("{fact}, and has no voter: name it in {}.", set("--place")));
+            advice
+                .push(format!("{fact}, and has no voter: add the region with {}.", set("--place")));
         } else if lead::region(cluster, range) != Some(region) {
             advice.push(format!("{fact}: {}.", set("--prefer follow-load")));
         }
     }
     for (region, reads) in readers::far(cluster, range) {
-        let fact = format!("{region} reads {reads:.0} times a second from other regions");
+        let fact = format!("{region} sends {reads:.0} reads per second to other regions");
         if !has_node(region) {
             advice.push(format!("{fact}: start a node there."));
         } else if !keyspace.follows_readers {
@@ -112,7 +116,10 @@ fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
     let voters = at_rest.voters.iter().filter_map(|voter| cluster.nodes.get(&voter.node));
     let zones: BTreeSet<_> = voters.map(|node| (&node.region, &node.zone)).collect();
     if zones.len() < 3 {
-        advice.push("The loss of one zone can stop it: it needs voters in three zones.".into());
+        advice.push(
+            "Losing one zone can make the range unavailable: it needs voters in three zones."
+                .into(),
+        );
     }
     advice
 }

@@ -38,7 +38,7 @@ pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
         } else if range.damaged.contains(voter) {
             missing.push(format!("the replica on {node} is damaged"));
         } else {
-            missing.push(format!("{node} does not answer"));
+            missing.push(format!("{node} is unreachable"));
             silent.push(node.to_string());
         }
     }

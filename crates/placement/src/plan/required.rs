@@ -205,7 +205,7 @@ impl Need<'_> {
         while chosen.len() > count {
             let crowd = |at: &usize| self.crowd(chosen[*at].node, &chosen);
             let last = (0..chosen.len()).max_by(|a, b| compare(crowd(a), crowd(b)));
-            chosen.remove(last.expect("it is not empty"));
+            chosen.remove(last.expect("more than `count` replicas are chosen"));
         }
         let mut others = sound(others);
         while chosen.len() < count {
@@ -347,7 +347,7 @@ impl Need<'_> {
         let missing = old.iter().filter(|voter| !answers(**voter));
         let missing: Vec<_> = missing.map(|voter| voter.node.to_string()).collect();
         Some(format!(
-            "its voters cannot change safely while these do not answer: {}",
+            "its voters cannot change safely while these nodes are unreachable: {}",
             missing.join(", ")
         ))
     }
@@ -378,7 +378,7 @@ fn explain(region: Option<&str>, refusals: &BTreeMap<Refusal, usize>) -> String 
         let what = match refusal {
             Refusal::HasOne => "with a replica of the range",
             Refusal::Leaving => "leaving",
-            Refusal::Silent => "silent",
+            Refusal::Silent => "unreachable",
             Refusal::Full => "without enough disk",
             Refusal::Busy => "busy",
         };

@@ -131,7 +131,7 @@ fn replicas_of_lost_nodes_are_replaced_and_those_of_silent_ones_are_not() {
     assert_eq!(next.action, Action::Begin(Replicas { voters, learners: Vec::new() }));
     cluster.range(1).damaged.clear();
     cluster.nodes.remove(&NodeId(3));
-    assert_eq!(cluster.plan(), ["r1 repair 1 2 4"], "it has left for ever");
+    assert_eq!(cluster.plan(), ["r1 repair 1 2 4"], "n3 has left permanently");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_change_is_taken_back_if_its_node_falls_silent_or_the_lost_one_returns() {
     cluster.node(3).health = Health::Dead;
     let first = plan(&cluster, &Limits::default());
     cluster.apply(&first.next[0]);
-    assert_eq!(cluster.plan(), [""; 0], "it is under way");
+    assert_eq!(cluster.plan(), [""; 0], "the change is in progress");
     cluster.node(3).health = Health::Back;
     assert_eq!(cluster.plan(), ["r1 repair cancel"]);
     cluster.node(3).health = Health::Dead;
@@ -160,14 +160,15 @@ fn what_is_blocked_says_what_is_missing() {
     let mut cluster = nodes(&all).with_ranges(1, &[1, 2, 3, 4, 5]);
     cluster = cluster.with_policy("eu=2,us=2,ap=1", "");
     cluster.node(5).health = Health::Dead;
-    let ap = "r1 repair no node in region ap can take a replica (1 silent): start another one";
+    let ap = "r1 repair no node in region ap can take a replica (1 unreachable): start another one";
     assert_eq!(cluster.plan(), [ap]);
     // The blocked region does not delay a repair in another region.
     cluster.node(4).is_leaving = true;
     assert_eq!(cluster.plan(), ["r1 repair 1 2 3 5 6", ap]);
     cluster.node(5).health = Health::Silent;
     cluster.node(2).health = Health::Silent;
-    let quorum = "r1 repair its voters cannot change safely while these do not answer: n2, n5";
+    let quorum =
+        "r1 repair its voters cannot change safely while these nodes are unreachable: n2, n5";
     assert_eq!(cluster.plan(), [quorum]);
     let unknown = nodes(&[(1, "eu")]).with_ranges(1, &[1]).with_policy("eu=1,mars=1", "");
     assert_eq!(unknown.plan(), ["r1 policy there is no node in region mars: start one"]);

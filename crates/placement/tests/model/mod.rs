@@ -62,7 +62,7 @@ impl Range {
     /// Starts a change to these nodes. A node without a replica gets one, and `renewed` gets a new
     /// generation.
     pub(crate) fn begin(&mut self, voters: &[u32], learners: &[u32], renewed: Option<u32>) {
-        assert!(self.record.next.is_none(), "a change is under way");
+        assert!(self.record.next.is_none(), "a change is in progress");
         self.generation += 1;
         let new =
             |node: u32| ReplicaId { node: NodeId(node), generation: Generation(self.generation) };
@@ -267,7 +267,7 @@ impl Range {
     }
 
     fn finish(&mut self) {
-        let next = self.record.next.take().expect("a change is under way");
+        let next = self.record.next.take().expect("a change is in progress");
         assert_eq!(self.voters, [set(&next.voters)]);
         assert!(self.learners.is_superset(&set(&next.learners)));
         let before = std::mem::replace(&mut self.record.at_rest, next);
@@ -293,7 +293,10 @@ impl Range {
     fn seal(&mut self, node: NodeId) {
         let serves = |replica: ReplicaId| self.origins.contains_key(&replica.node);
         let is_gone = self.gone.contains(&node);
-        assert!(is_gone || self.seen.at_rest.iter().all(serves), "clients of {node} would go far");
+        assert!(
+            is_gone || self.seen.at_rest.iter().all(serves),
+            "clients of {node} would have no nearby origin"
+        );
         let at = self.append();
         let state = if is_gone { OriginState::Sealed(at) } else { OriginState::Sealing };
         self.origins.insert(node, state);
@@ -326,7 +329,7 @@ impl Range {
     /// three or more. Also checks that a joint configuration never ends with a set that lacks a quorum while
     /// the other set has one.
     fn check_voters(&self, voters: &Voters) {
-        assert!(voters.iter().any(|set| self.voters.contains(set)), "Raft would refuse it");
+        assert!(voters.iter().any(|set| self.voters.contains(set)), "Raft would reject it");
         if voters.len() > self.voters.len() {
             assert!(self.has_majority(&self.voters), "it cannot be committed");
             for set in voters.iter().filter(|set| !self.voters.contains(set)) {

@@ -94,7 +94,7 @@ impl World {
             self.measure();
             let plan = plan(&self.cluster, &LIMITS);
             cost.rounds += 1;
-            assert!(plan.blocked.is_empty() && cost.rounds < 1000, "no rest: {plan:?}");
+            assert!(plan.blocked.is_empty() && cost.rounds < 1000, "not converging: {plan:?}");
             if plan.next.is_empty() {
                 return cost;
             }

@@ -71,7 +71,7 @@ fn a_leader_follows_a_clear_and_lasting_majority() {
     let mut cluster = nodes(&THREE).with_ranges(1, &[1, 2, 3]).with_policy("eu=1,us=1,ap=1", "");
     cluster.send(1, Kind::LogWrite, &[("us", 70.0), ("eu", 30.0)]);
     assert_eq!(cluster.settle(), NOTHING);
-    let advice = "us sends 70 % of what needs the leader: `latitude admin keyspace set k --prefer follow-load`.";
+    let advice = "us sends 70 % of the operations that need the leader: `latitude admin keyspace set k --prefer follow-load`.";
     assert_eq!(explain(&cluster, RangeId(1), "k").unwrap().improvements, [advice]);
     cluster.keyspace().prefer = Some(Prefer::FollowLoad);
     assert_eq!(cluster.settle(), ["r1 lead prefer 2"]);

@@ -193,7 +193,7 @@ proptest! {
         let plan = preview(cluster, &Limits::default());
         prop_assert!(plan.blocked.is_empty());
         let copies = plan.next.iter().filter(|proposal| matches!(proposal.action, Action::Begin(_))).count();
-        prop_assert!(copies * 5 <= least * 6, "{copies} copies, {least} would do");
+        prop_assert!(copies * 5 <= least * 6, "{copies} copies, {least} would suffice");
     }
 }
 
@@ -213,7 +213,7 @@ fn a_large_cluster_comes_to_rest_too() {
     let copies = plan.next.iter().filter(|proposal| proposal.reason != Reason::Lead).count();
     assert!(
         plan.blocked.is_empty() && copies * 5 <= least * 6,
-        "{copies} copies, {least} would do"
+        "{copies} copies, {least} would suffice"
     );
 }
 

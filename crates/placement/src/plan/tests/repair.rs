@@ -75,7 +75,7 @@ fn a_damaged_replica_stays_while_its_range_has_no_quorum() {
     let mut cluster = in_one_region(4).with_ranges(1, &[1, 2, 3]);
     cluster.range(1).damaged.insert(replica(3));
     cluster.node(2).health = Health::Silent;
-    let why = "r1 repair the range has no quorum (n2 does not answer, the replica on n3 is damaged), so its \
+    let why = "r1 repair the range has no quorum (n2 is unreachable, the replica on n3 is damaged), so its \
                replicas cannot change. Restart n2 with the same store. If the stores are lost, save the surviving \
                rows with `latitude export --level eventual`, then drop the keyspace and import them";
     assert_eq!(cluster.plan(), [why]);
@@ -125,7 +125,7 @@ fn settle(cluster: &mut Cluster) -> Vec<Blocked> {
         cluster.finish_changes();
         assert!(cluster.ranges.values().all(|range| has_quorum(cluster, range)), "{plan:?}");
     }
-    panic!("the planner does not come to rest");
+    panic!("the planner does not converge");
 }
 
 proptest! {
