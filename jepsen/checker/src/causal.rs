@@ -193,7 +193,7 @@ fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
         {
             if guesses.made > 1 {
                 violation.why +=
-                    "; and no other choice of the deletes that the absent keys show is better";
+                    "; every other choice of deletes for the reads of absent keys fails too";
             }
             return Verdict::Violation(pattern, violation);
         }
@@ -227,7 +227,7 @@ fn attempt(program: &Program<'_>, nulls: &mut Nulls<'_>) -> Result<(), (Pattern,
 fn find_evident(program: &Program<'_>) -> Option<Violation> {
     by_key(program.operations).into_iter().find_map(|(key, operations)| {
         let register = Register::new(key, &operations);
-        evident::judge(&register.expect("the program took only operations of registers"))
+        evident::judge(&register.expect("the program has only register operations"))
     })
 }
 
@@ -254,17 +254,19 @@ impl fmt::Display for Doubt {
         match self {
             Self::Absent { line } => write!(
                 f,
-                "line {line}: several deletes may be what was found absent, and there are too many \
+                "line {line}: several deletes could explain the absent key, and there are too many \
                  combinations to try"
             ),
             Self::WrittenTwice { key, lines: (one, other) } => write!(
                 f,
-                "key {key}: lines {one} and {other} left the same value, and it is unknown which was seen"
+                "key {key}: lines {one} and {other} wrote the same value, so it is unknown which write a read saw"
             ),
             Self::NotARegister { line, text } => {
-                write!(f, "line {line}: `{text}` is no single operation of a register")
+                write!(f, "line {line}: `{text}` is not a single register operation")
             }
-            Self::Level { line, level } => write!(f, "line {line}: there is no level {level}"),
+            Self::Level { line, level } => {
+                write!(f, "line {line}: unknown consistency level {level}")
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ fn judge(operations: &[Operation]) -> Result<(), Broken> {
             let other = *versioned.get_or_insert(read);
             if let Some(known) = other.extras.version.as_ref().filter(|known| *known != version) {
                 let why = format!(
-                    "{}: one holds it as version {known}, the other as {version}",
+                    "{}: one has version {known}, the other {version}",
                     differ(other, read)
                 );
                 return Err(violation(RULE, &[other, read], why).into());
@@ -113,11 +113,7 @@ fn differ(one: &Operation, other: &Operation) -> String {
             .as_ref()
             .map_or(format!("line {line}"), |node| format!("{node} (line {line})"))
     };
-    format!(
-        "{} and {} were asked after all was healed, and did not answer the same",
-        at(one),
-        at(other)
-    )
+    format!("{} and {} returned different results after all faults had healed", at(one), at(other))
 }
 
 #[cfg(test)]
@@ -200,7 +196,7 @@ mod tests {
         };
         let one = Value::Integer(1);
         let both = [("n1", "a", one.clone()), ("n2", "a", one.clone()), ("n1", "b", one.clone())];
-        assert_eq!(doubt(&run(&both)), "key b has no final read of n2");
+        assert_eq!(doubt(&run(&both)), "key b has no final read on n2");
         let mut early = run(&both[..2]);
         early[0].extras.is_final = false;
         early[0].micro_ops = vec![MicroOp::Write { key: "c".to_owned(), value: 1 }];
@@ -209,7 +205,7 @@ mod tests {
         late.extend(run(&both).pop());
         late[2].extras.is_final = false;
         late[2].micro_ops = vec![MicroOp::Write { key: "a".to_owned(), value: 2 }];
-        assert_eq!(doubt(&late), "line 5: a write began after the final reads did");
+        assert_eq!(doubt(&late), "line 5: a write began after the first final read");
         assert_eq!(doubt(&[]), "there are no final reads");
     }
 

@@ -193,8 +193,8 @@ impl Counter {
         let (low, high) = (certain.up + possible.down, certain.down + possible.up);
         if value < low || value > high {
             let why = format!(
-                "line {line} read {value}, but what is certain adds up to {}, and what is possible beside it \
-                 leaves {low} to {high}",
+                "line {line} read {value}, but the required additions sum to {}, and the optional ones allow \
+                 only {low} to {high}",
                 certain.net()
             );
             return Some(self.violation(known, read, own, value > high, why));
@@ -207,8 +207,8 @@ impl Counter {
                 self.additions.iter().filter(open).map(|&(_, amount)| amount).collect();
             if !some_sum_is(&open, value - certain.net()) {
                 let why = format!(
-                    "line {line} read {value} at the end, but what was acknowledged adds up to {}, and none \
-                     of the {} unknown additions, alone or together, make the difference",
+                    "line {line} read {value} at the end, but the acknowledged additions sum to {}, and no \
+                     subset of the {} indeterminate additions explains the difference",
                     certain.net(),
                     open.len()
                 );
@@ -238,8 +238,8 @@ impl Counter {
         let rule = match (operation.extras.is_final, too_much) {
             (true, false) => "a counter ends below its additions",
             (true, true) => "a counter ends above its additions",
-            (false, false) => "a counter below what it certainly had",
-            (false, true) => "a counter above what was ever added",
+            (false, false) => "a counter is below its minimum possible value",
+            (false, true) => "a counter is above its maximum possible value",
         };
         violation(rule, &cited, why)
     }

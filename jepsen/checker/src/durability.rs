@@ -135,8 +135,10 @@ fn finals<'a>(
             .map(|write| Suspect { write, seen: BTreeMap::new(), missing: None })
             .collect();
         if suspects.is_empty() {
-            let why =
-                format!("{} is there at the end, but no write could have left it", show(state));
+            let why = format!(
+                "the final read returned {}, but no write could have produced it",
+                show(state)
+            );
             return Err(violation("a value from thin air at the end", &[operation], why).into());
         }
         of_key.push(Final { read: at, began: operation.invoke_line, suspects });
@@ -185,21 +187,22 @@ fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
     let mut cited = vec![read_of];
     let mut lines = Vec::new();
     for suspect in end.suspects.iter().rev().take(SUSPECTS_SHOWN_MAX) {
-        let missing = &operations[suspect.missing.expect("every suspect has one")];
+        let missing =
+            &operations[suspect.missing.expect("every candidate precedes an acknowledged write")];
         cited.push(missing);
         let after = missing.return_line.unwrap_or(missing.invoke_line);
         lines.push(match suspect.write {
             Some(write) => {
                 cited.push(&operations[write]);
                 let line = operations[write].return_line.unwrap_or(operations[write].invoke_line);
-                format!("of line {line}, which line {after} came after")
+                format!("written on line {line}, before the write on line {after}")
             }
-            None => format!("the initial state, which line {after} came after"),
+            None => format!("the initial state, before the write on line {after}"),
         });
     }
     let found = read.finds().map_or_else(String::new, show);
     let why = format!(
-        "{found} is there at the end ({}), and the later write was acknowledged and nothing replaced it",
+        "the final read returned {found} ({}), but the later write was acknowledged and never overwritten",
         lines.join("; ")
     );
     violation("an acknowledged write is missing at the end", &cited, why)

@@ -109,19 +109,19 @@ pub enum HistoryError {
         previous: u64,
     },
     /// An event has no micro-operations.
-    #[error("line {line}: no micro-operation")]
+    #[error("line {line}: the event has no micro-operations")]
     Empty {
         /// The line number, from 1.
         line: usize,
     },
     /// An invocation already has the result of its read.
-    #[error("line {line}: a read is invoked with null")]
+    #[error("line {line}: the value of a read must be null in its invocation")]
     ResultInInvoke {
         /// The line number, from 1.
         line: usize,
     },
     /// A process invoked an operation while it had another in flight.
-    #[error("line {line}: process {process} still has the operation of line {open} open")]
+    #[error("line {line}: process {process} has not completed its operation from line {open}")]
     StillOpen {
         /// The line number, from 1.
         line: usize,
@@ -131,7 +131,7 @@ pub enum HistoryError {
         open: usize,
     },
     /// A completion has no matching invocation.
-    #[error("line {line}: process {process} has no open operation to complete")]
+    #[error("line {line}: process {process} has no operation in flight to complete")]
     NothingOpen {
         /// The line number, from 1.
         line: usize,
@@ -139,7 +139,7 @@ pub enum HistoryError {
         process: u64,
     },
     /// A completion has different micro-operations from its invocation.
-    #[error("line {line}: completes another operation than line {open} invoked")]
+    #[error("line {line}: the completion does not match the invocation on line {open}")]
     OtherOperation {
         /// The line number, from 1.
         line: usize,
@@ -147,7 +147,7 @@ pub enum HistoryError {
         open: usize,
     },
     /// A process number was reused after its `info`.
-    #[error("line {line}: process {process} ended with the unknown outcome of line {retired}")]
+    #[error("line {line}: process {process} cannot be reused after its `info` on line {retired}")]
     Retired {
         /// The line number, from 1.
         line: usize,

@@ -72,7 +72,7 @@ impl By {
     /// Explains why the write that returned on `line` must be visible.
     pub(crate) fn why(self, line: usize) -> String {
         match self {
-            Self::Own => format!("line {line} acknowledged it in the same session"),
+            Self::Own => format!("line {line} acknowledged it earlier in the same session"),
             Self::Log => format!("line {line} acknowledged it before the strict read began"),
             Self::Final => format!("line {line} acknowledged it before the final read began"),
         }

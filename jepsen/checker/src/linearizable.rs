@@ -188,7 +188,8 @@ impl fmt::Display for Doubt {
             Self::OutOfBudget => f.write_str("the search ran out of its budget"),
             Self::NoObject { line, text } => write!(
                 f,
-                "line {line}: `{text}` is no operation of a register, counter or list that has those before it"
+                "line {line}: `{text}` is not an operation of the key's type: each key must be used as one \
+                 register, counter or list"
             ),
         }
     }

@@ -182,7 +182,7 @@ fn judge_sequential(operations: &[Operation]) -> (u8, String) {
     (status, format!("{}: {report}", report.counts))
 }
 
-#[expect(clippy::print_stdout, reason = "the verdict is what this program is for")]
+#[expect(clippy::print_stdout, reason = "the verdict is this program's output")]
 fn say(text: &str) {
     println!("{text}");
 }

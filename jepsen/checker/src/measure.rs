@@ -7,7 +7,7 @@ use crate::history::Operation;
 /// Prints the verdict on a history, and the number of operations checked per second.
 #[expect(
     clippy::disallowed_methods,
-    reason = "it measures this machine, and nothing depends on it"
+    reason = "the time is only printed, and no result depends on it"
 )]
 pub(crate) fn report(name: &str, operations: &[Operation], judge: impl Fn(&[Operation]) -> String) {
     let began = Instant::now();
@@ -15,5 +15,5 @@ pub(crate) fn report(name: &str, operations: &[Operation], judge: impl Fn(&[Oper
     let took = began.elapsed();
     let rate = operations.len() as f64 / took.as_secs_f64();
     let (count, verdict) = (operations.len(), verdict.lines().next().unwrap_or_default());
-    println!("{name}: {count} operations in {took:?}, {rate:.0} a second: {verdict}");
+    println!("{name}: {count} operations in {took:?}, {rate:.0} per second: {verdict}");
 }

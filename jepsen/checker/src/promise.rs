@@ -128,20 +128,22 @@ impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotOfType { line, text } => {
-                write!(f, "line {line}: `{text}` is no single operation of the type judged")
+                write!(f, "line {line}: `{text}` is not a single operation of the checked type")
             }
-            Self::Level { line, level } => write!(f, "line {line}: there is no level {level}"),
+            Self::Level { line, level } => {
+                write!(f, "line {line}: unknown consistency level {level}")
+            }
             Self::WrittenTwice { key, lines: (one, other) } => write!(
                 f,
-                "key {key}: lines {one} and {other} left the same value, and it is unknown which was seen"
+                "key {key}: lines {one} and {other} wrote the same value, so it is unknown which write a read saw"
             ),
             Self::NoFinalReads => f.write_str("there are no final reads"),
             Self::NotReadAtTheEnd { key, node: None } => write!(f, "key {key} has no final read"),
             Self::NotReadAtTheEnd { key, node: Some(node) } => {
-                write!(f, "key {key} has no final read of {node}")
+                write!(f, "key {key} has no final read on {node}")
             }
             Self::NotQuiet { line } => {
-                write!(f, "line {line}: a write began after the final reads did")
+                write!(f, "line {line}: a write began after the first final read")
             }
         }
     }

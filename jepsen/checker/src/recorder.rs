@@ -133,7 +133,7 @@ impl<W: Write> Recorder<W> {
 }
 
 const UNPOISONED: &str =
-    "only a panicking writer can poison the recorder, and then the run is lost";
+    "only a panicking writer can poison the recorder, and then the run has failed anyway";
 
 fn valid(events: Vec<Event>) -> History {
     History::new(events).expect("every event was checked when it was recorded")

@@ -139,7 +139,7 @@ impl Store {
         while (0..seen.len()).any(|origin| {
             self.replicas[replica].0[origin] < seen[origin] && {
                 let moved = (0..seen.len()).any(|origin| self.deliver(replica, origin, false));
-                assert!(moved, "the causes of what was seen exist");
+                assert!(moved, "the dependencies of a seen write can be delivered");
                 true
             }
         }) {}
@@ -264,7 +264,7 @@ pub(crate) fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
                 recorder.invoke(process, time, vec![op.clone()], extras).unwrap();
                 let mut session = fresh();
                 let (answer, _) = perform(&mut store, &op, Level::Eventual, &mut session, replica);
-                let answer = answer.expect("a read is answered");
+                let answer = answer.expect("a read never mismatches");
                 recorder.ok(process, time, vec![answer], Extras::default()).unwrap();
             }
         }

@@ -52,7 +52,7 @@ impl Cited {
             Outcome::Mismatch if operation.micro_ops.iter().any(is_bounded) => {
                 " (failed: out of bounds)"
             }
-            Outcome::Mismatch => " (failed: found another value)",
+            Outcome::Mismatch => " (failed: value mismatch)",
             Outcome::Info => " (unknown)",
             Outcome::Pending => " (pending)",
         };

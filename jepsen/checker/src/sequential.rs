@@ -189,14 +189,14 @@ fn judge(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Metho
 fn find_evident(program: &Program<'_>) -> Option<Violation> {
     by_key(program.judged()).into_iter().find_map(|(key, operations)| {
         let register = crate::linearizable::register::Register::new(key, &operations);
-        evident::judge(&register.expect("the program took only operations of registers"))
+        evident::judge(&register.expect("the program has only register operations"))
     })
 }
 
 impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Evident => "evident from the values",
+            Self::Evident => "by values alone",
             Self::Versions => "by versions",
             Self::Search => "by search",
         })
@@ -230,10 +230,10 @@ impl fmt::Display for Doubt {
         match self {
             Self::OutOfBudget => f.write_str("the search ran out of its budget"),
             Self::NotARegister { line, text } => {
-                write!(f, "line {line}: `{text}` is no single operation of a register")
+                write!(f, "line {line}: `{text}` is not a single register operation")
             }
             Self::Level { line, level } => {
-                write!(f, "line {line}: the place of an operation at level {level} is unknown")
+                write!(f, "line {line}: cannot order an operation at level {level}")
             }
         }
     }

@@ -322,12 +322,12 @@ impl<'k, 'a> Sessions<'k, 'a> {
             let above = newest.filter(|&newest| self.version(newest) >= Some(version)).min();
             if let Some(newest) = above {
                 let did = match guarantee {
-                    Guarantee::MonotonicWrites => "done",
-                    _ => "seen, or what its session did before,",
+                    Guarantee::MonotonicWrites => "written",
+                    _ => "seen, or depended on,",
                 };
                 let why = format!(
-                    "line {} acknowledged the write as version {version}, though its session had {did} version \
-                     {} of line {} before",
+                    "line {} acknowledged the write as version {version}, although its session had already \
+                     {did} version {} from line {}",
                     self.line(at),
                     self.version(newest)?,
                     self.line(newest),
@@ -362,8 +362,8 @@ impl<'k, 'a> Sessions<'k, 'a> {
                 let write = self.sources[read].unwrap_or(newer);
                 cited.extend([read, write]);
                 let how = format!(
-                    "line {} had shown it the write of line {}, whose session had seen that one, or a later one of \
-                     its session, before",
+                    "line {} had read the write on line {}, whose session had already seen the missed write \
+                     or a later write of the same session",
                     self.line(read),
                     self.line(write)
                 );
@@ -382,12 +382,15 @@ impl<'k, 'a> Sessions<'k, 'a> {
                 cited.extend([read, write]);
                 match same_key {
                     Some(read) => {
-                        let how = format!("line {} had shown it, or one after it", self.line(read));
+                        let how = format!(
+                            "line {} had already read that write or a later one",
+                            self.line(read)
+                        );
                         (Guarantee::MonotonicReads, how)
                     }
                     None => {
                         let how = format!(
-                            "line {} had shown it the write of line {}, which came after it in one session",
+                            "line {} had read the write on line {}, which follows the missed write in its session",
                             self.line(read),
                             self.line(write)
                         );
@@ -402,7 +405,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
         };
         let state = |state: Option<State>| state.map_or_else(String::new, show);
         let why = format!(
-            "line {} found {}{}, which is older than {}{} of line {}; {how}",
+            "line {} read {}{}, which is older than {}{} from line {}; {how}",
             self.line(at),
             state(self.actions[at].and_then(Action::finds)),
             shown(at),

@@ -204,11 +204,11 @@ fn judge_read(
     let mut held = BTreeSet::new();
     for &value in list {
         if !held.insert(value) {
-            let why = format!("line {line} answered {value} twice");
+            let why = format!("line {line} returned {value} twice");
             return Some(violation("an element twice in a set", &[operation], why));
         }
         let Some(element) = set.get(&value) else {
-            let why = format!("line {line} answered {value}, which no client ever added");
+            let why = format!("line {line} returned {value}, which no client ever added");
             return Some(violation("a phantom element", &[operation], why));
         };
         let additions = || element.additions.iter().filter(|&&at| known.may_show(read, at));
@@ -217,12 +217,12 @@ fn judge_read(
                 Some(failed) => (
                     vec![operation, &operations[failed]],
                     format!(
-                        "line {line} answered {value}, whose addition failed: it has no effect, ever"
+                        "line {line} returned {value}, but its addition failed and must never take effect"
                     ),
                 ),
                 None => (
                     vec![operation],
-                    format!("line {line} answered {value} before anybody added it"),
+                    format!("line {line} returned {value} before any client added it"),
                 ),
             };
             return Some(violation("a phantom element", &others, why));
@@ -241,7 +241,7 @@ fn judge_read(
             let by = known.shows(read, own, removal)?;
             let removed = operations[removal].return_line?;
             let why = format!(
-                "line {line} answered {value}, which was removed by one that had observed it: {}",
+                "line {line} returned {value}, although a removal had observed its addition: {}",
                 by.why(removed)
             );
             let mut cited = vec![operation, &operations[removal]];
@@ -267,7 +267,7 @@ fn judge_read(
         if let Some((addition, by)) = certain.next() {
             let added = operations[addition].return_line?;
             let why = format!(
-                "line {line} answered without {value}, which no removal can have observed: {}",
+                "line {line} did not return {value}, although no removal can have observed its addition: {}",
                 by.why(added)
             );
             let cited = [operation, &operations[addition]];

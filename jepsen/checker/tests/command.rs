@@ -42,7 +42,7 @@ fn counters_and_lists_are_judged_beside_registers() {
     assert_eq!(said, format!("{OBJECTS}: 6 ok, 0 failed, 0 unknown, 3 keys: linearizable\n"));
     assert_eq!(status, Some(0));
     let (status, said) = run(&["--level", "strict", SEVERAL]);
-    assert!(said.contains("unknown\nkey c: line 3: `write 1` is no operation of"), "{said}");
+    assert!(said.contains("unknown\nkey c: line 3: `write 1` is not an operation of"), "{said}");
     assert_eq!(status, Some(2));
 }
 
@@ -82,7 +82,7 @@ fn an_order_that_two_observers_do_not_share_exits_with_1_at_level_sequential() {
 #[test]
 fn what_the_level_cannot_judge_exits_with_2() {
     let (status, said) = run(&["--level", "sequential", STALE, LOCAL]);
-    assert!(said.contains("unknown\nline 1: the place of an operation"), "{said}");
+    assert!(said.contains("unknown\nline 1: cannot order an operation"), "{said}");
     assert_eq!(status, Some(2));
 }
 

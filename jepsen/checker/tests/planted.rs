@@ -79,7 +79,7 @@ impl Store {
     }
 }
 
-const VALID: &str = "one operation after the other is a history";
+const VALID: &str = "consecutive operations form a valid history";
 
 /// Generates a valid run, and injects an anomaly into it.
 fn plant(seed: u64, anomaly: &Planted) -> Vec<Operation> {

@@ -39,8 +39,7 @@ fn promises(
         let report = judge(history);
         (format!("{}\n{}\n", report.counts, report.verdict), report.verdict)
     };
-    verdicts_of(&format!("promises/{kind}"), name, judge)
-        .expect("the histories are there to be read")
+    verdicts_of(&format!("promises/{kind}"), name, judge).expect("the histories are readable")
 }
 
 /// Checks every history in `tests/histories/<kind>`, compares each report with its `.expected` file, and
@@ -75,7 +74,7 @@ fn verdicts_of<V>(
         let history = History::read(text.as_slice())?;
         let mut written = Vec::new();
         history.write(&mut written)?;
-        assert!(written == text, "{} is not as the recorder writes it", file.display());
+        assert!(written == text, "{} is not in the recorder's format", file.display());
 
         let (seen, verdict) = judge(&history);
         let expected = file.with_extension("expected");
@@ -108,7 +107,7 @@ fn every_bad_history_of_many_keys_is_rejected_for_the_reason_beside_it() {
     let reports = verdicts("sequential/bad", sequential).unwrap();
     for method in [Method::Evident, Method::Versions, Method::Search] {
         let count = reports.iter().filter(|report| report.method == Some(method)).count();
-        assert!(count >= 2, "{count} bad histories are judged {method}");
+        assert!(count >= 2, "{count} bad histories are checked {method}");
     }
     let violation =
         |report: &sequential::Report| matches!(report.verdict, sequential::Verdict::Violation(_));

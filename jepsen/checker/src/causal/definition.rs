@@ -36,7 +36,7 @@ fn event(source: &Operation) -> Event<'_> {
         MicroOp::Delete { .. } => (None, Some(None), false),
         MicroOp::CompareAndSet { from, to, .. } => (Some(*from), Some(Some(*to)), true),
         MicroOp::PutIfAbsent { value, .. } => (Some(None), Some(Some(*value)), true),
-        _ => panic!("no operation of a register"),
+        _ => panic!("not a register operation"),
     };
     let did = !matches!(source.outcome, Outcome::Fail | Outcome::Mismatch);
     Event {

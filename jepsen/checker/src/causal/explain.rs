@@ -47,8 +47,8 @@ impl<'p, 'a> Explain<'p, 'a> {
         let finder = self.sources.iter().position(|&source| source == Source::Step(swap))?;
         let action = steps[swap].action?;
         let why = format!(
-            "line {} found {}, which only line {} could have left, by replacing {}; but no client ever wrote \
-             that",
+            "line {} read {}, which only line {} could have written, by replacing {}; but no client ever \
+             wrote that value",
             self.line(finder),
             show(action.leaves()?),
             self.line(swap),
@@ -64,27 +64,26 @@ impl<'p, 'a> Explain<'p, 'a> {
                 let cycle = self.cycle(left);
                 let saw = cycle.iter().find(|(_, hop, _)| *hop == Hop::Saw);
                 let at = saw.map_or(left[0], |&(from, ..)| from);
-                let why = format!("each is in the past of the next: {}", self.told(&cycle));
-                let rule = "an operation is in its own past";
+                let why =
+                    format!("each operation causally precedes the next: {}", self.told(&cycle));
+                let rule = "an operation is in its own causal past";
                 (Pattern::CyclicCO, self.violation(at, rule, &cycle, &[], why))
             }
             &Broken::Initial(finder, write) | &Broken::Absent(finder, write) => {
                 let path = self.path(write, finder);
                 let no_delete = match broken {
-                    Broken::Absent(..) => {
-                        ", and every delete of it that could have been seen is older"
-                    }
+                    Broken::Absent(..) => ", and every delete that it could have seen is older",
                     _ => "",
                 };
                 let why = format!(
-                    "line {} found {} absent, though {} of line {} is in its past{no_delete}: {}",
+                    "line {} read {} as absent, although {} from line {} is in its causal past{no_delete}: {}",
                     self.line(finder),
                     self.key(finder),
                     self.left(write),
                     self.line(write),
                     self.told(&path),
                 );
-                let rule = "absent though a write of it is in the past";
+                let rule = "a read missed a write in its causal past";
                 let violation = self.violation(finder, rule, &path, &[finder, write], why);
                 (Pattern::WriteCOInitRead, violation)
             }
@@ -104,7 +103,8 @@ impl<'p, 'a> Explain<'p, 'a> {
             let (newer, older) =
                 (self.path(edge.newer, edge.older), self.path(edge.older, edge.finder));
             let why = format!(
-                "line {} found {} of line {}, though {} of line {} had replaced it in its past: {}; {}",
+                "line {} read {} from line {}, although {} from line {} had overwritten it in its causal \
+                 past: {}; {}",
                 self.line(edge.finder),
                 self.left(edge.newer),
                 self.line(edge.newer),
@@ -113,7 +113,7 @@ impl<'p, 'a> Explain<'p, 'a> {
                 self.told(&newer),
                 self.told(&older),
             );
-            let rule = "a value that the past had replaced";
+            let rule = "a read returned a value that was overwritten in its causal past";
             let path: Path = newer.into_iter().chain(older).collect();
             let others = [edge.finder, edge.newer, edge.older];
             let violation = self.violation(edge.finder, rule, &path, &others, why);
@@ -139,10 +139,10 @@ impl<'p, 'a> Explain<'p, 'a> {
                 best = Some(cycle);
             }
         }
-        let cycle = best.expect("a cycle of the order is none of the pasts alone");
+        let cycle = best.expect("the causal order is acyclic, so a cycle has a write-order edge");
         let at = cycle.last().map_or(0, |&(from, ..)| from);
-        let why = format!("no order of the writes fits: {}", self.told(&cycle));
-        let rule = "two writes of which each won";
+        let why = format!("no order of the writes explains all reads: {}", self.told(&cycle));
+        let rule = "sessions disagree on the order of writes";
         (Pattern::CyclicCF, self.violation(at, rule, &cycle, &[], why))
     }
 
@@ -211,7 +211,7 @@ impl<'p, 'a> Explain<'p, 'a> {
         while position[at].is_none() {
             position[at] = Some(way.len());
             let before = self.hops(at).find(|&(before, _)| among(before));
-            let (before, hop) = before.expect("it waits for one of them");
+            let (before, hop) = before.expect("every remaining step waits for another one");
             way.push((before, hop, at));
             at = before;
         }
@@ -247,13 +247,13 @@ impl<'p, 'a> Explain<'p, 'a> {
                     format!("line {one} comes before line {other} in process {}", processes[0])
                 }
                 Hop::Session => format!(
-                    "line {one} of process {} comes before line {other} of process {} by a token",
+                    "line {one} of process {} comes before line {other} of process {} through a token",
                     processes[0], processes[1]
                 ),
-                Hop::Saw => format!("line {other} found {} of line {one}", self.left(from)),
-                Hop::Own => format!("line {other} is a later write of line {one}'s session"),
+                Hop::Saw => format!("line {other} read {} from line {one}", self.left(from)),
+                Hop::Own => format!("line {other} is a later write in the session of line {one}"),
                 Hop::Replaced(finder) => format!(
-                    "line {} found {} of line {other} with {} of line {one} in its past",
+                    "line {} read {} from line {other} with {} from line {one} in its causal past",
                     self.line(finder),
                     self.left(to),
                     self.left(from),
@@ -310,7 +310,7 @@ impl<'p, 'a> Explain<'p, 'a> {
     fn left(&self, at: usize) -> String {
         let step = &self.program.steps[at];
         let left = step.action.and_then(Action::leaves);
-        debug_assert!(step.source.outcome != Outcome::Fail, "a failed write leaves nothing");
+        debug_assert!(step.source.outcome != Outcome::Fail, "a failed write has no effect");
         format!("{} = {}", self.key(at), left.map_or_else(|| "something".to_owned(), show))
     }
 }

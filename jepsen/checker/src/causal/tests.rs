@@ -122,7 +122,10 @@ fn checker_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tal
             };
             let mut operations = simulate(seed, shape);
             if weak_percent == 0 {
-                prop_assert!(some_order_exists(&operations), "the store is right: {operations:#?}");
+                prop_assert!(
+                    some_order_exists(&operations),
+                    "the simulated store is correct: {operations:#?}"
+                );
             }
             let mut numbers = Numbers(!seed);
             for _ in 0..corruptions {
@@ -293,21 +296,21 @@ fn a_verdict_says_how_the_cause_came_to_be_known() {
         (2, read("x", Some(1))),
     ];
     let Verdict::Violation(pattern, violation) = verdict(&run(&steps)) else {
-        panic!("it is wrong")
+        panic!("expected a violation")
     };
     assert_eq!(pattern, Pattern::WriteCORead);
     assert_eq!(
         violation.to_string(),
-        "key x: a value that the past had replaced
+        "key x: a read returned a value that was overwritten in its causal past
   lines 1-2, process 0: x: write 1
   lines 3-4, process 0: x: write 2
   lines 5-6, process 1: x: read 2
   lines 7-8, process 1: y: write 1
   lines 9-10, process 2: y: read 1
   lines 11-12, process 2: x: read 1
-  line 12 found x = 1 of line 2, though x = 2 of line 4 had replaced it in its past: line 2 comes before \
-         line 4 in process 0; line 6 found x = 2 of line 4; line 6 comes before line 8 in process 1; line 10 \
-         found y = 1 of line 8; line 10 comes before line 12 in process 2"
+  line 12 read x = 1 from line 2, although x = 2 from line 4 had overwritten it in its causal past: line 2 \
+  comes before line 4 in process 0; line 6 read x = 2 from line 4; line 6 comes before line 8 in process 1; \
+  line 10 read y = 1 from line 8; line 10 comes before line 12 in process 2"
     );
 }
 
@@ -432,7 +435,7 @@ fn absence_is_explained_by_any_delete_that_can_be_or_by_the_one_of_its_version()
     steps.remove(3);
     assert_eq!(pattern(&steps), Some(Pattern::WriteCOInitRead), "no delete came later");
     let report = check_operations(&steps, Budget::default()).verdict.to_string();
-    assert!(report.contains("every delete of it that could have been seen is older"), "{report}");
+    assert!(report.contains("every delete that it could have seen is older"), "{report}");
 }
 
 #[test]
@@ -445,13 +448,13 @@ fn what_cannot_be_judged_is_unknown_and_says_why() {
     let twice = run(&[(0, write("x", 1)), (1, write("x", 1))]);
     assert_eq!(
         doubt(&twice),
-        "key x: lines 1 and 3 left the same value, and it is unknown which was seen"
+        "key x: lines 1 and 3 wrote the same value, so it is unknown which write a read saw"
     );
     let append = run(&[(0, MicroOp::Append { key: key(), value: 1 })]);
-    assert_eq!(doubt(&append), "line 1: `x: append 1` is no single operation of a register");
+    assert_eq!(doubt(&append), "line 1: `x: append 1` is not a single register operation");
     let mut level = run(&[(0, write("x", 1))]);
     level[0].extras.level = Some("linear".to_owned());
-    assert_eq!(doubt(&level), "line 1: there is no level linear");
+    assert_eq!(doubt(&level), "line 1: unknown consistency level linear");
     // There are many deletes, and the budget is too small to find out which one was seen.
     let shape = Shape { mix: EVERYTHING, levels: CAUSAL, weak_percent: 1, ..LONG };
     let unclear = (0..200).any(|seed| {
@@ -469,7 +472,7 @@ fn an_empty_history_is_causal() {
 
 /// Measures how often a valid history with deletes gets the verdict unknown.
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn runs_with_deletes_are_measured() {
     for (version_percent, trouble_percent) in [(100, 0), (100, 2), (0, 0), (0, 2)] {
         for (operations, keys) in [(300, 6), (1_000, 20), (3_000, 60)] {
@@ -487,7 +490,7 @@ fn runs_with_deletes_are_measured() {
                 let decided =
                     (0..30).filter(|&seed| judged(seed).verdict == Verdict::Causal).count();
                 println!(
-                    "{operations} operations, versions {version_percent} %, trouble {trouble_percent} %, \
+                    "{operations} operations, versions {version_percent} %, failures {trouble_percent} %, \
                      {} levels: {decided} of 30 decided",
                     levels.len()
                 );
@@ -498,7 +501,7 @@ fn runs_with_deletes_are_measured() {
 
 /// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn causal_is_measured() {
     for (mix, levels) in [(PLAIN, CAUSAL), (PLAIN, MIXED), (DELETES, MIXED)] {
         let version_percent = 100;

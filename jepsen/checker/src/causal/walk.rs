@@ -316,7 +316,7 @@ impl<'p, 'a> Walk<'p, 'a> {
             self.uses[before] -= 1;
             let last = self.uses[before] == 0 && !self.keep[before];
             let known = if last { self.pasts[before].take() } else { self.pasts[before].clone() };
-            let known = known.expect("a past is kept for those that need it");
+            let known = known.expect("a past is kept until its last use");
             match &mut past {
                 None => past = Some(Rc::unwrap_or_clone(known)),
                 Some(past) => past.join(&known),
@@ -330,7 +330,9 @@ impl<'p, 'a> Walk<'p, 'a> {
     }
 
     fn kept(&self, at: usize) -> Rc<Dependencies> {
-        self.pasts[at].clone().expect("the writes of a key with open questions are kept")
+        self.pasts[at]
+            .clone()
+            .expect("the pasts of a key's writes are kept if it has undecided reads")
     }
 
     /// Makes a step wait for the delete that it is assumed to have read.

@@ -198,14 +198,14 @@ fn an_addition_that_counted_twice_is_told() {
     assert_eq!(
         verdict.to_string(),
         "broken
-key c: a counter above what was ever added
+key c: a counter is above its maximum possible value
   lines 1-2, process 0: add 5
   lines 3-4, process 1: read 10
-  line 4 read 10, but what is certain adds up to 5, and what is possible beside it leaves 5 to 5"
+  line 4 read 10, but the required additions sum to 5, and the optional ones allow only 5 to 5"
     );
     steps[0].outcome = Outcome::Fail;
     steps[1].micro_ops[0] = read(5);
-    assert!(!is_kept(&steps), "a failed addition counts never");
+    assert!(!is_kept(&steps), "a failed addition never counts");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn a_deleted_counter_is_not_judged() {
 
 /// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn counters_are_measured() {
     let mut numbers = Numbers(1);
     let mut sums = [0; 200];

@@ -87,7 +87,10 @@ fn the_checker_agrees_with_the_definition() {
         let mut numbers = Numbers(!seed);
         let mut operations = simulate(seed, SMALL);
         if seed % 3 == 0 {
-            assert!(nothing_is_lost(&operations), "the store is right: {operations:#?}");
+            assert!(
+                nothing_is_lost(&operations),
+                "the simulated store is correct: {operations:#?}"
+            );
         }
         for _ in 0..seed % 3 {
             let other = operations[numbers.below(operations.len())].clone();
@@ -136,8 +139,8 @@ key x: an acknowledged write is missing at the end
   lines 1-2, process 0: write 1
   lines 3-4, process 1: write 2
   lines 5-6, process 9: read 1 (final)
-  1 is there at the end (of line 2, which line 4 came after), and the later write was acknowledged and nothing \
-         replaced it"
+  the final read returned 1 (written on line 2, before the write on line 4), but the later write was \
+  acknowledged and never overwritten"
     );
 }
 
@@ -188,7 +191,7 @@ fn a_history_without_final_reads_is_unknown() {
 
 /// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn durability_and_convergence_are_measured() {
     let shape = Shape { clients: 50, operations: 100_000, keys: 200, trouble_percent: 2, ..SMALL };
     let operations = simulate(1, shape);

@@ -110,7 +110,9 @@ impl<'de> Deserialize<'de> for Event {
                 },
             },
             Process::Nemesis(_) if line.phase == Phase::Info => Body::Nemesis { value: line.value },
-            Process::Nemesis(_) => return Err(D::Error::custom("the nemesis writes `info` only")),
+            Process::Nemesis(_) => {
+                return Err(D::Error::custom("a nemesis event must have the type `info`"));
+            }
         };
         Ok(Self { index: line.index, time_nanos: line.time, f: line.f, body })
     }

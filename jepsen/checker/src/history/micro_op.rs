@@ -210,7 +210,7 @@ impl MicroOp {
             }
             "d" => argument(rest).map(|()| Self::Delete { key })?,
             other => {
-                let message = format!("`{other}` is no micro-operation");
+                let message = format!("`{other}` is not a micro-operation");
                 return Err(serde_json::Error::custom(message));
             }
         })

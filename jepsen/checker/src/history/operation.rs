@@ -70,7 +70,8 @@ pub(super) fn pair(events: &[Event]) -> Vec<Operation> {
             Phase::Fail => Outcome::Fail,
             Phase::Info => Outcome::Info,
         };
-        let index = open.remove(process).expect("a valid history completes only what is open");
+        let index =
+            open.remove(process).expect("in a valid history, every completion has an invocation");
         let operation = &mut operations[index];
         operation.outcome = outcome;
         operation.extras = operation.extras.overlaid(extras);

@@ -77,23 +77,23 @@ fn what_is_no_history_is_refused_with_its_line() {
     let cases = [
         (
             lines(&[("invoke", 0, r), ("invoke", 0, r)]),
-            "line 2: process 0 still has the operation of line 1 open",
+            "line 2: process 0 has not completed its operation from line 1",
         ),
-        (lines(&[("ok", 0, w)]), "line 1: process 0 has no open operation to complete"),
+        (lines(&[("ok", 0, w)]), "line 1: process 0 has no operation in flight to complete"),
         (
             lines(&[("invoke", 0, w), ("ok", 0, r)]),
-            "line 2: completes another operation than line 1 invoked",
+            "line 2: the completion does not match the invocation on line 1",
         ),
         (
             lines(&[("invoke", 0, w), ("info", 0, w), ("invoke", 0, r)]),
-            "line 3: process 0 ended with the unknown outcome of line 2",
+            "line 3: process 0 cannot be reused after its `info` on line 2",
         ),
-        (lines(&[("invoke", 0, r1)]), "line 1: a read is invoked with null"),
-        (lines(&[("invoke", 0, "[]")]), "line 1: no micro-operation"),
+        (lines(&[("invoke", 0, r1)]), "line 1: the value of a read must be null in its invocation"),
+        (lines(&[("invoke", 0, "[]")]), "line 1: the event has no micro-operations"),
         (ok.clone() + &ok, "line 3: index 0 follows index 1"),
         (
             lines(&[("invoke", 0, r#"[["x","k",1]]"#)]),
-            "line 1: not an event: [\"x\",\"k\",1]: `x` is no micro-operation",
+            "line 1: not an event: [\"x\",\"k\",1]: `x` is not a micro-operation",
         ),
         (
             lines(&[("invoke", 0, r#"[["w","k",null]]"#)]),
@@ -106,7 +106,7 @@ fn what_is_no_history_is_refused_with_its_line() {
         ),
         (
             ok.replace(r#""process":0"#, r#""process":"nemesis""#),
-            "line 1: not an event: the nemesis writes `info` only",
+            "line 1: not an event: a nemesis event must have the type `info`",
         ),
     ];
     for (text, expected) in cases {

@@ -152,11 +152,11 @@ impl fmt::Display for Action {
         let end = |end: i128, none| if end == none { String::new() } else { end.to_string() };
         let interval = format!("{}..={}", end(low, i128::MIN), end(high, i128::MAX));
         match within {
-            true if !self.demands() => f.write_str("found any sum")?,
-            true if low > high => f.write_str("found two sums at once")?,
-            true if low == high => write!(f, "found {low}")?,
-            true => write!(f, "found a sum within {interval}")?,
-            false => write!(f, "found a sum outside {interval}")?,
+            true if !self.demands() => f.write_str("saw any sum")?,
+            true if low > high => f.write_str("saw two sums at once")?,
+            true if low == high => write!(f, "saw {low}")?,
+            true => write!(f, "saw a sum within {interval}")?,
+            false => write!(f, "saw a sum outside {interval}")?,
         }
         if amount == 0 { Ok(()) } else { write!(f, ", and added {amount}") }
     }

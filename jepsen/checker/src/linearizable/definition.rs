@@ -77,7 +77,7 @@ fn perform(op: &MicroOp, held: &mut Held) -> Option<MicroOp> {
             list.push(*value);
             op.clone()
         }
-        (op, held) => panic!("{held:?} has no {op}"),
+        (op, held) => panic!("{held:?} does not support {op}"),
     };
     Some(answer)
 }

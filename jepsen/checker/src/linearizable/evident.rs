@@ -17,8 +17,8 @@ pub(crate) fn judge(register: &Register<'_>) -> Option<Violation> {
             rule: "the value of a failed write was seen",
             operations: register.cite(&[failed, finder.source]),
             why: format!(
-                "line {}: {value} was there, but its only write (line {}) failed, which promises that \
-                 it had no effect and never will",
+                "line {} saw {value}, but its only write (line {}) failed, and a failed write must never take \
+                 effect",
                 finder.ret, failed.invoke_line
             ),
         },
@@ -26,7 +26,7 @@ pub(crate) fn judge(register: &Register<'_>) -> Option<Violation> {
             key: register.key.to_owned(),
             rule: "a value from thin air",
             operations: register.cite(&[finder.source]),
-            why: format!("line {}: {value} was there, but no client ever wrote it", finder.ret),
+            why: format!("line {} saw {value}, but no client ever wrote it", finder.ret),
         },
     };
     Some(violation)

@@ -52,8 +52,8 @@ fn went_down(
         rule: "the version went down",
         operations: vec![Cited::new(key, source), Cited::new(key, operation)],
         why: format!(
-            "line {} was invoked after an operation on the key had returned version {newer}, and was \
-             answered from version {version}",
+            "line {} was invoked after an operation on the key had returned version {newer}, but it returned \
+             version {version}",
             operation.invoke_line
         ),
     }
@@ -81,8 +81,8 @@ mod tests {
         assert_eq!(
             violation.to_string(),
             "key k: the version went down\n  lines 1-2, process 1: read null\n  lines 3-4, process 3: \
-             read null\n  line 3 was invoked after an operation on the key had returned version 4, and \
-             was answered from version 3"
+             read null\n  line 3 was invoked after an operation on the key had returned version 4, but it \
+             returned version 3"
         );
     }
 

@@ -27,7 +27,7 @@ impl<'a, A> Step<'a, A> {
         let ret = if source.outcome.is_unknown() {
             NEVER
         } else {
-            source.return_line.expect("what is certain returned")
+            source.return_line.expect("a certain operation has a return line")
         };
         Self { source, action, call: source.invoke_line, ret }
     }

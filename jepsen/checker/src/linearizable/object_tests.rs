@@ -39,7 +39,7 @@ fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
         };
         let (mut operations, faulty) = simulate(numbers.next(), &shape);
         let right = some_order_is_legal(&operations, &shape.empty);
-        assert!(right || faulty, "{at}: what is right is linearizable\n{operations:#?}");
+        assert!(right || faulty, "{at}: a fault-free run is linearizable\n{operations:#?}");
         for operation in &mut operations {
             // Leave every second line free, so that a corruption can move a return there.
             operation.invoke_line *= 2;

@@ -117,7 +117,7 @@ fn from_the_future(register: &Register<'_>, finder: usize, writer: usize) -> Vio
         rule: "a value was seen before its write",
         operations: register.cite(&[finder.source, writer.source]),
         why: format!(
-            "line {}: {} was there, but its only write was invoked later, on line {}",
+            "line {} saw {}, but its only write was invoked later, on line {}",
             finder.ret,
             show(finder.action.finds().flatten()),
             writer.call
@@ -136,8 +136,8 @@ fn swapped_twice(register: &Register<'_>, state: State, first: usize, second: us
         rule: "two conditional writes replaced the same value",
         operations: register.cite(&sources),
         why: format!(
-            "{value} was there once, so only one of the conditional writes of lines {} and {} can have \
-             found it and replaced it",
+            "the key held {value} only once, so only one of the conditional writes on lines {} and {} can \
+             have replaced it",
             first.call, second.call
         ),
     }
@@ -158,7 +158,7 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
     let is_final = old_last.is_some_and(|step| step.source.extras.is_final);
     let rule = match old_last.map(|step| step.action) {
         Some(Action::Swap(..)) if acknowledged => {
-            "a conditional write replaced a value no longer there"
+            "a conditional write replaced an overwritten value"
         }
         _ if acknowledged && is_final => "an acknowledged write is missing at the final read",
         _ if acknowledged => "stale read after an acknowledged write",
@@ -174,7 +174,7 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
     };
     let newer = new_first.expect("only the initial value has a virtual write, and it is the older");
     let why = format!(
-        "{older}; but {} before line {} was invoked, which found {old_value}",
+        "{older}; but {} before line {} was invoked, which saw {old_value}",
         shown(newer, new.state),
         old.s.0
     );

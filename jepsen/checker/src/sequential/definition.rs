@@ -66,7 +66,7 @@ fn outcomes(op: &Operation, state: &State, versions: Option<&[Version]>) -> Vec<
         (MicroOp::Delete { .. }, _) => (true, None),
         (MicroOp::CompareAndSet { from, to, .. }, _) => (*from == value, Some(*to)),
         (MicroOp::PutIfAbsent { value: new, .. }, _) => (value.is_none(), Some(*new)),
-        _ => panic!("no operation of a register"),
+        _ => panic!("not a register operation"),
     };
     if !legal {
         return Vec::new();

@@ -59,7 +59,7 @@ pub const ALL: &[Litmus] = &[
     },
     Litmus {
         name: "LB (load buffering)",
-        shows: "two reads each saw what was written only after the other",
+        shows: "each of two reads saw a write that was made after the other read",
         sessions: &[&[Read("x"), Write("y", 1)], &[Read("y"), Write("x", 1)]],
         forbidden: &[&[&[Some(1)], &[Some(1)]]],
     },

@@ -172,7 +172,7 @@ impl Walk<'_, '_> {
             (Action::Read(state), None) => self.least(at, past, state, |found| found == state),
             (Action::Mismatch(from), None) => self.least(at, past, from, |found| found != from),
             (Action::Write(_) | Action::Swap(..), None) => {
-                unreachable!("a write without a version is not judged by versions")
+                unreachable!("a write without a version cannot be checked by versions")
             }
         }
     }
@@ -295,18 +295,18 @@ impl Walk<'_, '_> {
     fn version(&self, place: usize) -> String {
         match place.checked_sub(1) {
             Some(index) => format!("version {}", self.order.versions[index]),
-            None => "the beginning".to_owned(),
+            None => "the initial state".to_owned(),
         }
     }
 
     /// Describes a session's progress, such as `its session had reached version 7.1 by line 4`.
     fn stood(&self, at: usize, past: Stand) -> String {
-        let mut text = format!("its session stood at {}", self.version(past.place));
+        let mut text = format!("its session had reached {}", self.version(past.place));
         if let Some(by) = past.by {
-            text += &format!(" since line {}", self.line(by));
+            text += &format!(" by line {}", self.line(by));
             let process = self.program.steps[by].source.process;
             if process != self.program.steps[at].source.process {
-                text += &format!(" (by the token of process {process})");
+                text += &format!(" (through the token of process {process})");
             }
         }
         text
@@ -330,7 +330,7 @@ impl Walk<'_, '_> {
 
     fn overwritten(&self, at: usize, found: usize, next: usize, past: Stand) -> Violation {
         let why = format!(
-            "line {} found {} of {}, but {}, and {} at {} had replaced it (line {})",
+            "line {} read {} of {}, but {}, and the write of {} at {} had overwritten it (line {})",
             self.line(at),
             self.version(found),
             self.key(at),
@@ -340,12 +340,12 @@ impl Walk<'_, '_> {
             self.line(self.order.writes[next - 1].witness),
         );
         let others = [self.witness(found), self.witness(next), past.by];
-        self.violation(at, "a session went back", &others, why)
+        self.violation(at, "a session read an overwritten state", &others, why)
     }
 
     fn behind(&self, at: usize, write: usize, past: Stand) -> Violation {
         let why = format!(
-            "line {} acknowledged the write as {}, but {}, which is not below it",
+            "line {} acknowledged the write as {}, but {}, which is not an earlier version",
             self.line(at),
             self.version(write),
             self.stood(at, past),
@@ -357,7 +357,7 @@ impl Walk<'_, '_> {
         let key = self.program.steps[at].key;
         let last = self.order.last(key, write - 1);
         let why = format!(
-            "line {} says that {} replaced {}, but {} was there, since {}",
+            "line {} acknowledged {} as replacing {}, but the key had held {} since {}",
             self.line(at),
             self.version(write),
             show(from),
@@ -380,14 +380,15 @@ impl Walk<'_, '_> {
         let held = said(self.order.state(step.key, last));
         let (rule, said) = match step.action {
             Some(Action::Mismatch(_)) => {
-                let said = format!("found another value than {} in {}", show(state), self.key(at));
-                ("a mismatch though the value was there", said)
+                let said = format!("saw a value other than {} in {}", show(state), self.key(at));
+                ("a conditional write failed although the key had the expected value", said)
             }
-            _ => ("a session went back", format!("found {} absent", self.key(at))),
+            _ => {
+                ("a session read an overwritten state", format!("read {} as absent", self.key(at)))
+            }
         };
         let why = format!(
-            "line {} {said}, but {}; there {held} stood, since {}, and what was found does not come \
-             later",
+            "line {} {said}, but {}; the key had held {held} since {}, and no later state explains the result",
             self.line(at),
             self.stood(at, past),
             self.version(last),
@@ -414,13 +415,17 @@ impl Walk<'_, '_> {
                     format!("line {} wrote another version", step.source.invoke_line)
                 } else {
                     let held = self.order.state(step.key, place - 1);
-                    format!("line {}: {} stood there", step.source.invoke_line, said(held))
+                    format!(
+                        "line {}: the key held {} at that point",
+                        step.source.invoke_line,
+                        said(held)
+                    )
                 }
             })
             .collect();
         let why = format!(
-            "line {} found {} at {}; no write was acknowledged as that, and none of unknown outcome could \
-             have been it ({})",
+            "line {} saw {} at {}, but no write was acknowledged with that version, and no indeterminate \
+             write can have it ({})",
             self.line(write.witness),
             said(write.state),
             self.version(place),

@@ -395,7 +395,7 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
     let last = program.operations.iter().find(breaks).expect("the line is one of these returns");
     Violation {
         key: last.micro_ops[0].key().to_owned(),
-        rule: "no order of all sessions",
+        rule: "no legal order of all sessions",
         operations: cited.map(Cited::across).collect(),
         why,
     }
@@ -403,7 +403,7 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
 
 /// Builds the program for a prefix of the operations of `whole`.
 fn in_part<'a>(whole: &Program<'_>, operations: &'a [Operation]) -> Program<'a> {
-    Program::mixed(operations, &whole.local).expect("what is read whole is read in part")
+    Program::mixed(operations, &whole.local).expect("a prefix of a supported history is supported")
 }
 
 /// The history as it was known just after a line. Operations that returned later become indeterminate, and
@@ -426,11 +426,11 @@ fn describe(program: &Program<'_>, line: usize, budget: Budget) -> (Vec<usize>, 
     let search = Search::new(program, Foresight::None);
     let sessions = search.sessions.clone();
     let states = search.states.clone();
-    let mut why = format!("no order holds all that was answered up to line {line}");
+    let mut why = format!("no order explains all replies up to line {line}");
     let mut cited = vec![last];
     // This search is slower than one with lookahead, so it may run out of budget.
     if let Outcomes::None(nearest) = search.run(budget) {
-        why += "; the one that gets furthest stops with";
+        why += "; the longest legal order stops with";
         let mut stops = Vec::new();
         for (steps, &taken) in sessions.iter().zip(&nearest.taken) {
             let Some(&next) = steps.get(taken as usize) else { continue };

@@ -246,7 +246,10 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
     match &found {
         ordered::Found::Order => {
             count(&tally.ordered);
-            prop_assert!(with_versions && expected, "ordered found an order that is none");
+            prop_assert!(
+                with_versions && expected,
+                "the check by versions accepted an illegal history"
+            );
         }
         ordered::Found::Violation(violation) => {
             count(&tally.disordered);
@@ -256,7 +259,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
         ordered::Found::Unclear => {
             count(&tally.unclear);
             let unknown = operations.iter().any(|op| op.outcome.is_unknown());
-            prop_assert!(unknown, "only unknown operations leave anything open");
+            prop_assert!(unknown, "only indeterminate operations make it inconclusive");
         }
     }
     Ok(())
@@ -283,7 +286,10 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
             };
             let mut operations = simulate(seed, shape);
             if weak_percent == 0 {
-                prop_assert!(some_order_has_the_versions(&operations), "the store is right");
+                prop_assert!(
+                    some_order_has_the_versions(&operations),
+                    "the simulated store is correct"
+                );
             }
             let mut numbers = Numbers(!seed);
             for _ in 0..corruptions {
@@ -481,7 +487,7 @@ fn an_unknown_write_may_be_found_by_a_cas_alone_and_by_one_only() {
     operations.insert(0, past);
     operations[1].invoke_line = 2;
     let report = check_operations(&operations, Budget::default());
-    assert_eq!(report.method, Some(Method::Search), "what the versions leave open is searched");
+    assert_eq!(report.method, Some(Method::Search), "inconclusive versions need a search");
     assert!(!some_order_has_the_versions(&operations));
 }
 

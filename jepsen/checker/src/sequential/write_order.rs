@@ -189,7 +189,11 @@ impl Known {
             && !allowed(owned)
         {
             let found = |&at: &usize| program.steps[at].avoids() == Some(owned);
-            let at = avoided.iter().copied().find(found).expect("one of them does not allow it");
+            let at = avoided
+                .iter()
+                .copied()
+                .find(found)
+                .expect("one of the mismatches excludes the state");
             let known = Self { key, state, owner, witness, avoided: Vec::new() };
             return Err(differs(program, version, &known, at));
         }
@@ -215,8 +219,7 @@ fn twice(program: &Program<'_>, version: &Version, one: usize, other: usize) -> 
         rule: "two writes of one version",
         operations: program.cite(&[one, other]),
         why: format!(
-            "lines {} and {} both acknowledged a write as version {version}, which is one place in the \
-             order",
+            "lines {} and {} both acknowledged a write as version {version}, but versions must be unique",
             program.steps[one].line(),
             program.steps[other].line()
         ),
@@ -229,14 +232,14 @@ fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -
     let said = |state: Option<State>| state.map_or("some value".to_owned(), show);
     let found = match (step.finds(), step.avoids()) {
         (Some(state), _) => show(state),
-        (None, avoided) => format!("another value than {}", said(avoided)),
+        (None, avoided) => format!("a value other than {}", said(avoided)),
     };
     Violation {
         key: program.keys[step.key].to_owned(),
         rule: "one version, two values",
         operations: program.cite(&[known.witness, at]),
         why: format!(
-            "line {} calls {} = {} version {version}; line {} calls {} = {found} the same",
+            "line {} reports {} = {} at version {version}, but line {} reports {} = {found} at the same version",
             program.steps[known.witness].line(),
             program.keys[known.key],
             said(known.state),
@@ -268,14 +271,14 @@ fn never_written(
             let other = program.steps[write].source.extras.version.as_ref();
             let other = other.map_or("another".to_owned(), ToString::to_string);
             format!(
-                "line {line} found it as version {version}, but line {} acknowledged it as version \
-                 {other}, and no write of unknown outcome could have left it again",
+                "line {line} read the value at version {version}, but line {} acknowledged it as version \
+                 {other}, and no indeterminate write could have written it again",
                 program.steps[write].line()
             )
         }
         None => format!(
-            "line {line} found version {version}, but no write was acknowledged with it, and none of \
-             unknown outcome could have left what was found"
+            "line {line} saw version {version}, but no write was acknowledged with it, and no indeterminate \
+             write could have produced that state"
         ),
     };
     Violation {

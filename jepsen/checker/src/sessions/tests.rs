@@ -30,7 +30,10 @@ fn the_checker_agrees_with_the_definition() {
             let mut operations =
                 simulate(seed, Shape { levels, version_percent, weak_percent, ..SMALL });
             if weak_percent == 0 {
-                assert!(all_are_kept(&operations), "the store is right: {operations:#?}");
+                assert!(
+                    all_are_kept(&operations),
+                    "the simulated store is correct: {operations:#?}"
+                );
             }
             for _ in 0..seed % 7 {
                 let other = operations[numbers.below(operations.len())].clone();
@@ -167,13 +170,13 @@ key x: read your writes is broken
   lines 1-2, process 0: x: write 1
   lines 3-4, process 1: x: write 2
   lines 5-6, process 1: x: read 1
-  line 6 found 1 at version 1, which is older than 2 at version 2 of line 4; line 4 wrote it in the same session"
+  line 6 read 1 at version 1, which is older than 2 at version 2 from line 4; line 4 wrote it in the same session"
     );
 }
 
 /// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn sessions_are_measured() {
     for levels in [CAUSAL, MIXED] {
         let shape = Shape {

@@ -258,7 +258,7 @@ fn a_delete_is_a_removal_of_every_element() {
     let seen_in_log = [(2, "sequential", read(&[7, 8])), (2, "sequential", delete())];
     assert_eq!(end(&seen_in_log, &[7]), Some("a removed element is back"));
     let seen_elsewhere = [(2, "causal", read(&[7, 8])), (2, "sequential", delete())];
-    assert_eq!(end(&seen_elsewhere, &[7]), None, "what was read at level causal may not be folded");
+    assert_eq!(end(&seen_elsewhere, &[7]), None, "a causal read may see unfolded additions");
     let eventual = [(2, "causal", read(&[7, 8])), (2, "eventual", delete())];
     assert_eq!(end(&eventual, &[8]), None);
     let later = [(2, "strict", delete()), (2, "strict", add(8))];
@@ -319,7 +319,7 @@ fn a_sibling_is_there_until_one_that_had_read_it_takes_its_place() {
 
 /// `cargo test --release -p latitude-checker -- --ignored --nocapture measured`
 #[test]
-#[ignore = "measures, and says nothing of right and wrong"]
+#[ignore = "a measurement without assertions"]
 fn sets_are_measured() {
     let shape =
         Shape { operations: 100_000, keys: 1_000, clients: 50, elements: None, wrong_percent: 0 };

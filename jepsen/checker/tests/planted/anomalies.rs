@@ -72,12 +72,12 @@ pub(crate) fn anomalies() -> Vec<Planted> {
     vec![
         register("none", vec![(0, write("x", 1_000), Ok), (1, read("x", 1_000), Ok)], &[]),
         register(
-            "stale read: of a session that had not seen the newer write",
+            "stale read: by a session that had not seen the newer write",
             vec![(0, write("x", 1_000), Ok), (0, write("x", 1_001), Ok), (1, read("x", 1_000), Ok)],
             &["strict"],
         ),
         register(
-            "stale read: of a session that had seen the newer write",
+            "stale read: by a session that had seen the newer write",
             vec![
                 (0, write("x", 1_000), Ok),
                 (0, write("x", 1_001), Ok),
@@ -87,7 +87,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict", "sequential", "causal", "sessions"],
         ),
         register(
-            "stale read: of a session's own write",
+            "stale read: misses the session's own write",
             vec![(0, write("x", 1_000), Ok), (0, write("x", 1_001), Ok), (0, read("x", 1_000), Ok)],
             &["strict", "sequential", "causal", "sessions"],
         ),
@@ -156,7 +156,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict", "sequential", "causal", "sessions"],
         ),
         register(
-            "effect without cause: over one session",
+            "effect without cause: through one session",
             vec![
                 (0, write("x", 1_000), Ok),
                 (1, read("x", 1_000), Ok),
@@ -167,7 +167,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
             &["strict", "sequential", "causal", "sessions"],
         ),
         register(
-            "effect without cause: over two sessions, further than the guarantees look",
+            "effect without cause: through two sessions, beyond the session guarantees",
             vec![
                 (0, write("x", 1_000), Ok),
                 (1, read("x", 1_000), Ok),
@@ -186,17 +186,17 @@ pub(crate) fn anomalies() -> Vec<Planted> {
         ),
         counter("none", vec![(0, add("x", 5), Ok), (0, read("x", 5), Ok)], &[]),
         counter(
-            "stale read: of a session's own addition",
+            "stale read: misses the session's own addition",
             vec![(0, add("x", 5), Ok), (0, add("x", 2), Ok), (0, read("x", 5), Ok)],
             &["strict", "counter"],
         ),
         counter(
-            "stale read: of a session that had not seen the newer addition",
+            "stale read: by a session that had not seen the newer addition",
             vec![(0, add("x", 5), Ok), (0, add("x", 2), Ok), (1, read("x", 5), Ok)],
             &["strict"],
         ),
         counter(
-            "stale read: of a session that had seen the newer addition",
+            "stale read: by a session that had seen the newer addition",
             vec![
                 (0, add("x", 5), Ok),
                 (0, add("x", 2), Unknown),
@@ -232,7 +232,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
         ),
         set("none", vec![(0, add("x", 5), Ok), (1, list("x", &[5]), Ok)], &[]),
         set(
-            "stale read: of a session's own element",
+            "stale read: misses the session's own element",
             vec![(0, add("x", 5), Ok), (0, list("x", &[]), Ok)],
             &["set"],
         ),
@@ -258,7 +258,7 @@ pub(crate) fn anomalies() -> Vec<Planted> {
         ),
         of_list("none", vec![(0, append("x", 5), Ok), (1, list("x", &[5]), Ok)], &[]),
         of_list(
-            "stale read: of a session that had not seen the newer element",
+            "stale read: by a session that had not seen the newer element",
             vec![(0, append("x", 5), Ok), (0, append("x", 6), Ok), (1, list("x", &[5]), Ok)],
             &["strict"],
         ),

@@ -46,9 +46,9 @@ fn violation(
 ) -> Violation {
     let too_much = step.action.low > most;
     let rule = match () {
-        () if too_much => "a counter above what was ever added",
-        () if step.action.high < least => "a counter below what it certainly had",
-        () => "one operation found two sums",
+        () if too_much => "a counter is above its maximum possible value",
+        () if step.action.high < least => "a counter is below its minimum possible value",
+        () => "one operation saw two different sums",
     };
     let counts = |other: &&Step<'_, Action>| {
         let in_time = if too_much { other.call < step.ret } else { other.ret < step.call };
@@ -58,8 +58,8 @@ fn violation(
     let additions = counter.steps.iter().rev().filter(counts).take(ADDITIONS_SHOWN_MAX);
     let sources: Vec<&Operation> = additions.chain([step]).map(|step| step.source).collect();
     let why = format!(
-        "line {} {}; but what had returned before line {} adds up to {before}, and what was open beside it \
-         leaves {least} to {most}",
+        "line {} {}; but the additions completed before line {} sum to {before}, and the concurrent ones \
+         allow only {least} to {most}",
         step.ret, step.action, step.call
     );
     Violation { key: counter.key.to_owned(), rule, operations: cite(counter.key, &sources), why }

@@ -131,7 +131,7 @@ impl<'a> Object for Beginnings<'_, 'a> {
 
     fn show(&self, state: usize) -> String {
         if state == NEVER_FOUND {
-            return "a list that no client found".to_owned();
+            return "a list that no client read".to_owned();
         }
         let back: HashMap<usize, (usize, i64)> = self
             .longer
@@ -153,14 +153,14 @@ impl<'a> Object for Beginnings<'_, 'a> {
         let found = match found {
             Found::Anything => "any list".to_owned(),
             Found::List(list) => show(list),
-            Found::Contradiction(list) => format!("{} and other than that", show(list)),
+            Found::Contradiction(list) => format!("both {} and a different list", show(list)),
         };
         let appended = if appends.is_empty() {
             String::new()
         } else {
             format!(", and appended {}", show(appends))
         };
-        format!("found {found}{appended}")
+        format!("saw {found}{appended}")
     }
 
     fn made(&self, writer: usize, finder: usize) -> bool {

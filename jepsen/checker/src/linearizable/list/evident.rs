@@ -36,7 +36,11 @@ pub(in crate::linearizable) fn judge(list: &List<'_>) -> Option<Violation> {
 fn contradiction(list: &List<'_>) -> Option<Violation> {
     list.steps.iter().find_map(|step| match step.action.found {
         Found::Contradiction(seen) => {
-            let why = format!("line {}: {} does not fit the rest", step.ret, show(seen));
+            let why = format!(
+                "line {}: {} contradicts the operation's other reads or appends",
+                step.ret,
+                show(seen)
+            );
             Some(list.violation("one operation contradicts itself", &[step.source], why))
         }
         Found::Anything | Found::List(_) => None,
@@ -58,12 +62,12 @@ fn from_nowhere(
         };
         let line = finder.ret;
         let Some(failed) = list.failed.get(&element) else {
-            let why = format!("line {line}: {element} was there, but no client ever appended it");
+            let why = format!("line {line} saw {element}, but no client ever appended it");
             return Some(list.violation("an element from thin air", &[finder.source], why));
         };
         let why = format!(
-            "line {line}: {element} was there, but its only append (line {}) failed, which promises that it \
-             had no effect and never will",
+            "line {line} saw {element}, but its only append (line {}) failed, and a failed append must never \
+             take effect",
             failed.invoke_line
         );
         let rule = "an element of a failed append was seen";
@@ -77,13 +81,13 @@ fn forked(list: &List<'_>, finders: &[Finder<'_, '_>]) -> Option<Violation> {
     let pair = finders.windows(2).find(|pair| !pair[1].1.starts_with(pair[0].1))?;
     let ((one, shorter), (other, longer)) = (pair[0], pair[1]);
     let why = format!(
-        "a list only grows, at its end; but line {} found {} and line {} found {}",
+        "a list only grows at its end, but line {} read {} and line {} read {}",
         one.ret,
         show(shorter),
         other.ret,
         show(longer)
     );
-    let rule = "two lists of which neither is the beginning of the other";
+    let rule = "neither of two lists is a prefix of the other";
     Some(list.violation(rule, &[one.source, other.source], why))
 }
 
@@ -131,13 +135,12 @@ fn appended_less(
     let line = finder.ret;
     let (rule, why) = if let (0, Some(first)) = (begun, appends.first()) {
         let later = first.call;
-        let why = format!(
-            "line {line}: {element} was there, but its append was invoked later, on line {later}"
-        );
+        let why =
+            format!("line {line} saw {element}, but its append was invoked later, on line {later}");
         ("an element was seen before its append", why)
     } else {
         let why = format!(
-            "line {line}: {element} was there more often than appends of it had begun: {begun}"
+            "line {line} saw {element} more often than it could have been appended (appends begun: {begun})"
         );
         ("an append took effect twice", why)
     };
@@ -189,7 +192,7 @@ fn misplaced(
         if let Some((later, other)) = earliest.filter(|(_, other)| other.ret < append.call) {
             let why = format!(
                 "line {} acknowledged the append of {later} before that of {element} was invoked on line {}; but \
-                 line {} found {element} before {later}",
+                 line {} read {element} before {later}",
                 other.ret, append.call, finder.ret
             );
             let sources = [other.source, append.source, finder.source];
@@ -204,10 +207,10 @@ fn misplaced(
 fn lost(list: &List<'_>, step: &ListStep<'_>, finder: &ListStep<'_>, found: &[i64]) -> Violation {
     let (rule, was) = match step.action.before() {
         None => ("an acknowledged append is missing", "acknowledged an append".to_owned()),
-        Some(before) => ("a list became shorter", format!("found {}", show(before))),
+        Some(before) => ("a list became shorter", format!("read {}", show(before))),
     };
     let (ret, call, found) = (step.ret, finder.call, show(found));
-    let why = format!("line {ret} {was} before line {call} was invoked, which found {found}");
+    let why = format!("line {ret} {was} before line {call} was invoked, which read {found}");
     list.violation(rule, &[step.source, finder.source], why)
 }
 

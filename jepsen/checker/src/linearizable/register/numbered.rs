@@ -121,9 +121,9 @@ impl Object for Numbered<'_, '_> {
 
     fn demand(&self, step: usize) -> String {
         match self.register.steps[step].action {
-            Action::Read(state) | Action::Swap(state, _) => format!("found {}", show(state)),
-            Action::Mismatch(state) => format!("found another value than {}", show(state)),
-            Action::Write(state) => format!("left {}", show(state)),
+            Action::Read(state) | Action::Swap(state, _) => format!("saw {}", show(state)),
+            Action::Mismatch(state) => format!("saw a value other than {}", show(state)),
+            Action::Write(state) => format!("wrote {}", show(state)),
         }
     }
 

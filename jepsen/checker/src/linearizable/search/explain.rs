@@ -73,12 +73,12 @@ impl<O: Object> Search<O> {
         let (call, ret) = (stopped.call, stopped.ret);
         let why = match self.foresight {
             Foresight::None => format!(
-                "before line {ret} every legal order ends with {states}; but the operation of line \
-                 {call}, which returned there, {demand}"
+                "every legal order has the state {states} before line {ret}; but the operation of lines \
+                 {call}-{ret} {demand}"
             ),
             Foresight::Used => format!(
                 "no legal order gets past line {ret}, where the operation of line {call} returned: it \
-                 {demand}, the value there is {states}, and what later operations found must fit too"
+                 {demand}, the state there is {states}, and the order must also explain later reads"
             ),
         };
         Violation {
