@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let lost = world.kill(3);
     settle(&mut world, &format!("3 nodes die with {lost} replicas"));
     for event in ["10 hot spots appear", "they move", "they move again"] {
-        world.wander(10);
+        world.move_hot_spots(10);
         settle(&mut world, event);
     }
     settle(&mut world, "their load varies by 15 %");

@@ -144,11 +144,11 @@ pub enum Step {
 pub fn next_steps(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let target = desired.next.as_ref().unwrap_or(&desired.at_rest);
     let range = Range { desired, actual, target };
-    if let Some(alone) = range.end_joint().or_else(|| range.hand_over()) {
-        return vec![alone];
+    if let Some(step) = range.end_joint().or_else(|| range.transfer_leadership()) {
+        return vec![step];
     }
     let mut steps = range.towards_target();
-    let lost = range.seals_of_gone();
+    let lost = range.seal_departed();
     if lost.is_empty() {
         steps.extend(range.admissions());
     }
@@ -184,21 +184,21 @@ impl Range<'_> {
     /// Transfers leadership if the leader is not a target voter, or if its node is not an origin yet. The
     /// latter lacks the information that the range's origins have received, so nothing would be folded. Raft
     /// itself would not make such a leader step down.
-    fn hand_over(&self) -> Option<Step> {
+    fn transfer_leadership(&self) -> Option<Step> {
         let leader = self.actual.leader;
-        if self.target.voters.contains(&leader) && self.has_served(leader.node) {
+        if self.target.voters.contains(&leader) && self.is_admitted(leader.node) {
             return None;
         }
-        let fit = |voter: &ReplicaId| {
+        let is_eligible = |voter: &ReplicaId| {
             let peer = self.peer(*voter);
             *voter != leader
                 && self.actual.voters[0].contains(voter)
-                && self.has_served(voter.node)
+                && self.is_admitted(voter.node)
                 && peer.answers
                 && peer.is_caught_up
                 && peer.may_lead
         };
-        self.target.voters.iter().copied().find(fit).map(Step::Transfer)
+        self.target.voters.iter().copied().find(is_eligible).map(Step::Transfer)
     }
 
     /// Moves the configuration towards the target voters and learners.
@@ -244,7 +244,7 @@ impl Range<'_> {
     fn admissions(&self) -> Vec<Step> {
         let new =
             self.desired.at_rest.iter().filter(|replica| {
-                !self.has_served(replica.node) && self.peer(*replica).is_caught_up
+                !self.is_admitted(replica.node) && self.peer(*replica).is_caught_up
             });
         new.map(|replica| self.ask(replica, self.actual.at).unwrap_or(Step::Admit(replica.node)))
             .collect()
@@ -253,7 +253,7 @@ impl Range<'_> {
     /// Seals the nodes that have left permanently. They have no clients that would need another origin.
     /// Admissions must wait for these seals: an admission folds the writes of all other origins, and these
     /// nodes would never catch up.
-    fn seals_of_gone(&self) -> Vec<Step> {
+    fn seal_departed(&self) -> Vec<Step> {
         let gone = self.actual.peers.iter().filter(|(_, peer)| peer.is_gone);
         let gone: BTreeSet<_> = gone.map(|(replica, _)| replica.node).collect();
         let unsealed = |node: &NodeId| {
@@ -267,8 +267,9 @@ impl Range<'_> {
 
     /// Seals the nodes that are leaving, once the remaining nodes can accept local writes.
     fn seals(&self) -> Vec<Step> {
-        let all_serve = self.desired.at_rest.iter().all(|replica| self.has_served(replica.node));
-        if !all_serve || !self.actual.is_settled {
+        let all_admitted =
+            self.desired.at_rest.iter().all(|replica| self.is_admitted(replica.node));
+        if !all_admitted || !self.actual.is_settled {
             return Vec::new();
         }
         let serves = |replica: &ReplicaId| {
@@ -314,19 +315,19 @@ impl Range<'_> {
     /// The replicas to remove: the leaving ones, and members that the record does not list because an earlier
     /// leader added them late. The leader is excluded, because it transfers leadership first.
     fn unwanted(&self) -> impl Iterator<Item = ReplicaId> {
-        let named = |replica: &ReplicaId| {
+        let is_listed = |replica: &ReplicaId| {
             self.desired.at_rest.iter().chain(self.target.iter()).any(|other| other == *replica)
         };
         let members = self.actual.learners.iter().copied();
-        members.filter(move |replica| !named(replica) && *replica != self.actual.leader)
+        members.filter(move |replica| !is_listed(replica) && *replica != self.actual.leader)
     }
 
     /// Requests confirmation from the members, other than `about`, that have not yet reported entry `at` as
     /// applied.
     fn ask(&self, about: ReplicaId, at: u64) -> Option<Step> {
         let members = self.actual.voters.iter().flatten().chain(&self.actual.learners).copied();
-        let asked = members.filter(|member| *member != about);
-        let members: BTreeSet<_> = asked
+        let others = members.filter(|member| *member != about);
+        let members: BTreeSet<_> = others
             .filter(|member| {
                 let peer = self.peer(*member);
                 !peer.is_gone && peer.applied < at
@@ -350,7 +351,7 @@ impl Range<'_> {
 
     /// Whether a node was admitted, and so has the information that the range's origins have received. Always
     /// true for a range without origins.
-    fn has_served(&self, node: NodeId) -> bool {
+    fn is_admitted(&self, node: NodeId) -> bool {
         self.desired.log_only || self.actual.origins.contains_key(&node)
     }
 

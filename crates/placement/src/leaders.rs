@@ -80,8 +80,8 @@ pub fn rebalance_leaders(
             .filter(|replica| plan.can_lead(replica))
             .filter(|replica| plan.leaders_of(replica.node) + 2 <= plan.leaders_of(leader))
             .min_by_key(|replica| (plan.leaders_of(replica.node), replica.node));
-        if let Some(taker) = fewer {
-            plan.propose(range, taker);
+        if let Some(target) = fewer {
+            plan.propose(range, target);
         }
     }
     plan.transfers
@@ -145,8 +145,8 @@ impl Plan {
     /// Proposes a leadership transfer to `to`, if another node leads the range and a transfer is allowed now.
     fn propose(&mut self, range: &RangeInfo, to: &ReplicaInfo) {
         let Some(from) = range.leader else { return };
-        let rests = range.is_joint || range.transferring_to.is_some();
-        if rests || from == to.node || !self.can_lead(to) {
+        let is_changing = range.is_joint || range.transferring_to.is_some();
+        if is_changing || from == to.node || !self.can_lead(to) {
             return;
         }
         let to = to.node;
@@ -224,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_leader_moves_only_where_it_can_and_may(
+        fn transfers_go_to_eligible_voters_within_the_limit(
             nodes in nodes(), ranges in ranges(), per_node_max in 0usize..4
         ) {
             let live = |id| nodes.iter().any(|node| node.id == id && node.live);
@@ -242,12 +242,12 @@ mod tests {
             for node in &nodes {
                 let proposed = transfers.iter().filter(|t| [t.from, t.to].contains(&node.id)).count();
                 if proposed > 0 {
-                    let under_way = ranges
+                    let in_flight = ranges
                         .iter()
                         .filter(|range| range.leader.is_some() && range.transferring_to.is_some())
                         .filter(|range| [range.leader, range.transferring_to].contains(&Some(node.id)))
                         .count();
-                    prop_assert!(proposed + under_way <= per_node_max);
+                    prop_assert!(proposed + in_flight <= per_node_max);
                 }
             }
         }
@@ -255,7 +255,7 @@ mod tests {
         /// Applying the proposals repeatedly reaches a state without proposals: no leader moves back and
         /// forth.
         #[test]
-        fn rebalancing_comes_to_rest(nodes in nodes(), mut ranges in ranges()) {
+        fn rebalancing_converges(nodes in nodes(), mut ranges in ranges()) {
             for range in &mut ranges {
                 range.transferring_to = None;
             }

@@ -112,7 +112,7 @@ impl<'a> Load<'a> {
             Policy::Spread => {
                 let count = if nodes.len() < REPLICAS_DEFAULT { 1 } else { REPLICAS_DEFAULT };
                 let set = self.spread(nodes.iter(), count);
-                enough(set.len(), count, "in the cluster", nodes.iter())?;
+                require_nodes(set.len(), count, "in the cluster", nodes.iter())?;
                 set
             }
             Policy::PerRegion(regions) => self.in_regions(nodes, regions, &[])?,
@@ -148,7 +148,7 @@ impl<'a> Load<'a> {
             let chosen = self.spread(there(), count as usize);
             let besides = if taken.is_empty() { "" } else { " besides the voters" };
             let place = format!("in region {region}{besides}");
-            enough(chosen.len(), count as usize, &place, there())?;
+            require_nodes(chosen.len(), count as usize, &place, there())?;
             set.extend(chosen);
         }
         Ok(set)
@@ -199,36 +199,38 @@ impl<'a> Load<'a> {
         }
         // The greedy choice can leave only bad options for the last ranges. Reassign leaders until the counts
         // are even.
-        while self.hand_over(sets, &mut leaders) {}
+        while self.reassign_leader(sets, &mut leaders) {}
         leaders
     }
 
     /// Reassigns leaders along a chain of ranges, so that one node loses a leader and a node with at least
     /// two fewer gains one. The nodes in between keep their counts. Each chain makes the counts more even, so
     /// repeating this terminates. Returns whether a chain was found.
-    fn hand_over(&mut self, sets: &[Vec<NodeId>], leaders: &mut [NodeId]) -> bool {
-        let mut givers: Vec<NodeId> = self.nodes.keys().copied().collect();
-        givers.sort_by_key(|node| std::cmp::Reverse(self.nodes[node].leaders));
-        for giver in givers {
+    fn reassign_leader(&mut self, sets: &[Vec<NodeId>], leaders: &mut [NodeId]) -> bool {
+        let mut sources: Vec<NodeId> = self.nodes.keys().copied().collect();
+        sources.sort_by_key(|node| std::cmp::Reverse(self.nodes[node].leaders));
+        for source in sources {
             // For each reachable node, the range whose leader would move to it.
             let mut reached: BTreeMap<NodeId, usize> = BTreeMap::new();
-            let mut queue = VecDeque::from([giver]);
+            let mut queue = VecDeque::from([source]);
             while let Some(node) = queue.pop_front() {
-                if self.nodes[&node].leaders + 2 <= self.nodes[&giver].leaders {
-                    let mut taker = node;
-                    self.nodes.get_mut(&taker).expect("only live nodes are reached").leaders += 1;
-                    while taker != giver {
-                        let range = reached[&taker];
-                        let from = std::mem::replace(&mut leaders[range], taker);
-                        taker = from;
+                if self.nodes[&node].leaders + 2 <= self.nodes[&source].leaders {
+                    let mut target = node;
+                    self.nodes.get_mut(&target).expect("only live nodes are reached").leaders += 1;
+                    while target != source {
+                        let range = reached[&target];
+                        let from = std::mem::replace(&mut leaders[range], target);
+                        target = from;
                     }
-                    self.nodes.get_mut(&giver).expect("the node was taken from the map").leaders -=
-                        1;
+                    self.nodes
+                        .get_mut(&source)
+                        .expect("the node was taken from the map")
+                        .leaders -= 1;
                     return true;
                 }
                 for (range, set) in sets.iter().enumerate().filter(|(i, _)| leaders[*i] == node) {
                     for other in set {
-                        if *other != giver && !reached.contains_key(other) {
+                        if *other != source && !reached.contains_key(other) {
                             reached.insert(*other, range);
                             queue.push_back(*other);
                         }
@@ -241,7 +243,7 @@ impl<'a> Load<'a> {
 }
 
 /// Fails if too few nodes were found. The error names the region or cluster, and its nodes that are down.
-fn enough<'n>(
+fn require_nodes<'n>(
     found: usize,
     needed: usize,
     place: &str,
@@ -330,7 +332,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_set_meets_the_policy_or_there_is_none(
+        fn every_set_meets_the_policy_or_placement_fails(
             nodes in nodes(), policy in policies(), ranges in 1usize..20
         ) {
             let live = |region: &str| nodes.iter().filter(|n| n.live && n.region == region).count();
@@ -368,7 +370,7 @@ mod tests {
 
         /// Learners do not affect the voters. They are on other live nodes, in the requested regions.
         #[test]
-        fn learners_are_where_they_are_wanted_and_never_on_a_voter(
+        fn learners_are_in_the_requested_regions_and_never_on_a_voter(
             nodes in nodes(), policy in policies(), learners in learners(), ranges in 1usize..10
         ) {
             let Ok(sets) = place(&nodes, &policy, &learners, ranges) else { return Ok(()) };
@@ -430,7 +432,7 @@ mod tests {
         }
 
         #[test]
-        fn founders_are_live_and_odd_beyond_three(nodes in nodes()) {
+        fn founders_are_live_and_their_number_is_odd_above_three_nodes(nodes in nodes()) {
             let live = nodes.iter().filter(|n| n.live).count();
             let founders = founders(&nodes);
             prop_assert!(founders.is_sorted_by(|a, b| a < b));

@@ -21,12 +21,12 @@
 //! proposal brings the cluster closer to the goal of its reason, so planning converges. Two concurrent
 //! planners are harmless, because a change starts only if its range has none in progress.
 
-mod board;
+mod balance;
 mod cluster;
-mod even;
 mod explain;
 mod heat;
 mod lead;
+mod planner;
 mod quorum;
 mod readers;
 mod required;
@@ -40,7 +40,7 @@ pub use explain::{Explanation, explain};
 pub use quorum::meta_lacks_quorum;
 
 use crate::Replicas;
-use board::Board;
+use planner::Planner;
 
 /// Limits on concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -150,21 +150,21 @@ pub struct Blocked {
 
 /// Plans the changes to start now. The same cluster always gives the same plan.
 pub fn plan(cluster: &Cluster, limits: &Limits) -> Plan {
-    let mut board = Board::new(cluster, limits);
-    required::propose(&mut board);
+    let mut planner = Planner::new(cluster, limits);
+    required::propose(&mut planner);
     if meta_lacks_quorum(cluster) {
         // The remedies for other ranges need the meta range too.
-        let mut blocked = board.into_plan().blocked;
+        let mut blocked = planner.into_plan().blocked;
         blocked.retain(|one| cluster.keyspaces[&cluster.ranges[&one.range].keyspace].is_meta);
         return Plan { next: Vec::new(), blocked };
     }
-    even::spread(&mut board);
-    even::space(&mut board);
-    readers::propose(&mut board);
-    heat::propose(&mut board);
-    even::balance(&mut board);
-    lead::propose(&mut board);
-    board.into_plan()
+    balance::spread(&mut planner);
+    balance::space(&mut planner);
+    readers::propose(&mut planner);
+    heat::propose(&mut planner);
+    balance::balance(&mut planner);
+    lead::propose(&mut planner);
+    planner.into_plan()
 }
 
 /// Simulates all changes until the cluster is stable, assuming that nothing else happens. The result also

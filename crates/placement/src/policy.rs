@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_policy_says_what_is_wrong() {
+    fn an_invalid_policy_reports_its_problem() {
         for (policy, problem) in [
             ("", "\"\" is not region=replicas"),
             ("eu", "\"eu\" is not region=replicas"),

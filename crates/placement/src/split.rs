@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn points_ascend_and_cut_parts_that_differ_by_one_prefix_at_most() {
+    fn split_points_ascend_and_range_sizes_differ_by_at_most_one_prefix() {
         for ranges in (1..200).chain([1000, 3843, SPLIT_RANGES_MAX]) {
             let points = split_points(ranges).unwrap();
             assert_eq!(points.len(), ranges - 1);

@@ -49,7 +49,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event, 0..120)
 }
 
-fn happen(range: &mut Range, event: Event) {
+fn apply_event(range: &mut Range, event: Event) {
     match event {
         Event::Step(pick) => {
             if range.has_leader() {
@@ -79,12 +79,12 @@ fn happen(range: &mut Range, event: Event) {
 /// Starts a change to these nodes. It adds at most one replica, and none on a node whose old replica is still
 /// leaving.
 fn begin(range: &mut Range, nodes: &[u32], learners: usize, renewed: Option<u32>) {
-    let rests = |node: &u32| range.record.at_rest.iter().any(|old| old.node.0 == *node);
+    let is_current = |node: &u32| range.record.at_rest.iter().any(|old| old.node.0 == *node);
     let leaves = |node: &u32| range.record.leaving.iter().any(|old| old.node.0 == *node);
-    let renewed = renewed.filter(|node| rests(node) && !leaves(node));
+    let renewed = renewed.filter(|node| is_current(node) && !leaves(node));
     let is_fit = |node: &&u32| !leaves(node) && !range.gone.contains(&NodeId(**node));
-    let new = nodes.iter().filter(is_fit).find(|node| !rests(node) && renewed.is_none());
-    let nodes = nodes.iter().filter(|node| rests(node) || Some(*node) == new);
+    let new = nodes.iter().filter(is_fit).find(|node| !is_current(node) && renewed.is_none());
+    let nodes = nodes.iter().filter(|node| is_current(node) || Some(*node) == new);
     let nodes: Vec<_> = nodes.copied().collect();
     if range.record.next.is_none() && !nodes.is_empty() {
         let voters = nodes.len() - learners.min(nodes.len() - 1);
@@ -175,12 +175,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
-    fn every_change_ends_despite_faults(
+    fn every_change_completes_despite_faults(
         voters in 1u32..=5, log_only in any::<bool>(), events in events()
     ) {
         let mut range = Range::new(voters, log_only);
         for event in events {
-            happen(&mut range, event);
+            apply_event(&mut range, event);
         }
         range.down.clear();
         for _ in 0..100 {

@@ -173,6 +173,6 @@ impl goldenscript::Runner for Runner {
 }
 
 #[test]
-fn every_script_gives_what_it_says() {
+fn every_script_matches_its_expected_output() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }

@@ -57,11 +57,11 @@ mod walk;
 use std::fmt;
 
 use crate::history::{History, Operation};
-use crate::linearizable::{by_key, evident, register::Register};
+use crate::linearizable::{by_key, register::Register, thin_air};
 use crate::{Counts, Violation};
 use explain::Explain;
 use program::Program;
-use walk::{Guesses, Nulls};
+use walk::{AbsentReads, Guesses};
 
 /// The verdict on a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -151,21 +151,21 @@ pub fn check(history: &History) -> Report {
 /// Like [`check`], for the operations of one history in invocation order.
 pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
     let verdict = match Program::new(operations) {
-        Ok(program) => judge(&program, budget),
+        Ok(program) => verify(&program, budget),
         Err(doubt) => Verdict::Unknown(doubt),
     };
     Report { verdict, counts: Counts::of(operations) }
 }
 
-fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
-    if let Some(violation) = find_evident(program) {
+fn verify(program: &Program<'_>, budget: Budget) -> Verdict {
+    if let Some(violation) = find_thin_air(program) {
         return Verdict::Violation(Pattern::ThinAirRead, violation);
     }
     if let Some(violation) = Explain::new(program).thin_swap() {
         return Verdict::Violation(Pattern::ThinAirRead, violation);
     }
-    let Some(line) = program.line_open() else {
-        return match attempt(program, &mut Nulls::Open) {
+    let Some(line) = program.first_undecided_line() else {
+        return match attempt(program, &mut AbsentReads::Open) {
             Ok(()) => Verdict::Causal,
             Err((pattern, violation)) => Verdict::Violation(pattern, violation),
         };
@@ -174,19 +174,19 @@ fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
     let mut left = budget.operations;
     let mut first = None;
     loop {
-        let mut nulls = Nulls::Guessed(&mut guesses);
+        let mut absent_reads = AbsentReads::Guessed(&mut guesses);
         if first.is_some() {
-            if is_right(program, &mut nulls) {
+            if is_valid(program, &mut absent_reads) {
                 return Verdict::Causal;
             }
         } else {
-            let Err(broken) = attempt(program, &mut nulls) else { return Verdict::Causal };
+            let Err(anomaly) = attempt(program, &mut absent_reads) else { return Verdict::Causal };
             // Prefer a violation that holds for every choice of deletes, because it gives the better
             // explanation.
-            if let Err((pattern, violation)) = attempt(program, &mut Nulls::Open) {
+            if let Err((pattern, violation)) = attempt(program, &mut AbsentReads::Open) {
                 return Verdict::Violation(pattern, violation);
             }
-            first = Some(broken);
+            first = Some(anomaly);
         }
         if !guesses.advance()
             && let Some((pattern, mut violation)) = first.take()
@@ -205,29 +205,32 @@ fn judge(program: &Program<'_>, budget: Budget) -> Verdict {
 }
 
 /// Like [`attempt`], but builds no explanation.
-fn is_right(program: &Program<'_>, nulls: &mut Nulls<'_>) -> bool {
-    let (sources, outcome) = walk::walk(program, nulls, &[]);
+fn is_valid(program: &Program<'_>, absent_reads: &mut AbsentReads<'_>) -> bool {
+    let (sources, outcome) = walk::walk(program, absent_reads, &[]);
     outcome.is_ok_and(|walked| walk::cyclic(program, &sources, &walked.replaced).is_none())
 }
 
 /// Checks the history with one choice of sources for the reads of absent keys.
-fn attempt(program: &Program<'_>, nulls: &mut Nulls<'_>) -> Result<(), (Pattern, Violation)> {
-    let (sources, outcome) = walk::walk(program, nulls, &[]);
+fn attempt(
+    program: &Program<'_>,
+    absent_reads: &mut AbsentReads<'_>,
+) -> Result<(), (Pattern, Violation)> {
+    let (sources, outcome) = walk::walk(program, absent_reads, &[]);
     let explain = Explain::new(program).with_sources(&sources);
     match outcome {
         Ok(walked) => match walk::cyclic(program, &sources, &walked.replaced) {
             Some(cyclic) => Err(explain.no_order(&cyclic, &walked.replaced)),
             None => Ok(()),
         },
-        Err(broken) => Err(explain.broken(&broken)),
+        Err(anomaly) => Err(explain.anomaly(&anomaly)),
     }
 }
 
 /// Finds a read, at any level, of a value that was never written or only by a failed write.
-fn find_evident(program: &Program<'_>) -> Option<Violation> {
+fn find_thin_air(program: &Program<'_>) -> Option<Violation> {
     by_key(program.operations).into_iter().find_map(|(key, operations)| {
         let register = Register::new(key, &operations);
-        evident::judge(&register.expect("the program has only register operations"))
+        thin_air::verify(&register.expect("the program has only register operations"))
     })
 }
 

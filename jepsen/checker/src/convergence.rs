@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::History;
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::promise::{Broken, Doubt, Report, violation};
+use crate::promise::{Doubt, Failure, Report, violation};
 
 /// Checks every final read of a history.
 pub fn check(history: &History) -> Report {
@@ -24,10 +24,10 @@ pub fn check(history: &History) -> Report {
 
 /// Like [`check`], for the operations of one history in invocation order. Takes O(n log n).
 pub fn check_operations(operations: &[Operation]) -> Report {
-    Report::new(operations, judge(operations))
+    Report::new(operations, verify(operations))
 }
 
-fn judge(operations: &[Operation]) -> Result<(), Broken> {
+fn verify(operations: &[Operation]) -> Result<(), Failure> {
     let reads = |op: &&Operation| op.extras.is_final && op.outcome == Outcome::Ok;
     let finals: Vec<&Operation> = operations.iter().filter(reads).collect();
     let Some(began) = finals.iter().map(|op| op.invoke_line).min() else {
@@ -75,7 +75,7 @@ fn is_complete(
     operations: &[Operation],
     began: usize,
     of_key: &BTreeMap<&str, Vec<(&Operation, Value)>>,
-) -> Result<(), Broken> {
+) -> Result<(), Failure> {
     let nodes: BTreeSet<&str> =
         of_key.values().flatten().filter_map(|(op, _)| op.extras.node.as_deref()).collect();
     for operation in operations {
@@ -120,9 +120,9 @@ fn differ(one: &Operation, other: &Operation) -> String {
 mod tests {
     use super::*;
     use crate::history::Extras;
-    use crate::numbers::Numbers;
     use crate::promise::Verdict;
-    use crate::replicas::{MIXED, Shape, simulate};
+    use crate::rng::Rng;
+    use crate::simulated_store::{MIXED, Workload, simulate};
 
     fn run(operations: &[(&str, &str, Value)]) -> Vec<Operation> {
         let steps = operations.iter().enumerate();
@@ -157,17 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn the_checker_agrees_with_every_pair() {
+    fn the_checker_agrees_with_a_pairwise_comparison() {
         let (mut kept, mut broken) = (0, 0);
         for seed in 0..5_000 {
-            let mut numbers = Numbers(seed);
-            let (mut reads, same) = (Vec::new(), numbers.percent(50));
+            let mut rng = Rng(seed);
+            let (mut reads, same) = (Vec::new(), rng.percent(50));
             for key in ["a", "b"] {
                 for node in ["n1", "n2", "n3"] {
-                    let odd = !same && numbers.percent(20);
+                    let odd = !same && rng.percent(20);
                     let value = match key {
                         "a" => Value::Integer(i64::from(odd)),
-                        _ if numbers.percent(50) => Value::List(vec![1, 2, 2 + i64::from(odd)]),
+                        _ if rng.percent(50) => Value::List(vec![1, 2, 2 + i64::from(odd)]),
                         _ => Value::List(vec![2 + i64::from(odd), 2, 1]),
                     };
                     reads.push((node, key, value));
@@ -175,8 +175,8 @@ mod tests {
             }
             let mut operations = run(&reads);
             for operation in &mut operations {
-                let odd = !same && numbers.percent(5);
-                let shown = numbers.percent(80);
+                let odd = !same && rng.percent(5);
+                let shown = rng.percent(80);
                 operation.extras.version = shown.then(|| (7 + u64::from(odd)).into());
             }
             let verdict = check_operations(&operations).verdict;
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_final_reads_leave_out_is_unknown() {
+    fn incomplete_final_reads_give_the_verdict_unknown() {
         let doubt = |operations: &[Operation]| match check_operations(operations).verdict {
             Verdict::Unknown(doubt) => doubt.to_string(),
             other => panic!("{other}"),
@@ -210,22 +210,22 @@ mod tests {
     }
 
     #[test]
-    fn the_replicas_of_a_right_store_converge() {
-        let shape = Shape {
+    fn the_replicas_of_a_correct_store_converge() {
+        let workload = Workload {
             clients: 8,
             operations: 2_000,
             keys: 6,
             replicas: 3,
             mix: &["r", "w", "d", "cas"],
             levels: MIXED,
-            trouble_percent: 2,
+            failure_percent: 2,
             token_percent: 5,
             weak_percent: 0,
             version_percent: 100,
             final_reads: true,
         };
         for seed in 0..4 {
-            let operations = simulate(seed, shape);
+            let operations = simulate(seed, workload);
             // The simulated store runs its final reads immediately, and writes that are still delayed never
             // take effect.
             assert_eq!(check_operations(&operations).verdict, Verdict::Kept);

@@ -25,9 +25,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::known::{By, Known};
-use crate::promise::{Broken, Doubt, Report, violation};
+use crate::promise::{Doubt, Failure, Report, violation};
 use crate::session_order::Clock;
+use crate::visibility::{Visibility, VisibleBy};
 use crate::{History, Level, Violation};
 
 /// Checks every counter of a history. Operations without a level are strict.
@@ -36,9 +36,9 @@ pub fn check(history: &History) -> Report {
 }
 
 /// Like [`check`], for the operations of one history in invocation order. Operations without a level use
-/// `unnamed`. Takes O(n × (log n + sessions)), and longer for final reads with many indeterminate additions.
-pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
-    Report::new(operations, judge(operations, unnamed))
+/// `default_level`. Takes O(n × (log n + sessions)), and longer for final reads with many indeterminate additions.
+pub fn check_operations(operations: &[Operation], default_level: Level) -> Report {
+    Report::new(operations, verify(operations, default_level))
 }
 
 /// The maximum number of subset sums to compare with a final read. Above it, only the bounds are checked.
@@ -93,8 +93,8 @@ struct Counter {
     own_local: BTreeMap<usize, Sums>,
 }
 
-fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
-    let known = Known::new(operations, unnamed)?;
+fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure> {
+    let visibility = Visibility::new(operations, default_level)?;
     let mut counters: BTreeMap<&str, Counter> = BTreeMap::new();
     for (at, operation) in operations.iter().enumerate() {
         let counter = counters.entry(operation.micro_ops[0].key()).or_default();
@@ -103,10 +103,10 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
         }
     }
     for counter in counters.values_mut() {
-        counter.sum(&known);
+        counter.sum(&visibility);
     }
     let mut broken = None;
-    known.order.walk(|at, own| {
+    visibility.order.walk(|at, own| {
         let operation = &operations[at];
         let value = match operation.micro_ops.last() {
             Some(MicroOp::Read { value: Value::Integer(value), .. }) => *value,
@@ -115,7 +115,7 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
         };
         if operation.outcome == Outcome::Ok && broken.is_none() {
             let counter = &counters[operation.micro_ops[0].key()];
-            broken = counter.judge(&known, at, i128::from(value), own);
+            broken = counter.verify(&visibility, at, i128::from(value), own);
         }
     });
     broken.map_or(Ok(()), |violation| Err(violation.into()))
@@ -123,7 +123,7 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
 
 /// The amount that an operation adds, if it may have happened. The operation must be a read, an addition, or
 /// an addition that returns the new sum.
-fn amount(operation: &Operation) -> Result<Option<i64>, Broken> {
+fn amount(operation: &Operation) -> Result<Option<i64>, Failure> {
     let happened = operation.outcome == Outcome::Ok || operation.outcome.is_unknown();
     match operation.micro_ops.as_slice() {
         [MicroOp::Read { value: Value::Absent | Value::Integer(_), .. }] => Ok(None),
@@ -140,15 +140,16 @@ fn amount(operation: &Operation) -> Result<Option<i64>, Broken> {
 }
 
 impl Counter {
-    fn sum(&mut self, known: &Known<'_>) {
+    fn sum(&mut self, visibility: &Visibility<'_>) {
         let mut returned = Vec::new();
         for &(at, amount) in &self.additions {
-            let operation = &known.operations[at];
+            let operation = &visibility.operations[at];
             self.possible.push(operation.invoke_line as u64, amount);
-            let (Some(line), Some(place)) = (operation.return_line, known.order.places[at]) else {
+            let (Some(line), Some(place)) = (operation.return_line, visibility.order.places[at])
+            else {
                 continue;
             };
-            let log = known.levels[at].is_log();
+            let log = visibility.levels[at].is_log();
             returned.push((line as u64, amount, log));
             self.own.entry(place.chain).or_default().push(place.at.into(), amount);
             if !log {
@@ -165,13 +166,13 @@ impl Counter {
     }
 
     /// The sum of the additions that a read must include, excluding an addition in the same operation.
-    fn certain(&self, known: &Known<'_>, read: usize, own: &Clock) -> Sum {
-        let operation = &known.operations[read];
+    fn certain(&self, visibility: &Visibility<'_>, read: usize, own: &Clock) -> Sum {
+        let operation = &visibility.operations[read];
         let began = operation.invoke_line as u64;
         if operation.extras.is_final {
             return self.acknowledged.below(began);
         }
-        let (mut sum, own_sums) = match known.levels[read] {
+        let (mut sum, own_sums) = match visibility.levels[read] {
             Level::Eventual => return Sum::default(),
             Level::Strict => (self.by_log.below(began), &self.own_local),
             Level::Sequential | Level::Causal => (Sum::default(), &self.own),
@@ -183,12 +184,18 @@ impl Counter {
         sum
     }
 
-    fn judge(&self, known: &Known<'_>, read: usize, value: i128, own: &Clock) -> Option<Violation> {
-        let operation = &known.operations[read];
+    fn verify(
+        &self,
+        visibility: &Visibility<'_>,
+        read: usize,
+        value: i128,
+        own: &Clock,
+    ) -> Option<Violation> {
+        let operation = &visibility.operations[read];
         let line = operation.return_line?;
         let of_itself = self.additions.binary_search_by_key(&read, |&(at, _)| at);
         let of_itself = of_itself.map_or(0, |at| self.additions[at].1.into());
-        let certain = self.certain(known, read, own).plus(of_itself);
+        let certain = self.certain(visibility, read, own).plus(of_itself);
         let possible = self.possible.below(line as u64);
         let (low, high) = (certain.up + possible.down, certain.down + possible.up);
         if value < low || value > high {
@@ -197,11 +204,13 @@ impl Counter {
                  only {low} to {high}",
                 certain.net()
             );
-            return Some(self.violation(known, read, own, value > high, why));
+            return Some(self.violation(visibility, read, own, value > high, why));
         }
         if operation.extras.is_final {
             let open = |&&(at, _): &&(usize, i64)| {
-                at != read && known.may_show(read, at) && known.shows(read, own, at).is_none()
+                at != read
+                    && visibility.may_see(read, at)
+                    && visibility.must_see(read, own, at).is_none()
             };
             let open: Vec<i64> =
                 self.additions.iter().filter(open).map(|&(_, amount)| amount).collect();
@@ -212,7 +221,7 @@ impl Counter {
                     certain.net(),
                     open.len()
                 );
-                return Some(self.violation(known, read, own, value > certain.net(), why));
+                return Some(self.violation(visibility, read, own, value > certain.net(), why));
             }
         }
         None
@@ -221,19 +230,20 @@ impl Counter {
     /// Builds a violation that cites the read, and some of the additions that it must or may include.
     fn violation(
         &self,
-        known: &Known<'_>,
+        visibility: &Visibility<'_>,
         read: usize,
         own: &Clock,
         too_much: bool,
         why: String,
     ) -> Violation {
-        let operation = &known.operations[read];
+        let operation = &visibility.operations[read];
         let shown = |&&(at, amount): &&(usize, i64)| {
-            let by: Option<By> = known.shows(read, own, at);
-            known.may_show(read, at) && ((amount > 0) == too_much || by.is_some())
+            let by: Option<VisibleBy> = visibility.must_see(read, own, at);
+            visibility.may_see(read, at) && ((amount > 0) == too_much || by.is_some())
         };
         let additions = self.additions.iter().rev().filter(shown).take(ADDITIONS_SHOWN_MAX);
-        let mut cited: Vec<&Operation> = additions.map(|&(at, _)| &known.operations[at]).collect();
+        let mut cited: Vec<&Operation> =
+            additions.map(|&(at, _)| &visibility.operations[at]).collect();
         cited.insert(0, operation);
         let rule = match (operation.extras.is_final, too_much) {
             (true, false) => "a counter ends below its additions",

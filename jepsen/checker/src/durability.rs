@@ -22,10 +22,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::history::{Operation, Outcome};
-use crate::known::Known;
 use crate::linearizable::register::{Action, State, action, show};
-use crate::promise::{Broken, Doubt, Report, violation};
+use crate::promise::{Doubt, Failure, Report, violation};
 use crate::session_order::Clock;
+use crate::visibility::Visibility;
 use crate::{History, Level, Violation};
 
 /// Checks every final read of a history. Operations without a level are strict.
@@ -34,13 +34,13 @@ pub fn check(history: &History) -> Report {
 }
 
 /// Like [`check`], for the operations of one history in invocation order. Operations without a level use
-/// `unnamed`. Takes O(n) if each final read has only a few candidate writes.
-pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
-    Report::new(operations, judge(operations, unnamed))
+/// `default_level`. Takes O(n) if each final read has only a few candidate writes.
+pub fn check_operations(operations: &[Operation], default_level: Level) -> Report {
+    Report::new(operations, verify(operations, default_level))
 }
 
 /// A write that a final read may have seen.
-struct Suspect {
+struct Candidate {
     /// The write, or `None` for the initial state.
     write: Option<usize>,
     /// For each chain, the position at which it first read the write.
@@ -53,29 +53,29 @@ struct Suspect {
 struct Final {
     read: usize,
     began: usize,
-    suspects: Vec<Suspect>,
+    candidates: Vec<Candidate>,
 }
 
-fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
-    let known = Known::new(operations, unnamed)?;
+fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure> {
+    let visibility = Visibility::new(operations, default_level)?;
     let actions: Vec<Action> = operations
         .iter()
         .map(|operation| action(operation).ok_or_else(|| Doubt::of_type(operation).into()))
-        .collect::<Result<_, Broken>>()?;
+        .collect::<Result<_, Failure>>()?;
     let mut finals = finals(operations, &actions)?;
-    known.order.walk(|at, own| {
+    visibility.order.walk(|at, own| {
         let operation = &operations[at];
         if operation.outcome != Outcome::Ok {
             return;
         }
         let Some(of_key) = finals.get_mut(operation.micro_ops[0].key()) else { return };
         for end in of_key.iter_mut() {
-            see(&known, at, &actions[at], end);
+            see(&visibility, at, &actions[at], end);
             let returned = operation.return_line.is_some_and(|line| line < end.began);
-            if actions[at].leaves().is_some() && returned {
-                for suspect in &mut end.suspects {
-                    if suspect.missing.is_none() && is_before(&known, suspect, at, own) {
-                        suspect.missing = Some(at);
+            if actions[at].state_written().is_some() && returned {
+                for candidate in &mut end.candidates {
+                    if candidate.missing.is_none() && is_before(&visibility, candidate, at, own) {
+                        candidate.missing = Some(at);
                     }
                 }
             }
@@ -84,12 +84,12 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
     let mut ends: Vec<&Final> = finals.values().flatten().collect();
     ends.sort_by_key(|end| end.read);
     for end in ends {
-        if end.suspects.iter().all(|suspect| suspect.missing.is_some()) {
+        if end.candidates.iter().all(|candidate| candidate.missing.is_some()) {
             return Err(lost(operations, end, &actions[end.read]).into());
         }
     }
     let unread = operations.iter().zip(&actions).find(|(operation, action)| {
-        action.leaves().is_some()
+        action.state_written().is_some()
             && operation.outcome == Outcome::Ok
             && !finals.contains_key(operation.micro_ops[0].key())
     });
@@ -107,11 +107,11 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
 fn finals<'a>(
     operations: &'a [Operation],
     actions: &[Action],
-) -> Result<HashMap<&'a str, Vec<Final>>, Broken> {
+) -> Result<HashMap<&'a str, Vec<Final>>, Failure> {
     let mut writers: HashMap<(&str, State), Vec<usize>> = HashMap::new();
     for (at, operation) in operations.iter().enumerate() {
         let happened = operation.outcome == Outcome::Ok || operation.outcome.is_unknown();
-        if let Some(state) = actions[at].leaves().filter(|_| happened) {
+        if let Some(state) = actions[at].state_written().filter(|_| happened) {
             writers.entry((operation.micro_ops[0].key(), state)).or_default().push(at);
         }
     }
@@ -123,75 +123,80 @@ fn finals<'a>(
         }
         let key = operation.micro_ops[0].key();
         let of_key = finals.entry(key).or_default();
-        if let Some(known) = of_key.iter_mut().find(|end| actions[end.read] == actions[at]) {
-            (known.read, known.began) = (at, operation.invoke_line);
+        if let Some(group) = of_key.iter_mut().find(|end| actions[end.read] == actions[at]) {
+            (group.read, group.began) = (at, operation.invoke_line);
             continue;
         }
         let writers = writers.get(&(key, state)).map_or(&[][..], Vec::as_slice);
         let initial = state.is_none().then_some(None);
-        let suspects: Vec<Suspect> = initial
+        let candidates: Vec<Candidate> = initial
             .into_iter()
             .chain(writers.iter().copied().map(Some))
-            .map(|write| Suspect { write, seen: BTreeMap::new(), missing: None })
+            .map(|write| Candidate { write, seen: BTreeMap::new(), missing: None })
             .collect();
-        if suspects.is_empty() {
+        if candidates.is_empty() {
             let why = format!(
                 "the final read returned {}, but no write could have produced it",
                 show(state)
             );
             return Err(violation("a value from thin air at the end", &[operation], why).into());
         }
-        of_key.push(Final { read: at, began: operation.invoke_line, suspects });
+        of_key.push(Final { read: at, began: operation.invoke_line, candidates });
     }
     Ok(finals)
 }
 
 /// Records that a session read the same state as a final read, if only one write can have produced it.
-fn see(known: &Known<'_>, at: usize, action: &Action, end: &mut Final) {
-    let [suspect] = end.suspects.as_mut_slice() else { return };
-    let same = match (action.finds(), suspect.write) {
+fn see(visibility: &Visibility<'_>, at: usize, action: &Action, end: &mut Final) {
+    let [candidate] = end.candidates.as_mut_slice() else { return };
+    let same = match (action.state_read(), candidate.write) {
         (Some(found), Some(write)) => {
-            crate::linearizable::register::action(&known.operations[write])
-                .and_then(Action::leaves)
+            crate::linearizable::register::action(&visibility.operations[write])
+                .and_then(Action::state_written)
                 .is_some_and(|left| left == found)
         }
         _ => false,
     };
-    if let Some(place) = known.order.places[at].filter(|_| same)
-        && known.levels[at] != Level::Eventual
+    if let Some(place) = visibility.order.places[at].filter(|_| same)
+        && visibility.levels[at] != Level::Eventual
     {
-        suspect.seen.entry(place.chain).or_insert(place.at);
+        candidate.seen.entry(place.chain).or_insert(place.at);
     }
 }
 
 /// Whether a candidate certainly precedes an acknowledged write. `own` is that write's past within its
 /// session.
-fn is_before(known: &Known<'_>, suspect: &Suspect, write: usize, own: &Clock) -> bool {
-    let Some(one) = suspect.write else { return true };
+fn is_before(
+    visibility: &Visibility<'_>,
+    candidate: &Candidate,
+    write: usize,
+    own: &Clock,
+) -> bool {
+    let Some(one) = candidate.write else { return true };
     if one == write {
         return false;
     }
-    let operations = known.operations;
+    let operations = visibility.operations;
     let returned = operations[one].return_line.filter(|_| operations[one].outcome == Outcome::Ok);
-    let by_log = known.levels[one].is_log()
-        && known.levels[write].is_log()
+    let by_log = visibility.levels[one].is_log()
+        && visibility.levels[write].is_log()
         && returned.is_some_and(|line| line < operations[write].invoke_line);
-    let by_session = known.order.places[one].is_some_and(|place| own.holds(place));
-    let by_sight = known.levels[write] != Level::Eventual
-        && suspect.seen.iter().any(|(&chain, &at)| own.of(chain) >= at);
-    by_log || by_session || by_sight
+    let by_session = visibility.order.places[one].is_some_and(|place| own.holds(place));
+    let by_read = visibility.levels[write] != Level::Eventual
+        && candidate.seen.iter().any(|(&chain, &at)| own.of(chain) >= at);
+    by_log || by_session || by_read
 }
 
 fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
     let read_of = &operations[end.read];
     let mut cited = vec![read_of];
     let mut lines = Vec::new();
-    for suspect in end.suspects.iter().rev().take(SUSPECTS_SHOWN_MAX) {
+    for candidate in end.candidates.iter().rev().take(CANDIDATES_SHOWN_MAX) {
         let missing =
-            &operations[suspect.missing.expect("every candidate precedes an acknowledged write")];
+            &operations[candidate.missing.expect("every candidate precedes an acknowledged write")];
         cited.push(missing);
         let after = missing.return_line.unwrap_or(missing.invoke_line);
-        lines.push(match suspect.write {
+        lines.push(match candidate.write {
             Some(write) => {
                 cited.push(&operations[write]);
                 let line = operations[write].return_line.unwrap_or(operations[write].invoke_line);
@@ -200,7 +205,7 @@ fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
             None => format!("the initial state, before the write on line {after}"),
         });
     }
-    let found = read.finds().map_or_else(String::new, show);
+    let found = read.state_read().map_or_else(String::new, show);
     let why = format!(
         "the final read returned {found} ({}), but the later write was acknowledged and never overwritten",
         lines.join("; ")
@@ -209,7 +214,7 @@ fn lost(operations: &[Operation], end: &Final, read: &Action) -> Violation {
 }
 
 /// The maximum number of candidate writes that an explanation cites.
-const SUSPECTS_SHOWN_MAX: usize = 3;
+const CANDIDATES_SHOWN_MAX: usize = 3;
 
 #[cfg(test)]
 mod tests;

@@ -24,12 +24,12 @@ impl Level {
         self >= Self::Sequential
     }
 
-    /// The level at which to check an operation: its own, or else `unnamed`. Conditional writes always go
+    /// The level at which to check an operation: its own, or else `default_level`. Conditional writes always go
     /// through the log. The error is the name of an unknown level.
-    pub(crate) fn of(operation: &Operation, unnamed: Self) -> Result<Self, &str> {
+    pub(crate) fn of(operation: &Operation, default_level: Self) -> Result<Self, &str> {
         let level = match operation.extras.level.as_deref() {
             Some(name) => name.parse().map_err(|()| name)?,
-            None => unnamed,
+            None => default_level,
         };
         let conditional = |op: &MicroOp| {
             use MicroOp::{BoundedAdd, CompareAndSet, PutIfAbsent};

@@ -23,25 +23,25 @@ pub mod convergence;
 pub mod counter;
 pub mod durability;
 pub mod history;
-mod known;
 mod levels;
 pub mod linearizable;
 #[cfg(test)]
 mod measure;
 pub mod mixed;
-#[cfg(test)]
-mod numbers;
 pub mod promise;
 pub mod recorder;
-#[cfg(test)]
-mod replicas;
 mod report;
+#[cfg(test)]
+mod rng;
 pub mod sequential;
 mod session_order;
 pub mod sessions;
 pub mod set;
 #[cfg(test)]
-mod steps;
+mod simulated_store;
+#[cfg(test)]
+mod test_history;
+mod visibility;
 
 pub use history::{History, HistoryError};
 pub use levels::Level;

@@ -24,13 +24,13 @@
 //! linearizability" (2017) for the search.
 
 mod counter;
-pub(crate) mod evident;
 mod kind;
 mod list;
 pub mod monitor;
 mod object;
 pub(crate) mod register;
 mod search;
+pub(crate) mod thin_air;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ use crate::history::{History, Operation};
 use crate::{Counts, Violation};
 use counter::{Counter, bounds};
 use kind::Kind;
-use list::{Beginnings, List};
+use list::{List, Prefixes};
 use object::Object;
 use register::{Numbered, Register};
 use search::Found;
@@ -113,7 +113,7 @@ pub fn check_operations(operations: &[Operation], budget: Budget) -> Report {
 fn verdict(operations: &[Operation], budget: Budget) -> Verdict {
     let mut unknown = None;
     for (key, operations) in by_key(operations) {
-        match judge(key, &operations, budget) {
+        match verify(key, &operations, budget) {
             Ok(None) => {}
             Ok(Some(violation)) => return Verdict::Violation(violation),
             Err(doubt) => {
@@ -141,11 +141,15 @@ pub(crate) fn by_key<'a>(
 }
 
 /// Checks one key with the cheapest method that can decide it.
-fn judge(key: &str, operations: &[&Operation], budget: Budget) -> Result<Option<Violation>, Doubt> {
+fn verify(
+    key: &str,
+    operations: &[&Operation],
+    budget: Budget,
+) -> Result<Option<Violation>, Doubt> {
     match Kind::of(key, operations)? {
         Kind::Register => {
             let register = Register::new(key, operations)?;
-            let quick = evident::judge(&register).or_else(|| zones::judge(&register));
+            let quick = thin_air::verify(&register).or_else(|| zones::verify(&register));
             if quick.is_some() || zones::is_complete(&register) {
                 return Ok(quick);
             }
@@ -153,19 +157,19 @@ fn judge(key: &str, operations: &[&Operation], budget: Budget) -> Result<Option<
         }
         Kind::Counter => {
             let counter = Counter::new(key, operations)?;
-            bounds::judge(&counter)
+            bounds::verify(&counter)
                 .map_or_else(|| search(&counter, budget), |found| Ok(Some(found)))
         }
         Kind::List => {
             let list = List::new(key, operations)?;
-            let quick = list::evident::judge(&list);
-            quick.map_or_else(|| search(&Beginnings::new(&list), budget), |found| Ok(Some(found)))
+            let quick = list::anomalies::verify(&list);
+            quick.map_or_else(|| search(&Prefixes::new(&list), budget), |found| Ok(Some(found)))
         }
     }
 }
 
 fn search(object: &impl Object, budget: Budget) -> Result<Option<Violation>, Doubt> {
-    match search::judge(object, budget) {
+    match search::verify(object, budget) {
         Found::Order => Ok(None),
         Found::Violation(violation) => Ok(Some(violation)),
         Found::OutOfBudget => Err(Doubt::OutOfBudget),

@@ -30,14 +30,14 @@ usage: latitude-checker [--level strict|sequential|causal] FILE...
                         --check sessions|counter|set|durability|convergence FILE...";
 
 fn main() -> ExitCode {
-    let Some((asked, files)) = arguments(std::env::args_os().skip(1)) else {
+    let Some((options, files)) = arguments(std::env::args_os().skip(1)) else {
         eprintln!("{USAGE}");
         return ExitCode::from(UNKNOWN);
     };
     let mut worst = HOLDS;
     for file in files {
-        let (status, text) = judge(asked, &file);
-        say(&format!("{}: {text}", file.to_string_lossy()));
+        let (status, text) = verify(options, &file);
+        print_verdict(&format!("{}: {text}", file.to_string_lossy()));
         // A violation takes precedence over a file that could not be checked.
         if worst != VIOLATION && status != HOLDS {
             worst = status;
@@ -52,7 +52,7 @@ const UNKNOWN: u8 = 2;
 
 /// The command-line options.
 #[derive(Clone, Copy)]
-struct Asked {
+struct Options {
     /// `None` selects the check's default level.
     level: Option<Level>,
     /// `None` checks the consistency level instead of a single guarantee.
@@ -93,14 +93,14 @@ impl Check {
 }
 
 /// Parses the arguments into options and files. Returns `None` if they are invalid.
-fn arguments(arguments: impl Iterator<Item = OsString>) -> Option<(Asked, Vec<OsString>)> {
-    let (mut asked, mut files) = (Asked { level: None, check: None }, Vec::new());
+fn arguments(arguments: impl Iterator<Item = OsString>) -> Option<(Options, Vec<OsString>)> {
+    let (mut options, mut files) = (Options { level: None, check: None }, Vec::new());
     let mut arguments = arguments;
     while let Some(argument) = arguments.next() {
         if argument == "--level" {
-            asked.level = Some(arguments.next()?.to_str()?.parse().ok()?);
+            options.level = Some(arguments.next()?.to_str()?.parse().ok()?);
         } else if argument == "--check" {
-            asked.check = Some(Check::of(arguments.next()?.to_str()?)?);
+            options.check = Some(Check::of(arguments.next()?.to_str()?)?);
         } else if argument.to_string_lossy().starts_with("--") {
             return None;
         } else {
@@ -108,11 +108,11 @@ fn arguments(arguments: impl Iterator<Item = OsString>) -> Option<(Asked, Vec<Os
         }
     }
     // The eventual level alone guarantees nothing that could be checked.
-    let nothing = asked.level == Some(Level::Eventual) && asked.check.is_none();
-    (!files.is_empty() && !nothing).then_some((asked, files))
+    let nothing = options.level == Some(Level::Eventual) && options.check.is_none();
+    (!files.is_empty() && !nothing).then_some((options, files))
 }
 
-fn judge(asked: Asked, file: &OsStr) -> (u8, String) {
+fn verify(options: Options, file: &OsStr) -> (u8, String) {
     let history = match File::open(file) {
         Ok(opened) => History::read(BufReader::new(opened)),
         Err(error) => return (UNKNOWN, format!("unreadable: {error}")),
@@ -121,16 +121,16 @@ fn judge(asked: Asked, file: &OsStr) -> (u8, String) {
         Ok(history) => history.operations(),
         Err(error) => return (UNKNOWN, format!("unreadable: {error}")),
     };
-    let level = asked.level.unwrap_or(Level::Strict);
-    match (asked.check, level) {
-        (Some(check), _) => judge_promise(&operations, check, asked.level),
-        (None, Level::Strict) => judge_strict(&operations),
-        (None, Level::Sequential) => judge_sequential(&operations),
-        (None, Level::Causal | Level::Eventual) => judge_causal(&operations),
+    let level = options.level.unwrap_or(Level::Strict);
+    match (options.check, level) {
+        (Some(check), _) => verify_promise(&operations, check, options.level),
+        (None, Level::Strict) => verify_strict(&operations),
+        (None, Level::Sequential) => verify_sequential(&operations),
+        (None, Level::Causal | Level::Eventual) => verify_causal(&operations),
     }
 }
 
-fn judge_promise(operations: &[Operation], check: Check, level: Option<Level>) -> (u8, String) {
+fn verify_promise(operations: &[Operation], check: Check, level: Option<Level>) -> (u8, String) {
     let strict = level.unwrap_or(Level::Strict);
     let report: Report = match check {
         // The session guarantees are parts of causal consistency.
@@ -148,7 +148,7 @@ fn judge_promise(operations: &[Operation], check: Check, level: Option<Level>) -
     (status, format!("{}: {}: {}", report.counts, check.name(), report.verdict))
 }
 
-fn judge_causal(operations: &[Operation]) -> (u8, String) {
+fn verify_causal(operations: &[Operation]) -> (u8, String) {
     use causal::{Budget, Verdict};
     let report = causal::check_operations(operations, Budget::default());
     let status = match report.verdict {
@@ -159,7 +159,7 @@ fn judge_causal(operations: &[Operation]) -> (u8, String) {
     (status, format!("{}: {}", report.counts, report.verdict))
 }
 
-fn judge_strict(operations: &[Operation]) -> (u8, String) {
+fn verify_strict(operations: &[Operation]) -> (u8, String) {
     use linearizable::Verdict;
     let report = linearizable::check_operations(operations, Budget::default());
     let text = format!("{}: {}", report.counts, report.verdict);
@@ -171,7 +171,7 @@ fn judge_strict(operations: &[Operation]) -> (u8, String) {
     }
 }
 
-fn judge_sequential(operations: &[Operation]) -> (u8, String) {
+fn verify_sequential(operations: &[Operation]) -> (u8, String) {
     use sequential::Verdict;
     let report = sequential::check_operations(operations, Budget::default());
     let status = match report.verdict {
@@ -183,6 +183,6 @@ fn judge_sequential(operations: &[Operation]) -> (u8, String) {
 }
 
 #[expect(clippy::print_stdout, reason = "the verdict is this program's output")]
-fn say(text: &str) {
+fn print_verdict(text: &str) {
     println!("{text}");
 }

@@ -9,9 +9,13 @@ use crate::history::Operation;
     clippy::disallowed_methods,
     reason = "the time is only printed, and no result depends on it"
 )]
-pub(crate) fn report(name: &str, operations: &[Operation], judge: impl Fn(&[Operation]) -> String) {
+pub(crate) fn report(
+    name: &str,
+    operations: &[Operation],
+    verify: impl Fn(&[Operation]) -> String,
+) {
     let began = Instant::now();
-    let verdict = judge(operations);
+    let verdict = verify(operations);
     let took = began.elapsed();
     let rate = operations.len() as f64 / took.as_secs_f64();
     let (count, verdict) = (operations.len(), verdict.lines().next().unwrap_or_default());

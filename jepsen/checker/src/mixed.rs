@@ -50,14 +50,14 @@ pub(crate) struct Mixed {
 impl Mixed {
     /// Converts a whole history, given its known folds.
     pub(crate) fn new(operations: &[Operation], folded: &[Folded]) -> Self {
-        let taken_in = assign(operations, folded);
+        let folds = assign(operations, folded);
         let places: BTreeMap<_, _> =
             folded.iter().map(|folded| (&folded.version, &folded.place)).collect();
         let mut mixed = Self { operations: Vec::new(), local: BTreeMap::new() };
         for operation in operations {
             let mut operation = operation.clone();
             if is_local_write(&operation) {
-                let Some(folded) = taken_in.get(&operation.invoke_line) else { continue };
+                let Some(folded) = folds.get(&operation.invoke_line) else { continue };
                 mixed.local.insert(operation.invoke_line, operation.outcome == Outcome::Ok);
                 operation.outcome = Outcome::Ok;
                 operation.return_line.get_or_insert(operation.invoke_line);
@@ -177,10 +177,10 @@ fn assign<'a>(operations: &[Operation], folded: &'a [Folded]) -> BTreeMap<usize,
         }
     };
     claim(&|operation, of| operation.extras.version.as_ref() == Some(&of.version));
-    let is_untold = |operation: &Operation| operation.outcome.is_unknown();
+    let is_indeterminate = |operation: &Operation| operation.outcome.is_unknown();
     claim(&|operation, of| match &operation.micro_ops[0] {
-        MicroOp::Write { value, .. } => is_untold(operation) && of.value == Some(*value),
-        _ => is_untold(operation) && of.value.is_none(),
+        MicroOp::Write { value, .. } => is_indeterminate(operation) && of.value == Some(*value),
+        _ => is_indeterminate(operation) && of.value.is_none(),
     });
     taken
 }

@@ -66,11 +66,11 @@ pub struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(operations: &[Operation], judged: Result<(), Broken>) -> Self {
-        let verdict = match judged {
+    pub(crate) fn new(operations: &[Operation], checked: Result<(), Failure>) -> Self {
+        let verdict = match checked {
             Ok(()) => Verdict::Kept,
-            Err(Broken::Violation(violation)) => Verdict::Violation(*violation),
-            Err(Broken::Doubt(doubt)) => Verdict::Unknown(doubt),
+            Err(Failure::Violation(violation)) => Verdict::Violation(*violation),
+            Err(Failure::Doubt(doubt)) => Verdict::Unknown(doubt),
         };
         Self { verdict, counts: Counts::of(operations) }
     }
@@ -78,18 +78,18 @@ impl Report {
 
 /// Why a checker stopped.
 #[derive(Debug)]
-pub(crate) enum Broken {
+pub(crate) enum Failure {
     Violation(Box<Violation>),
     Doubt(Doubt),
 }
 
-impl From<Violation> for Broken {
+impl From<Violation> for Failure {
     fn from(violation: Violation) -> Self {
         Self::Violation(Box::new(violation))
     }
 }
 
-impl From<Doubt> for Broken {
+impl From<Doubt> for Failure {
     fn from(doubt: Doubt) -> Self {
         Self::Doubt(doubt)
     }

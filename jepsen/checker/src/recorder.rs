@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_reads_back_as_what_is_in_memory() {
+    fn the_written_history_equals_the_one_in_memory() {
         let recorder = Recorder::new(Vec::new());
         let (a, b) = (recorder.process(), recorder.process());
         let none = Extras::default;
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_goes_on_under_a_fresh_process_after_an_unknown_outcome() {
+    fn a_client_continues_as_a_new_process_after_an_unknown_outcome() {
         let recorder = Recorder::new(io::sink());
         recorder.invoke(7, 0, write(1), Extras::default()).unwrap();
         let next = recorder.info(7, 1, Extras::default()).unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_completion_of_nothing_is_refused_and_leaves_no_line() {
+    fn a_completion_without_an_invocation_is_rejected_and_not_written() {
         let recorder = Recorder::new(Vec::new());
         assert!(recorder.fail(0, 0, Extras::default()).is_err());
         assert!(recorder.mismatch(0, 0, Extras::default()).is_err());

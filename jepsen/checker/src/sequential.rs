@@ -51,7 +51,7 @@ mod write_order;
 use std::fmt;
 
 use crate::history::{History, Operation};
-use crate::linearizable::{by_key, evident};
+use crate::linearizable::{by_key, thin_air};
 use crate::mixed::{Folded, Mixed};
 use crate::{Counts, Violation};
 use program::Program;
@@ -156,7 +156,7 @@ fn report_of(
 ) -> Report {
     let (verdict, method) = match program {
         Ok(program) => {
-            let (verdict, method) = judge(&program, budget, trust);
+            let (verdict, method) = verify(&program, budget, trust);
             (verdict, Some(method))
         }
         Err(doubt) => (Verdict::Unknown(doubt), None),
@@ -164,12 +164,12 @@ fn report_of(
     Report { verdict, method, counts: Counts::of(operations) }
 }
 
-fn judge(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Method) {
-    if let Some(violation) = find_evident(program) {
+fn verify(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Method) {
+    if let Some(violation) = find_thin_air(program) {
         return (Verdict::Violation(violation), Method::Evident);
     }
     if trust == Trust::Versions && ordered::is_possible(program) {
-        match ordered::judge(program) {
+        match ordered::verify(program) {
             ordered::Found::Order => return (Verdict::Sequential, Method::Versions),
             ordered::Found::Violation(violation) => {
                 return (Verdict::Violation(violation), Method::Versions);
@@ -177,7 +177,7 @@ fn judge(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Metho
             ordered::Found::Unclear => {}
         }
     }
-    let verdict = match search::judge(program, budget) {
+    let verdict = match search::verify(program, budget) {
         search::Found::Order => Verdict::Sequential,
         search::Found::Violation(violation) => Verdict::Violation(violation),
         search::Found::OutOfBudget => Verdict::Unknown(Doubt::OutOfBudget),
@@ -186,10 +186,10 @@ fn judge(program: &Program<'_>, budget: Budget, trust: Trust) -> (Verdict, Metho
 }
 
 /// Finds a read of a value that was never written, or only by a failed write.
-fn find_evident(program: &Program<'_>) -> Option<Violation> {
-    by_key(program.judged()).into_iter().find_map(|(key, operations)| {
+fn find_thin_air(program: &Program<'_>) -> Option<Violation> {
+    by_key(program.checked()).into_iter().find_map(|(key, operations)| {
         let register = crate::linearizable::register::Register::new(key, &operations);
-        evident::judge(&register.expect("the program has only register operations"))
+        thin_air::verify(&register.expect("the program has only register operations"))
     })
 }
 

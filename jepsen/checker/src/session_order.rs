@@ -169,7 +169,7 @@ impl SessionOrder {
 mod tests {
     use super::*;
     use crate::history::{Extras, MicroOp, Outcome, Value};
-    use crate::numbers::Numbers;
+    use crate::rng::Rng;
 
     fn operation(
         process: u64,
@@ -208,27 +208,27 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_an_operation_holds_what_the_definition_puts_before_it() {
+    fn the_clock_of_an_operation_contains_exactly_its_predecessors() {
         for seed in 0..3_000 {
-            let mut numbers = Numbers(seed);
+            let mut rng = Rng(seed);
             let mut line = 0;
             let mut open: Vec<usize> = Vec::new();
             let mut operations: Vec<Operation> = Vec::new();
             while operations.len() < 9 || !open.is_empty() {
                 line += 1;
-                if !open.is_empty() && (operations.len() >= 9 || numbers.percent(50)) {
-                    let at = open.swap_remove(numbers.below(open.len()));
-                    if numbers.percent(80) {
+                if !open.is_empty() && (operations.len() >= 9 || rng.percent(50)) {
+                    let at = open.swap_remove(rng.below(open.len()));
+                    if rng.percent(80) {
                         operations[at].return_line = Some(line);
                         operations[at].outcome = Outcome::Ok;
                     }
                     continue;
                 }
-                let process = numbers.below(4) as u64;
+                let process = rng.below(4) as u64;
                 let busy =
                     operations.iter().any(|op| op.process == process && op.return_line.is_none());
                 if !busy {
-                    let token = numbers.percent(30).then(|| numbers.below(4) as u64);
+                    let token = rng.percent(30).then(|| rng.below(4) as u64);
                     open.push(operations.len());
                     operations.push(operation(process, (line, None), token));
                 } else if operations.len() + open.len() >= 4 && open.is_empty() {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_goes_on_after_an_unknown_outcome_stays_on_its_chain() {
+    fn a_client_that_continues_after_an_unknown_outcome_stays_on_its_chain() {
         let operations = [
             operation(0, (1, Some(2)), None),
             operation(0, (3, None), None),

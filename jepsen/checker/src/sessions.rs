@@ -40,10 +40,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use crate::history::{Operation, Outcome, Version};
-use crate::known::Known;
 use crate::linearizable::register::{Action, State, action, show};
-use crate::promise::{Broken, Doubt, Report};
+use crate::promise::{Doubt, Failure, Report};
 use crate::session_order::{Clock, Place};
+use crate::visibility::Visibility;
 use crate::{Cited, History, Level, Violation};
 
 /// A session guarantee.
@@ -65,16 +65,16 @@ pub fn check(history: &History) -> Report {
 }
 
 /// Like [`check`], for the operations of one history in invocation order. Operations without a level use
-/// `unnamed`. Takes O(n × sessions) time, and as much memory for the writes that were seen.
-pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
-    Report::new(operations, judge(operations, unnamed))
+/// `default_level`. Takes O(n × sessions) time, and as much memory for the writes that were seen.
+pub fn check_operations(operations: &[Operation], default_level: Level) -> Report {
+    Report::new(operations, verify(operations, default_level))
 }
 
-fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
-    let known = Known::new(operations, unnamed)?;
-    let mut sessions = Sessions::new(&known)?;
+fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure> {
+    let visibility = Visibility::new(operations, default_level)?;
+    let mut sessions = Sessions::new(&visibility)?;
     sessions.find_pasts();
-    sessions.judge().map_or(Ok(()), |violation| Err(violation.into()))
+    sessions.verify().map_or(Ok(()), |violation| Err(violation.into()))
 }
 
 /// The past of a session at some point.
@@ -105,7 +105,7 @@ struct Writes {
 }
 
 struct Sessions<'k, 'a> {
-    known: &'k Known<'a>,
+    visibility: &'k Visibility<'a>,
     operations: &'a [Operation],
     /// The effect of each operation, and its key.
     actions: Vec<Option<Action>>,
@@ -119,8 +119,8 @@ struct Sessions<'k, 'a> {
 }
 
 impl<'k, 'a> Sessions<'k, 'a> {
-    fn new(known: &'k Known<'a>) -> Result<Self, Broken> {
-        let operations = known.operations;
+    fn new(visibility: &'k Visibility<'a>) -> Result<Self, Failure> {
+        let operations = visibility.operations;
         let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
         let mut writers: HashMap<(usize, i64), usize> = HashMap::new();
         let (mut actions, mut keys, mut writes) = (Vec::new(), Vec::new(), Vec::<Writes>::new());
@@ -132,11 +132,11 @@ impl<'k, 'a> Sessions<'k, 'a> {
             let happened = match operation.outcome {
                 Outcome::Ok => true,
                 Outcome::Fail | Outcome::Mismatch => false,
-                Outcome::Info | Outcome::Pending => does.leaves().is_some(),
+                Outcome::Info | Outcome::Pending => does.state_written().is_some(),
             };
             actions.push(happened.then_some(does));
             keys.push(key);
-            match does.leaves().filter(|_| happened) {
+            match does.state_written().filter(|_| happened) {
                 Some(Some(value)) => {
                     if let Some(other) = writers.insert((key, value), at) {
                         let lines = (operations[other].invoke_line, operation.invoke_line);
@@ -147,7 +147,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
                 Some(None) => writes[key].deletes.push(at),
                 None => continue,
             }
-            if let Some(Place { chain, at: place }) = known.order.places[at] {
+            if let Some(Place { chain, at: place }) = visibility.order.places[at] {
                 let push = |by_chain: &mut BTreeMap<usize, Vec<Entry>>| {
                     let entries = by_chain.entry(chain).or_default();
                     let before = entries.last().and_then(|entry| entry.newest);
@@ -159,35 +159,35 @@ impl<'k, 'a> Sessions<'k, 'a> {
                     entries.push(Entry { write: at, at: place, newest });
                 };
                 push(&mut writes[key].by_chain);
-                if known.levels[at].is_log() {
+                if visibility.levels[at].is_log() {
                     push(&mut writes[key].log_by_chain);
                 }
             }
         }
         let source = |at: usize| {
-            let found: State = actions[at].and_then(|action: Action| action.finds())?;
+            let found: State = actions[at].and_then(|action: Action| action.state_read())?;
             let certain = operations[at].outcome == Outcome::Ok;
-            let promises = known.levels[at] != Level::Eventual;
+            let promises = visibility.levels[at] != Level::Eventual;
             writers.get(&(keys[at], found?)).copied().filter(|_| certain && promises)
         };
         let sources: Vec<Option<usize>> = (0..operations.len()).map(source).collect();
         let pasts = vec![None; operations.len()];
-        Ok(Self { known, operations, actions, keys, writes, sources, pasts })
+        Ok(Self { visibility, operations, actions, keys, writes, sources, pasts })
     }
 
     /// Whether a session that sees the write must also see the earlier operations of the writer's session.
     fn carries(&self, write: usize) -> bool {
-        self.known.levels[write] != Level::Eventual
+        self.visibility.levels[write] != Level::Eventual
     }
 
     fn empty(&self) -> Clock {
-        Clock::new(self.known.order.chains)
+        Clock::new(self.visibility.order.chains)
     }
 
     fn find_pasts(&mut self) {
-        let order = &self.known.order;
+        let order = &self.visibility.order;
         let mut own_of: Vec<Option<Clock>> = vec![None; self.operations.len()];
-        let leaves = |at: usize| self.actions[at].and_then(Action::leaves).is_some();
+        let leaves = |at: usize| self.actions[at].and_then(Action::state_written).is_some();
         order.walk(|at, own| own_of[at] = leaves(at).then(|| own.clone()));
         let mut pasts = vec![None; self.operations.len()];
         order.carry(self.empty(), Clock::join, |at, seen| {
@@ -205,12 +205,12 @@ impl<'k, 'a> Sessions<'k, 'a> {
         if let Some(clock) = of(write) {
             seen.join(clock);
         }
-        if let Some(place) = self.known.order.places[write] {
+        if let Some(place) = self.visibility.order.places[write] {
             seen.raise(place);
         }
     }
 
-    fn judge(&self) -> Option<Violation> {
+    fn verify(&self) -> Option<Violation> {
         let mut broken = None;
         let empty = Dependencies { own: self.empty(), seen: self.empty(), followed: self.empty() };
         let join = |past: &mut Dependencies, other: &Dependencies| {
@@ -218,9 +218,9 @@ impl<'k, 'a> Sessions<'k, 'a> {
             past.seen.join(&other.seen);
             past.followed.join(&other.followed);
         };
-        self.known.order.carry(empty, join, |at, past| {
+        self.visibility.order.carry(empty, join, |at, past| {
             if broken.is_none() {
-                broken = self.judge_read(at, past).or_else(|| self.judge_write(at, past));
+                broken = self.verify_read(at, past).or_else(|| self.verify_write(at, past));
             }
             self.see(at, &mut past.seen, |write| self.pasts[write].as_ref().map(|(own, _)| own));
             if let Some(write) = self.sources[at].filter(|&write| self.carries(write))
@@ -228,7 +228,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
             {
                 past.followed.join(seen);
             }
-            if let Some(place) = self.known.order.places[at] {
+            if let Some(place) = self.visibility.order.places[at] {
                 past.own.raise(place);
             }
         });
@@ -258,20 +258,22 @@ impl<'k, 'a> Sessions<'k, 'a> {
 
     /// Whether write `one` precedes write `other` in session order.
     fn is_older(&self, one: usize, other: usize) -> bool {
-        let (Some(place), Some((own, _))) = (self.known.order.places[one], &self.pasts[other])
+        let (Some(place), Some((own, _))) = (self.visibility.order.places[one], &self.pasts[other])
         else {
             return false;
         };
         own.holds(place)
     }
 
-    fn judge_read(&self, at: usize, past: &Dependencies) -> Option<Violation> {
-        let found = self.actions[at].and_then(Action::finds)?;
-        if self.operations[at].outcome != Outcome::Ok || self.known.levels[at] == Level::Eventual {
+    fn verify_read(&self, at: usize, past: &Dependencies) -> Option<Violation> {
+        let found = self.actions[at].and_then(Action::state_read)?;
+        if self.operations[at].outcome != Outcome::Ok
+            || self.visibility.levels[at] == Level::Eventual
+        {
             return None;
         }
         let writes = &self.writes[self.keys[at]];
-        let log = self.known.levels[at].is_log();
+        let log = self.visibility.levels[at].is_log();
         let others = if log { &writes.log_by_chain } else { &writes.by_chain };
         // The reply to a conditional write has the version that it wrote, not the one that it read.
         let reads = matches!(self.actions[at], Some(Action::Read(_)));
@@ -281,10 +283,10 @@ impl<'k, 'a> Sessions<'k, 'a> {
             (others, &past.seen, Guarantee::MonotonicWrites),
             (others, &past.followed, Guarantee::WritesFollowReads),
         ] {
-            let demanded: Vec<Entry> = Self::last(by_chain, clock).collect();
-            let Some(first) = demanded.first() else { continue };
+            let required: Vec<Entry> = Self::last(by_chain, clock).collect();
+            let Some(first) = required.first() else { continue };
             let replaced_by = |write: usize| {
-                demanded.iter().map(|entry| entry.write).find(|&newer| self.is_older(write, newer))
+                required.iter().map(|entry| entry.write).find(|&newer| self.is_older(write, newer))
             };
             let newer = match (found, self.sources[at]) {
                 (Some(_), Some(source)) => replaced_by(source),
@@ -301,7 +303,7 @@ impl<'k, 'a> Sessions<'k, 'a> {
                 return Some(self.missed(at, newer, guarantee, past));
             }
             let above = |newest: &usize| version.is_some() && self.version(*newest) > version;
-            if let Some(newest) = demanded.iter().filter_map(|entry| entry.newest).find(above) {
+            if let Some(newest) = required.iter().filter_map(|entry| entry.newest).find(above) {
                 return Some(self.missed(at, newest, guarantee, past));
             }
         }
@@ -309,8 +311,8 @@ impl<'k, 'a> Sessions<'k, 'a> {
     }
 
     /// Checks that a write's version is above those that its session wrote or saw before.
-    fn judge_write(&self, at: usize, past: &Dependencies) -> Option<Violation> {
-        self.actions[at].and_then(Action::leaves)?;
+    fn verify_write(&self, at: usize, past: &Dependencies) -> Option<Violation> {
+        self.actions[at].and_then(Action::state_written)?;
         let version = self.version(at).filter(|_| self.operations[at].outcome == Outcome::Ok)?;
         let by_chain = &self.writes[self.keys[at]].by_chain;
         let mut clocks = vec![(&past.own, Guarantee::MonotonicWrites)];
@@ -341,12 +343,13 @@ impl<'k, 'a> Sessions<'k, 'a> {
     /// Reports a read that returned neither a required write nor one that overwrote it.
     fn missed(&self, at: usize, newer: usize, by: Guarantee, past: &Dependencies) -> Violation {
         let before = |&read: &usize| {
-            let place = self.known.order.places[read];
+            let place = self.visibility.order.places[read];
             self.sources[read].is_some() && place.is_some_and(|place| past.own.holds(place))
         };
         let mut reads = (0..at).filter(before);
-        let holds =
-            |clock: &Clock| self.known.order.places[newer].is_some_and(|place| clock.holds(place));
+        let holds = |clock: &Clock| {
+            self.visibility.order.places[newer].is_some_and(|place| clock.holds(place))
+        };
         let mut cited = vec![at, newer];
         let (guarantee, how) = match by {
             Guarantee::ReadYourWrites => {
@@ -407,9 +410,9 @@ impl<'k, 'a> Sessions<'k, 'a> {
         let why = format!(
             "line {} read {}{}, which is older than {}{} from line {}; {how}",
             self.line(at),
-            state(self.actions[at].and_then(Action::finds)),
+            state(self.actions[at].and_then(Action::state_read)),
             shown(at),
-            state(self.actions[newer].and_then(Action::leaves)),
+            state(self.actions[newer].and_then(Action::state_written)),
             shown(newer),
             self.line(newer),
         );

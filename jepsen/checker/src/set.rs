@@ -33,9 +33,9 @@ mod steps;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::history::{MicroOp, Operation, Outcome, Value};
-use crate::known::Known;
-use crate::promise::{Broken, Doubt, Report, violation};
+use crate::promise::{Doubt, Failure, Report, violation};
 use crate::session_order::Clock;
+use crate::visibility::Visibility;
 use crate::{History, Level, Violation};
 use steps::{ON, added, elements, removed};
 
@@ -45,9 +45,9 @@ pub fn check(history: &History) -> Report {
 }
 
 /// Like [`check`], for the operations of one history in invocation order. Operations without a level use
-/// `unnamed`. Takes time proportional to the number of returned and expected elements in all reads.
-pub fn check_operations(operations: &[Operation], unnamed: Level) -> Report {
-    Report::new(operations, judge(operations, unnamed))
+/// `default_level`. Takes time proportional to the number of returned and expected elements in all reads.
+pub fn check_operations(operations: &[Operation], default_level: Level) -> Report {
+    Report::new(operations, verify(operations, default_level))
 }
 
 /// The operations on an element.
@@ -78,8 +78,8 @@ impl Removal {
 /// The elements of each set.
 type Elements<'a> = HashMap<&'a str, BTreeMap<i64, Element>>;
 
-fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
-    let known = Known::new(operations, unnamed)?;
+fn verify(operations: &[Operation], default_level: Level) -> Result<(), Failure> {
+    let visibility = Visibility::new(operations, default_level)?;
     let mut sets = Elements::new();
     for (at, operation) in operations.iter().enumerate() {
         take(&mut sets, at, operation)?;
@@ -94,22 +94,22 @@ fn judge(operations: &[Operation], unnamed: Level) -> Result<(), Broken> {
         element.removals.sort_unstable_by_key(|removal| removal.operation);
     }
     let mut broken = None;
-    known.order.walk(|at, own| {
+    visibility.order.walk(|at, own| {
         let operation = &operations[at];
         let Some(set) = sets.get_mut(operation.micro_ops[0].key()) else { return };
         match &operation.micro_ops[0] {
             MicroOp::Read { value, .. } if operation.outcome == Outcome::Ok => {
                 let list = elements(value);
-                broken = broken.take().or_else(|| judge_read(&known, set, at, list, own));
-                note_seen(&known, set, at, list);
+                broken = broken.take().or_else(|| verify_read(&visibility, set, at, list, own));
+                record_seen(&visibility, set, at, list);
             }
             MicroOp::Delete { .. } => {
-                set.values_mut().for_each(|element| note_observed(&known, element, at, own));
+                set.values_mut().for_each(|element| record_observed(&visibility, element, at, own));
             }
             step => {
                 for element in removed(step) {
                     if let Some(element) = set.get_mut(element) {
-                        note_observed(&known, element, at, own);
+                        record_observed(&visibility, element, at, own);
                     }
                 }
             }
@@ -122,7 +122,7 @@ fn happened(operation: &Operation) -> bool {
     operation.outcome == Outcome::Ok || operation.outcome.is_unknown()
 }
 
-fn take<'a>(sets: &mut Elements<'a>, at: usize, operation: &'a Operation) -> Result<(), Broken> {
+fn take<'a>(sets: &mut Elements<'a>, at: usize, operation: &'a Operation) -> Result<(), Failure> {
     let set = sets.entry(operation.micro_ops[0].key()).or_default();
     let step = match operation.micro_ops.as_slice() {
         [MicroOp::Read { value: Value::Absent | Value::List(_) | Value::Integer(ON), .. }]
@@ -143,13 +143,18 @@ fn take<'a>(sets: &mut Elements<'a>, at: usize, operation: &'a Operation) -> Res
     Ok(())
 }
 
-fn note_seen(known: &Known<'_>, set: &mut BTreeMap<i64, Element>, read: usize, list: &[i64]) {
-    let Some(place) = known.order.places[read] else { return };
-    if known.levels[read] != Level::Eventual {
+fn record_seen(
+    visibility: &Visibility<'_>,
+    set: &mut BTreeMap<i64, Element>,
+    read: usize,
+    list: &[i64],
+) {
+    let Some(place) = visibility.order.places[read] else { return };
+    if visibility.levels[read] != Level::Eventual {
         for element in list {
             if let Some(element) = set.get_mut(element) {
                 element.seen.entry(place.chain).or_insert(place.at);
-                if known.levels[read].is_log() {
+                if visibility.levels[read].is_log() {
                     element.seen_in_log.entry(place.chain).or_insert(place.at);
                 }
             }
@@ -158,29 +163,34 @@ fn note_seen(known: &Known<'_>, set: &mut BTreeMap<i64, Element>, read: usize, l
 }
 
 /// Records the additions that an operation certainly observed, if it is a removal of the element.
-fn note_observed(known: &Known<'_>, element: &mut Element, removal: usize, own: &Clock) {
+fn record_observed(
+    visibility: &Visibility<'_>,
+    element: &mut Element,
+    removal: usize,
+    own: &Clock,
+) {
     let found = element.removals.binary_search_by_key(&removal, |removal| removal.operation);
     if let Ok(found) = found {
         let additions = element.additions.iter().copied();
-        let observed = additions.filter(|&at| has_observed(known, element, removal, at, own));
+        let observed = additions.filter(|&at| has_observed(visibility, element, removal, at, own));
         element.removals[found].observed = observed.collect();
     }
 }
 
 /// Whether a removal certainly observed an addition.
 fn has_observed(
-    known: &Known<'_>,
+    visibility: &Visibility<'_>,
     element: &Element,
     removal: usize,
     addition: usize,
     own: &Clock,
 ) -> bool {
-    let (removed, added) = (&known.operations[removal], &known.operations[addition]);
+    let (removed, added) = (&visibility.operations[removal], &visibility.operations[addition]);
     let acknowledged = added.outcome == Outcome::Ok;
     let returned = added.return_line.is_some_and(|line| line < removed.invoke_line);
-    let log = known.levels[addition].is_log() && known.levels[removal].is_log();
-    let in_session = known.order.places[addition].is_some_and(|place| own.holds(place));
-    let seen = match known.levels[removal] {
+    let log = visibility.levels[addition].is_log() && visibility.levels[removal].is_log();
+    let in_session = visibility.order.places[addition].is_some_and(|place| own.holds(place));
+    let seen = match visibility.levels[removal] {
         Level::Eventual => None,
         Level::Causal => Some(&element.seen),
         Level::Sequential | Level::Strict => Some(&element.seen_in_log),
@@ -191,14 +201,14 @@ fn has_observed(
     (acknowledged && (in_session || (log && returned))) || saw
 }
 
-fn judge_read(
-    known: &Known<'_>,
+fn verify_read(
+    visibility: &Visibility<'_>,
     set: &BTreeMap<i64, Element>,
     read: usize,
     list: &[i64],
     own: &Clock,
 ) -> Option<Violation> {
-    let operations = known.operations;
+    let operations = visibility.operations;
     let operation = &operations[read];
     let line = operation.return_line?;
     let mut held = BTreeSet::new();
@@ -211,7 +221,7 @@ fn judge_read(
             let why = format!("line {line} returned {value}, which no client ever added");
             return Some(violation("a phantom element", &[operation], why));
         };
-        let additions = || element.additions.iter().filter(|&&at| known.may_show(read, at));
+        let additions = || element.additions.iter().filter(|&&at| visibility.may_see(read, at));
         if additions().next().is_none() {
             let (others, why): (Vec<&Operation>, _) = match element.failed {
                 Some(failed) => (
@@ -231,14 +241,14 @@ fn judge_read(
             let mut removals = element.removals.iter().rev();
             removals.find(|removal| {
                 removal.observed.binary_search(&addition).is_ok()
-                    && known.shows(read, own, removal.operation).is_some()
+                    && visibility.must_see(read, own, removal.operation).is_some()
             })
         };
         // Check the last addition first, because it is the least likely to have been removed.
         let each = additions().rev().map(|&at| ended(at));
         if let Some(removals) = each.collect::<Option<Vec<_>>>() {
             let removal = removals[0].operation;
-            let by = known.shows(read, own, removal)?;
+            let by = visibility.must_see(read, own, removal)?;
             let removed = operations[removal].return_line?;
             let why = format!(
                 "line {line} returned {value}, although a removal had observed its addition: {}",
@@ -259,11 +269,11 @@ fn judge_read(
                 let removed = operations[removal.operation].return_line;
                 let too_early =
                     removed.is_some_and(|line| line < operations[**addition].invoke_line);
-                known.may_show(read, removal.operation) && !too_early
+                visibility.may_see(read, removal.operation) && !too_early
             })
         };
         let certain = element.additions.iter().filter(kept);
-        let mut certain = certain.filter_map(|&at| Some((at, known.shows(read, own, at)?)));
+        let mut certain = certain.filter_map(|&at| Some((at, visibility.must_see(read, own, at)?)));
         if let Some((addition, by)) = certain.next() {
             let added = operations[addition].return_line?;
             let why = format!(

@@ -23,87 +23,91 @@ const LOCAL: &str = "local_write.jsonl";
 
 #[test]
 fn a_linearizable_history_exits_with_0() {
-    let (status, said) = run(&[GOOD]);
-    assert_eq!(said, format!("{GOOD}: 5 ok, 0 failed, 0 unknown, 2 keys: linearizable\n"));
+    let (status, output) = run(&[GOOD]);
+    assert_eq!(output, format!("{GOOD}: 5 ok, 0 failed, 0 unknown, 2 keys: linearizable\n"));
     assert_eq!(status, Some(0));
 }
 
 #[test]
 fn a_violation_exits_with_1_regardless_of_the_other_files() {
-    let (status, said) = run(&[GOOD, BAD, NO_HISTORY]);
-    assert!(said.contains("key k: a value from thin air"), "{said}");
+    let (status, output) = run(&[GOOD, BAD, NO_HISTORY]);
+    assert!(output.contains("key k: a value from thin air"), "{output}");
     assert_eq!(status, Some(1));
     assert_eq!(run(&[NO_HISTORY, BAD]).0, Some(1));
 }
 
 #[test]
-fn counters_and_lists_are_judged_beside_registers() {
-    let (status, said) = run(&[OBJECTS]);
-    assert_eq!(said, format!("{OBJECTS}: 6 ok, 0 failed, 0 unknown, 3 keys: linearizable\n"));
+fn counters_lists_and_registers_are_checked_together() {
+    let (status, output) = run(&[OBJECTS]);
+    assert_eq!(output, format!("{OBJECTS}: 6 ok, 0 failed, 0 unknown, 3 keys: linearizable\n"));
     assert_eq!(status, Some(0));
-    let (status, said) = run(&["--level", "strict", SEVERAL]);
-    assert!(said.contains("unknown\nkey c: line 3: `write 1` is not an operation of"), "{said}");
+    let (status, output) = run(&["--level", "strict", SEVERAL]);
+    assert!(
+        output.contains("unknown\nkey c: line 3: `write 1` is not an operation of"),
+        "{output}"
+    );
     assert_eq!(status, Some(2));
 }
 
 #[test]
-fn versions_that_go_down_are_a_violation_though_the_values_fit() {
-    let (status, said) = run(&[VERSIONS]);
-    assert!(said.contains("linearizable, but\nkey k: the version went down"), "{said}");
+fn decreasing_versions_are_a_violation_even_if_the_values_are_legal() {
+    let (status, output) = run(&[VERSIONS]);
+    assert!(output.contains("linearizable, but\nkey k: the version went down"), "{output}");
     assert_eq!(status, Some(1));
 }
 
 #[test]
-fn what_cannot_be_read_exits_with_2() {
-    let (status, said) = run(&[GOOD, NO_HISTORY]);
-    assert!(said.contains("unreadable: line 1: not an event"), "{said}");
+fn an_unreadable_file_exits_with_2() {
+    let (status, output) = run(&[GOOD, NO_HISTORY]);
+    assert!(output.contains("unreadable: line 1: not an event"), "{output}");
     assert_eq!(status, Some(2));
     assert_eq!(run(&["missing.jsonl"]).0, Some(2));
     assert_eq!(run(&[]).0, Some(2));
 }
 
 #[test]
-fn the_level_says_what_a_history_is_held_against() {
+fn the_level_flag_selects_the_checker() {
     assert_eq!(run(&[STALE]).0, Some(1));
     assert_eq!(run(&["--level", "strict", STALE]).0, Some(1));
-    let (status, said) = run(&["--level", "sequential", STALE]);
+    let (status, output) = run(&["--level", "sequential", STALE]);
     let report = "2 ok, 0 failed, 0 unknown, 1 keys: sequentially consistent (by search)";
-    assert_eq!(said, format!("{STALE}: {report}\n"));
+    assert_eq!(output, format!("{STALE}: {report}\n"));
     assert_eq!(status, Some(0));
 }
 
 #[test]
-fn an_order_that_two_observers_do_not_share_exits_with_1_at_level_sequential() {
-    let (status, said) = run(&["--level", "sequential", LOCAL, FORK]);
-    assert!(said.contains("not sequentially consistent (by search)\nkey "), "{said}");
+fn a_long_fork_exits_with_1_at_level_sequential() {
+    let (status, output) = run(&["--level", "sequential", LOCAL, FORK]);
+    assert!(output.contains("not sequentially consistent (by search)\nkey "), "{output}");
     assert_eq!(status, Some(1));
 }
 
 #[test]
-fn what_the_level_cannot_judge_exits_with_2() {
-    let (status, said) = run(&["--level", "sequential", STALE, LOCAL]);
-    assert!(said.contains("unknown\nline 1: cannot order an operation"), "{said}");
+fn an_uncheckable_history_exits_with_2() {
+    let (status, output) = run(&["--level", "sequential", STALE, LOCAL]);
+    assert!(output.contains("unknown\nline 1: cannot order an operation"), "{output}");
     assert_eq!(status, Some(2));
 }
 
 #[test]
 fn two_observers_in_opposite_orders_are_causal() {
-    let (status, said) = run(&["--level", "causal", FORK, STALE]);
+    let (status, output) = run(&["--level", "causal", FORK, STALE]);
     assert!(
-        said.contains(&format!("{FORK}: 6 ok, 0 failed, 0 unknown, 2 keys: causally convergent\n")),
-        "{said}"
+        output
+            .contains(&format!("{FORK}: 6 ok, 0 failed, 0 unknown, 2 keys: causally convergent\n")),
+        "{output}"
     );
     assert_eq!(status, Some(0));
-    let (status, said) = run(&["--level", "causal", BAD]);
+    let (status, output) = run(&["--level", "causal", BAD]);
     assert!(
-        said.contains("not causally convergent (ThinAirRead)\nkey k: a value from thin air"),
-        "{said}"
+        output.contains("not causally convergent (ThinAirRead)\nkey k: a value from thin air"),
+        "{output}"
     );
     assert_eq!(status, Some(1));
 }
 
 #[test]
-fn one_promise_is_judged_by_its_name() {
+fn the_check_flag_selects_one_guarantee() {
     for (check, bad, rule) in [
         ("sessions", "promises/bad/sessions_message_passing.jsonl", "monotonic writes is broken"),
         (
@@ -127,23 +131,23 @@ fn one_promise_is_judged_by_its_name() {
             "replicas differ at the end",
         ),
     ] {
-        let (status, said) = run(&["--check", check, bad]);
+        let (status, output) = run(&["--check", check, bad]);
         assert!(
-            said.contains(&format!(" keys: {check}: broken\nkey k")) && said.contains(rule),
-            "{said}"
+            output.contains(&format!(" keys: {check}: broken\nkey k")) && output.contains(rule),
+            "{output}"
         );
         assert_eq!(status, Some(1), "{check}");
     }
-    let (status, said) = run(&["--check", "sessions", STALE]);
-    assert_eq!(said, format!("{STALE}: 2 ok, 0 failed, 0 unknown, 1 keys: sessions: kept\n"));
+    let (status, output) = run(&["--check", "sessions", STALE]);
+    assert_eq!(output, format!("{STALE}: 2 ok, 0 failed, 0 unknown, 1 keys: sessions: kept\n"));
     assert_eq!(status, Some(0));
-    let (status, said) = run(&["--check", "durability", STALE]);
-    assert!(said.contains("durability: unknown\nthere are no final reads"), "{said}");
+    let (status, output) = run(&["--check", "durability", STALE]);
+    assert!(output.contains("durability: unknown\nthere are no final reads"), "{output}");
     assert_eq!(status, Some(2));
 }
 
 #[test]
-fn the_level_of_operations_that_name_none_decides_what_they_promise() {
+fn the_level_flag_applies_to_operations_without_a_level() {
     let unnamed = "promises/levels/counter_read_by_another_session.jsonl";
     assert_eq!(run(&["--check", "counter", unnamed]).0, Some(1));
     assert_eq!(run(&["--check", "counter", "--level", "causal", unnamed]).0, Some(0));

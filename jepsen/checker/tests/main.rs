@@ -1,5 +1,5 @@
 //! The integration tests of this crate. They are one program, because each program takes long to link.
 
 mod command;
-mod planted;
+mod injected;
 mod verdicts;

@@ -33,13 +33,13 @@ fn causal_verdict(history: &History) -> (String, causal::Verdict) {
 fn promises(
     kind: &str,
     name: &str,
-    judge: impl Fn(&History) -> promise::Report,
+    checker: impl Fn(&History) -> promise::Report,
 ) -> Vec<promise::Verdict> {
-    let judge = |history: &History| {
-        let report = judge(history);
+    let checker = |history: &History| {
+        let report = checker(history);
         (format!("{}\n{}\n", report.counts, report.verdict), report.verdict)
     };
-    verdicts_of(&format!("promises/{kind}"), name, judge).expect("the histories are readable")
+    verdicts_of(&format!("promises/{kind}"), name, checker).expect("the histories are readable")
 }
 
 /// Checks every history in `tests/histories/<kind>`, compares each report with its `.expected` file, and
@@ -47,16 +47,16 @@ fn promises(
 /// it.
 fn verdicts<V>(
     kind: &str,
-    judge: impl Fn(&History) -> (String, V),
+    checker: impl Fn(&History) -> (String, V),
 ) -> Result<Vec<V>, Box<dyn Error>> {
-    verdicts_of(kind, "", judge)
+    verdicts_of(kind, "", checker)
 }
 
-/// Like [`verdicts`], for the files whose names begin with `begins`.
+/// Like [`verdicts`], for the files whose names begin with `prefix`.
 fn verdicts_of<V>(
     kind: &str,
-    begins: &str,
-    judge: impl Fn(&History) -> (String, V),
+    prefix: &str,
+    checker: impl Fn(&History) -> (String, V),
 ) -> Result<Vec<V>, Box<dyn Error>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/histories").join(kind);
     let mut files = Vec::new();
@@ -65,7 +65,7 @@ fn verdicts_of<V>(
     }
     files.retain(|file| {
         let name = file.file_name().map(|name| name.to_string_lossy().into_owned());
-        name.is_some_and(|name| name.starts_with(begins) && name.ends_with(".jsonl"))
+        name.is_some_and(|name| name.starts_with(prefix) && name.ends_with(".jsonl"))
     });
     files.sort();
     let mut verdicts = Vec::new();
@@ -76,7 +76,7 @@ fn verdicts_of<V>(
         history.write(&mut written)?;
         assert!(written == text, "{} is not in the recorder's format", file.display());
 
-        let (seen, verdict) = judge(&history);
+        let (seen, verdict) = checker(&history);
         let expected = file.with_extension("expected");
         if std::env::var_os("UPDATE_EXPECTED").is_some() {
             fs::write(&expected, &seen)?;
@@ -89,7 +89,7 @@ fn verdicts_of<V>(
 }
 
 #[test]
-fn every_bad_history_is_rejected_for_the_reason_beside_it() {
+fn every_bad_history_is_rejected_for_the_expected_reason() {
     let verdicts = verdicts("bad", strict).unwrap();
     assert!(verdicts.len() >= 24, "{} bad histories", verdicts.len());
     assert!(verdicts.iter().all(|verdict| matches!(verdict, Verdict::Violation(_))));
@@ -103,7 +103,7 @@ fn every_good_history_is_linearizable() {
 }
 
 #[test]
-fn every_bad_history_of_many_keys_is_rejected_for_the_reason_beside_it() {
+fn every_history_that_is_not_sequential_is_rejected_for_the_expected_reason() {
     let reports = verdicts("sequential/bad", sequential).unwrap();
     for method in [Method::Evident, Method::Versions, Method::Search] {
         let count = reports.iter().filter(|report| report.method == Some(method)).count();
@@ -122,7 +122,7 @@ fn every_good_history_of_many_keys_is_sequentially_consistent() {
 }
 
 #[test]
-fn every_history_that_is_not_causal_is_rejected_for_the_reason_beside_it() {
+fn every_history_that_is_not_causal_is_rejected_for_the_expected_reason() {
     let verdicts = verdicts("causal/bad", causal_verdict).unwrap();
     assert!(verdicts.len() >= 10, "{} bad histories", verdicts.len());
     let patterns: Vec<Pattern> = verdicts
@@ -146,20 +146,20 @@ fn every_good_history_of_all_levels_is_causal() {
 }
 
 #[test]
-fn every_broken_promise_is_told_for_the_reason_beside_it_and_no_kept_one() {
-    type Judge = fn(&History) -> promise::Report;
-    let judges: [(&str, Judge); 5] = [
+fn each_guarantee_rejects_its_bad_histories_and_accepts_its_good_ones() {
+    type Checker = fn(&History) -> promise::Report;
+    let checkers: [(&str, Checker); 5] = [
         ("sessions", sessions::check),
         ("counter", counter::check),
         ("set", set::check),
         ("durability", durability::check),
         ("convergence", convergence::check),
     ];
-    for (name, judge) in judges {
-        let bad = promises("bad", name, judge);
+    for (name, checker) in checkers {
+        let bad = promises("bad", name, checker);
         assert!(bad.len() >= 2, "{} bad histories: {name}", bad.len());
         assert!(bad.iter().all(|verdict| matches!(verdict, promise::Verdict::Violation(_))));
-        let good = promises("good", name, judge);
+        let good = promises("good", name, checker);
         assert!(!good.is_empty(), "{name}");
         assert!(good.iter().all(|verdict| *verdict == promise::Verdict::Kept), "{name}");
     }

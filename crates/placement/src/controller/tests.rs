@@ -73,7 +73,7 @@ impl Actual {
     }
 
     /// Makes all peers report the entry as applied.
-    fn told(mut self, entry: u64) -> Self {
+    fn confirmed(mut self, entry: u64) -> Self {
         self.peers.values_mut().for_each(|peer| peer.applied = entry);
         self
     }
@@ -89,7 +89,7 @@ fn configure(voters: &[&[ReplicaId]], learners: &[ReplicaId]) -> Step {
 const N4: &[ReplicaId] = &[ReplicaId { node: NodeId(4), generation: Generation(2) }];
 
 #[test]
-fn a_range_that_is_as_it_should_be_is_left_alone() {
+fn a_range_that_matches_its_record_needs_no_steps() {
     assert_eq!(next_steps(&desired(), &actual()), []);
 }
 
@@ -109,44 +109,44 @@ fn a_new_replica_gets_the_data_then_follows_then_votes() {
 
 /// An initial replica creates its own first rows, even if the range changes before the replica has started.
 #[test]
-fn a_first_replica_that_does_not_exist_yet_is_sent_nothing() {
+fn an_initial_replica_gets_no_snapshot() {
     let mut actual = actual();
     actual.peers.insert(r(3, 1), Peer { answers: true, ..Peer::default() });
     assert_eq!(next_steps(&desired(), &actual), []);
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_before_anything_else() {
+fn a_departing_leader_transfers_leadership_first() {
     let next = Some(voters([r(4, 2), r(2, 1), r(3, 1)]));
     let desired = Desired { next, ..desired() };
     let actual = actual().with_n4(|_| {}).has(&[&old([1, 2, 3])], N4);
     assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(2, 1))]);
     let log_only = Desired { log_only: true, ..desired.clone() };
     assert_eq!(next_steps(&log_only, &actual), [Step::Transfer(r(2, 1))], "n4 does not vote yet");
-    let mut strange = actual.clone();
-    strange.origins.remove(&NodeId(2));
+    let mut unadmitted = actual.clone();
+    unadmitted.origins.remove(&NodeId(2));
     assert_eq!(
-        next_steps(&desired, &strange),
+        next_steps(&desired, &unadmitted),
         [Step::Transfer(r(3, 1))],
         "n2 is not an origin yet"
     );
     // The leader skips a replica to which a transfer could fail, or has just failed.
-    for spoil in [
+    for disqualify in [
         |peer: &mut Peer| peer.answers = false,
         |peer: &mut Peer| peer.is_caught_up = false,
         |peer: &mut Peer| peer.may_lead = false,
     ] {
         let mut actual = actual.clone();
-        spoil(actual.peers.get_mut(&r(2, 1)).unwrap());
+        disqualify(actual.peers.get_mut(&r(2, 1)).unwrap());
         assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(3, 1))]);
         // Without another candidate, n1 remains the leader, even as a learner.
-        spoil(actual.peers.get_mut(&r(3, 1)).unwrap());
+        disqualify(actual.peers.get_mut(&r(3, 1)).unwrap());
         assert!(!matches!(next_steps(&desired, &actual)[..], [Step::Transfer(_)]));
     }
 }
 
 #[test]
-fn a_voter_that_is_no_origin_yet_leads_no_longer_than_it_must() {
+fn a_leader_that_is_not_an_origin_transfers_leadership() {
     let desired = Desired { at_rest: voters([r(1, 1), r(2, 1), r(4, 2)]), ..Desired::default() };
     let actual = actual().with_n4(|_| {}).led_by(r(4, 2)).has(&[&[r(1, 1), r(2, 1), r(4, 2)]], &[]);
     assert_eq!(next_steps(&desired, &actual), [Step::Transfer(r(1, 1))]);
@@ -172,7 +172,7 @@ fn voters_change_only_if_the_loss_of_a_new_one_leaves_a_quorum() {
 
 /// When a single voter moves, no voter stays. The move proceeds while both nodes are reachable.
 #[test]
-fn voters_of_which_none_stays_change_while_all_answer() {
+fn replacing_all_voters_requires_all_to_be_reachable() {
     let at_rest = voters(old([1]));
     let desired = Desired { at_rest, next: Some(voters([r(4, 2)])), ..Desired::default() };
     let actual = actual().with_n4(|_| {}).has(&[&old([1])], N4);
@@ -188,7 +188,7 @@ fn voters_of_which_none_stays_change_while_all_answer() {
 
 /// Three of the five voters stay and are reachable, so the dead n5 delays nothing.
 #[test]
-fn a_silent_voter_among_many_does_not_keep_another_from_moving() {
+fn one_unreachable_voter_of_five_does_not_block_a_move() {
     let five = old([1, 2, 3, 5, 6]);
     let next = [r(1, 1), r(2, 1), r(3, 1), r(5, 1), r(4, 2)];
     let desired = Desired { at_rest: voters(five), next: Some(voters(next)), ..desired() };
@@ -200,7 +200,7 @@ fn a_silent_voter_among_many_does_not_keep_another_from_moving() {
 
 /// A change from five voters to three is almost complete when n4 dies, and is cancelled.
 #[test]
-fn the_way_back_is_open_although_a_voter_that_goes_is_silent() {
+fn a_change_is_reverted_although_a_departing_voter_is_unreachable() {
     let five = old([1, 2, 3, 5, 6]);
     let desired = Desired { at_rest: voters(five), leaving: N4.to_vec(), ..desired() };
     let now = [r(1, 1), r(2, 1), r(4, 2)];
@@ -225,8 +225,8 @@ fn any_leader_ends_a_joint_configuration() {
     let next = Some(voters([r(1, 1), r(2, 1), r(5, 3)]));
     let replaced = Desired { next, ..cancelled };
     assert_eq!(next_steps(&replaced, &actual), [configure(&[&old([1, 2, 3])], N4)]);
-    let on_its_way_back = actual.has(&[&new, &old([1, 2, 3])], &[]);
-    assert_eq!(next_steps(&replaced, &on_its_way_back), [configure(&[&old([1, 2, 3])], N4)]);
+    let reverting = actual.has(&[&new, &old([1, 2, 3])], &[]);
+    assert_eq!(next_steps(&replaced, &reverting), [configure(&[&old([1, 2, 3])], N4)]);
 }
 
 /// n3 and n4 are unreachable. Only two of the four voters respond, but they are two of three in each set.
@@ -241,7 +241,7 @@ fn the_voters_of_a_joint_configuration_are_counted_set_by_set() {
 /// The range reverts to the old voters if the target voters have no quorum, because they could commit
 /// nothing.
 #[test]
-fn a_joint_configuration_ends_with_voters_that_answer() {
+fn a_joint_configuration_ends_with_reachable_voters() {
     let new = [r(4, 2)];
     let at_rest = voters(old([1]));
     let desired = Desired { at_rest, next: Some(voters(new)), ..Desired::default() };
@@ -257,8 +257,8 @@ fn the_record_is_finished_when_its_voters_and_its_learners_are_members() {
     assert_eq!(next_steps(&moving(), &there), [Step::Finish]);
     let learner = Replicas { voters: old([1, 2, 3]).into(), learners: N4.to_vec() };
     let desired = Desired { next: Some(learner), ..desired() };
-    let on_its_way = actual().with_n4(|n4| (n4.exists, n4.is_caught_up) = (false, false));
-    assert_eq!(next_steps(&desired, &on_its_way), [Step::SendSnapshot(r(4, 2))]);
+    let joining = actual().with_n4(|n4| (n4.exists, n4.is_caught_up) = (false, false));
+    assert_eq!(next_steps(&desired, &joining), [Step::SendSnapshot(r(4, 2))]);
 }
 
 /// After a change: n4 has joined, and n3 is leaving.
@@ -275,23 +275,27 @@ fn a_node_takes_local_writes_once_all_other_members_count_it() {
     let (desired, actual) = moved();
     let ask = Step::Ask { members: old([2, 3]).into(), at: 7 };
     assert_eq!(next_steps(&desired, &actual), [ask]);
-    let mut one_told = actual.clone();
-    one_told.peers.get_mut(&r(2, 1)).unwrap().applied = 7;
+    let mut one_confirmed = actual.clone();
+    one_confirmed.peers.get_mut(&r(2, 1)).unwrap().applied = 7;
     let ask = Step::Ask { members: old([3]).into(), at: 7 };
-    assert_eq!(next_steps(&desired, &one_told), [ask]);
-    assert_eq!(next_steps(&desired, &actual.clone().told(7)), [Step::Admit(NodeId(4))]);
-    let unsynced = Actual { synced: 6, ..actual.clone().told(7) };
+    assert_eq!(next_steps(&desired, &one_confirmed), [ask]);
+    assert_eq!(next_steps(&desired, &actual.clone().confirmed(7)), [Step::Admit(NodeId(4))]);
+    let unsynced = Actual { synced: 6, ..actual.clone().confirmed(7) };
     let ask = Step::Ask { members: old([1]).into(), at: 7 };
     assert_eq!(next_steps(&desired, &unsynced), [ask], "after a crash n1 would not count it");
-    one_told.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
-    assert_eq!(next_steps(&desired, &one_told), [Step::Seal(NodeId(3))], "it never catches up");
-    one_told.origins.insert(NodeId(3), OriginState::Sealed(6));
+    one_confirmed.peers.get_mut(&r(3, 1)).unwrap().is_gone = true;
     assert_eq!(
-        next_steps(&desired, &one_told)[..1],
+        next_steps(&desired, &one_confirmed),
+        [Step::Seal(NodeId(3))],
+        "it never catches up"
+    );
+    one_confirmed.origins.insert(NodeId(3), OriginState::Sealed(6));
+    assert_eq!(
+        next_steps(&desired, &one_confirmed)[..1],
         [Step::Admit(NodeId(4))],
         "n3 need not confirm"
     );
-    let behind = actual.told(7).with_n4(|n4| n4.is_caught_up = false);
+    let behind = actual.confirmed(7).with_n4(|n4| n4.is_caught_up = false);
     assert_eq!(next_steps(&desired, &behind), [], "all its streams would stall");
 }
 
@@ -301,7 +305,7 @@ fn a_node_takes_local_writes_once_all_other_members_count_it() {
 fn a_replica_is_removed_once_its_node_has_stopped_and_all_know() {
     let (desired, mut actual) = moved();
     let state = |actual: &mut Actual, state| actual.origins.insert(NodeId(3), state);
-    assert_eq!(next_steps(&desired, &actual.clone().told(7))[..], [Step::Admit(NodeId(4))]);
+    assert_eq!(next_steps(&desired, &actual.clone().confirmed(7))[..], [Step::Admit(NodeId(4))]);
     actual.origins.insert(NodeId(4), OriginState::Active);
     actual.is_settled = false;
     assert_eq!(next_steps(&desired, &actual), [], "clients do not know of n4 yet");
@@ -314,9 +318,9 @@ fn a_replica_is_removed_once_its_node_has_stopped_and_all_know() {
     assert_eq!(next_steps(&desired, &gone), [Step::Seal(NodeId(3))], "n3 never confirms its seal");
     state(&mut actual, OriginState::Sealed(9));
     let ask = Step::Ask { members: [r(2, 1), r(4, 2)].into(), at: 9 };
-    assert_eq!(next_steps(&desired, &actual.clone().told(8)), [ask]);
+    assert_eq!(next_steps(&desired, &actual.clone().confirmed(8)), [ask]);
     let new = [r(1, 1), r(2, 1), r(4, 2)];
-    let actual = actual.told(9);
+    let actual = actual.confirmed(9);
     assert_eq!(next_steps(&desired, &actual), [configure(&[&new], &[])], "n3 stays in the record");
     assert_eq!(next_steps(&desired, &actual.has(&[&new], &[])), [Step::Drop(r(3, 1))]);
 }

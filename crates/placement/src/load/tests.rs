@@ -46,7 +46,7 @@ fn a_hot_range_splits_after_a_whole_window_at_the_key_that_halves_its_load() {
 }
 
 #[test]
-fn little_load_a_fair_share_and_a_burst_split_nothing() {
+fn low_load_a_fair_share_or_a_burst_causes_no_split() {
     let even = |n| n % 1000;
     assert_eq!(Run::default().send(8, 2400, even), Verdict::Calm);
     assert_eq!(Run { others: 4, ..Run::default() }.send(8, 3000, even), Verdict::Calm);
@@ -56,13 +56,13 @@ fn little_load_a_fair_share_and_a_burst_split_nothing() {
 }
 
 #[test]
-fn appends_split_nothing() {
+fn appends_cause_no_split() {
     assert_eq!(Run::default().send(4, 3000, |n| n), Verdict::Moving);
     assert_eq!(Run::default().send(4, 3000, |n| 999_999 - n + n % 5000), Verdict::Moving);
 }
 
 #[test]
-fn a_hot_key_is_named_and_not_split() {
+fn a_hot_key_is_reported_and_causes_no_split() {
     let mut run = Run::default();
     assert_eq!(run.send(4, 3000, |n| if n % 3 == 0 { n % 1000 } else { 500 }), Verdict::OneKey);
     let [(hot, rate)] = &run.meter.hot_keys(&Thresholds::default())[..] else { panic!() };
@@ -70,7 +70,7 @@ fn a_hot_key_is_named_and_not_split() {
 }
 
 #[test]
-fn rates_approach_the_load_and_are_forgotten_without_it() {
+fn rates_approach_the_load_and_decay_without_it() {
     let mut run = Run::default();
     run.send(20, 100, |_| panic!("a range that is not busy samples nothing"));
     let rate = run.meter.traffic().sent_by("eu", Kind::LED);
@@ -91,7 +91,7 @@ fn made_up_regions_take_bounded_memory() {
 }
 
 #[test]
-fn load_leaves_only_so_many_small_ranges() {
+fn load_splits_create_a_limited_number_of_small_ranges() {
     let thresholds = Thresholds::default();
     assert!(thresholds.has_room(0, 95, 3) && !thresholds.has_room(0, 96, 3));
     assert!(thresholds.has_room(64 << 20, 96, 3) && !thresholds.has_room(64 << 20, 1, 1));

@@ -52,7 +52,7 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
         let Some(region) = cluster.nodes.get(&node).map(|node| &node.region) else { continue };
         if keyspace.learners.iter().any(|(demanded, _)| demanded == region) {
             reasons.push(format!("{node} is a learner that the keyspace places in {region}."));
-        } else if readers::remain(cluster, range, region) {
+        } else if readers::keeps_replica(cluster, range, region) {
             reasons.push(format!("{node} is a learner while {region} has a high read rate."));
         }
     }
@@ -67,7 +67,7 @@ fn reasons(cluster: &Cluster, range: &Range) -> Vec<String> {
 }
 
 fn proposed(proposal: &Proposal) -> String {
-    let what = match (&proposal.action, proposal.from, proposal.to) {
+    let action = match (&proposal.action, proposal.from, proposal.to) {
         (Action::Cancel, ..) => "cancel its move".into(),
         (Action::Prefer(node), ..) => format!("make {node} the leader"),
         (_, Some(from), Some(to)) => format!("move a replica from {from} to {to}"),
@@ -75,7 +75,7 @@ fn proposed(proposal: &Proposal) -> String {
         (_, Some(from), None) => format!("remove the replica on {from}"),
         (_, None, None) => "change which replicas vote".into(),
     };
-    format!("The rebalancer's next step is to {what} ({}).", proposal.reason)
+    format!("The rebalancer's next step is to {action} ({}).", proposal.reason)
 }
 
 fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
@@ -105,7 +105,7 @@ fn advice(cluster: &Cluster, range: &Range, name: &str) -> Vec<String> {
             advice.push(format!("{fact}: {}.", set("--prefer follow-load")));
         }
     }
-    for (region, reads) in readers::far(cluster, range) {
+    for (region, reads) in readers::remote_regions(cluster, range) {
         let fact = format!("{region} sends {reads:.0} reads per second to other regions");
         if !has_node(region) {
             advice.push(format!("{fact}: start a node there."));

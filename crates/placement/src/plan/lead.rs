@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 
 use latitude_types::NodeId;
 
-use super::board::Board;
-use super::even::emptiest;
+use super::balance::least_loaded;
+use super::planner::Planner;
 use super::{Cluster, Prefer, Range, Reason, heat};
 use crate::load::Kind;
 use crate::{Policy, Replicas};
@@ -15,26 +15,26 @@ use crate::{Policy, Replicas};
 const IN_USE: f64 = 0.1;
 
 /// Moves preferred leaders to the keyspace's preferred region, and spreads them evenly over the nodes.
-pub(super) fn propose(board: &mut Board<'_>) {
-    let mut left = board.limits.changes;
-    let mut ranges: Vec<_> = board.cluster.ranges.iter().collect();
+pub(super) fn propose(planner: &mut Planner<'_>) {
+    let mut left = planner.limits.changes;
+    let mut ranges: Vec<_> = planner.cluster.ranges.iter().collect();
     // Start with the ranges of the node that has the most leaders.
     ranges.sort_by_cached_key(|(_, range)| {
-        Reverse(range.leader().and_then(|leader| Some(board.nodes.get(&leader)?.leaders)))
+        Reverse(range.leader().and_then(|leader| Some(planner.nodes.get(&leader)?.leaders)))
     });
     for (id, range) in ranges {
         if left == 0 {
             return;
         }
-        if board.has_room()
-            && let Some(next) = voter_for_region(board, range)
-            && board.may_improve(*id)
+        if planner.has_capacity()
+            && let Some(next) = voter_for_region(planner, range)
+            && planner.may_improve(*id)
         {
-            board.begin(*id, next, Reason::Lead, 1.0);
-        } else if let Some((to, gain)) = better_leader(board, range)
-            && board.may_improve(*id)
+            planner.begin(*id, next, Reason::Lead, 1.0);
+        } else if let Some((to, gain)) = better_leader(planner, range)
+            && planner.may_improve(*id)
         {
-            board.prefer(*id, to, Reason::Lead, gain);
+            planner.prefer(*id, to, Reason::Lead, gain);
             left -= 1;
         }
     }
@@ -69,12 +69,14 @@ pub(super) fn votes_in(cluster: &Cluster, range: &Range, region: &str) -> bool {
     range.record.at_rest.voters.iter().any(|voter| cluster.is_in(voter.node, region))
 }
 
-fn better_leader(board: &Board<'_>, range: &Range) -> Option<(NodeId, f64)> {
-    let leaders = |node: NodeId| board.nodes.get(&node).map_or(0, |tally| tally.leaders);
-    let (now, candidates) = (range.leader()?, candidates(board.cluster, range));
+fn better_leader(planner: &Planner<'_>, range: &Range) -> Option<(NodeId, f64)> {
+    let leaders = |node: NodeId| planner.nodes.get(&node).map_or(0, |stats| stats.leaders);
+    let (now, candidates) = (range.leader()?, candidates(planner.cluster, range));
     let is_misplaced = candidates.clone().all(|node| node != now);
     let most = leaders(now);
-    let evens = |node| leaders(node) + 2 <= most && !heat::grows(board, range, &range.led_by(node));
+    let evens = |node| {
+        leaders(node) + 2 <= most && !heat::worsens_balance(planner, range, &range.led_by(node))
+    };
     let better = candidates.filter(|node| is_misplaced || evens(*node));
     let best = better.min_by_key(|node| (leaders(*node), *node))?;
     Some((best, most.saturating_sub(leaders(best)) as f64))
@@ -83,21 +85,22 @@ fn better_leader(board: &Board<'_>, range: &Range) -> Option<(NodeId, f64)> {
 /// Moves a voter into the preferred region, if it has none and the policy allows voters in any region. An
 /// existing learner in that region is promoted. When leaders follow load, only a busy range is worth the
 /// copy.
-fn voter_for_region(board: &Board<'_>, range: &Range) -> Option<Replicas> {
-    let cluster = board.cluster;
+fn voter_for_region(planner: &Planner<'_>, range: &Range) -> Option<Replicas> {
+    let cluster = planner.cluster;
     let region = region(cluster, range).filter(|region| !votes_in(cluster, range, region))?;
     let keyspace = &cluster.keyspaces[&range.keyspace];
-    let is_worth = keyspace.prefer != Some(Prefer::FollowLoad) || heat::is_busy(cluster, range);
+    let is_worthwhile =
+        keyspace.prefer != Some(Prefer::FollowLoad) || heat::is_busy(cluster, range);
     let mut next = range.record.at_rest.clone();
     let old = next.voters.pop()?;
-    if keyspace.voters != Policy::Spread || !is_worth || !board.can_give(old.node) {
+    if keyspace.voters != Policy::Spread || !is_worthwhile || !planner.can_give(old.node) {
         return None;
     }
     let is_spare = keyspace.learners.iter().all(|(demanded, _)| demanded != region);
     let learner = next.learners.iter().position(|one| is_spare && cluster.is_in(one.node, region));
     next.voters.push(match learner {
         Some(at) => next.learners.remove(at),
-        None => range.new_on(emptiest(board, range, &board.nodes_in(region))?),
+        None => range.new_on(least_loaded(planner, range, &planner.nodes_in(region))?),
     });
     Some(next)
 }

@@ -26,11 +26,11 @@ fn is_lost(cluster: &Cluster, range: &Range) -> bool {
 }
 
 /// Explains why a range has no quorum and how to recover. Returns `None` if the range has a quorum.
-pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
+pub(super) fn explain_lost_quorum(cluster: &Cluster, range: &Range) -> Option<String> {
     if !is_lost(cluster, range) {
         return None;
     }
-    let (mut missing, mut silent) = (Vec::new(), Vec::new());
+    let (mut missing, mut unreachable) = (Vec::new(), Vec::new());
     for voter in range.record.at_rest.voters.iter().filter(|one| !can_vote(cluster, range, **one)) {
         let node = voter.node;
         if !cluster.nodes.contains_key(&node) {
@@ -39,7 +39,7 @@ pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
             missing.push(format!("the replica on {node} is damaged"));
         } else {
             missing.push(format!("{node} is unreachable"));
-            silent.push(node.to_string());
+            unreachable.push(node.to_string());
         }
     }
     let (effect, last_resort) = match cluster.keyspaces[&range.keyspace].is_meta {
@@ -52,11 +52,11 @@ pub(super) fn why_lost(cluster: &Cluster, range: &Range) -> Option<String> {
             "save the surviving rows with `latitude export --level eventual`, then drop the keyspace and import them",
         ),
     };
-    let remedy = match silent.is_empty() {
+    let remedy = match unreachable.is_empty() {
         true => format!("Keep the stores, which hold the last copies, and {last_resort}"),
         false => format!(
             "Restart {} with the same store. If the stores are lost, {last_resort}",
-            silent.join(" or ")
+            unreachable.join(" or ")
         ),
     };
     Some(format!("the range has no quorum ({}), so {effect}. {remedy}", missing.join(", ")))

@@ -60,14 +60,14 @@ impl Cluster {
 
     /// The current plan, with one line per entry.
     fn plan(&self) -> Vec<String> {
-        told(&plan(self, &Limits::default()))
+        describe_plan(&plan(self, &Limits::default()))
     }
 }
 
 /// Formats a plan as lines such as `r1 repair 1 2 4 +3`: the voters, then the learners.
-fn told(plan: &Plan) -> Vec<String> {
+fn describe_plan(plan: &Plan) -> Vec<String> {
     let next = plan.next.iter().map(|proposal| {
-        let what = match &proposal.action {
+        let action = match &proposal.action {
             Action::Begin(next) => {
                 let voters = next.voters.iter().map(|voter| voter.node.0.to_string());
                 let learners = next.learners.iter().map(|learner| format!("+{}", learner.node.0));
@@ -76,7 +76,7 @@ fn told(plan: &Plan) -> Vec<String> {
             Action::Cancel => "cancel".into(),
             Action::Prefer(node) => format!("prefer {}", node.0),
         };
-        format!("{} {} {what}", proposal.range, proposal.reason)
+        format!("{} {} {action}", proposal.range, proposal.reason)
     });
     let blocked = plan.blocked.iter();
     next.chain(blocked.map(|one| format!("{} {} {}", one.range, one.reason, one.why))).collect()
@@ -91,7 +91,7 @@ fn a_cluster_grows_from_one_node() {
     assert_eq!(two.plan(), [""; 0]);
     let three = nodes(&[(1, "eu"), (2, "eu"), (3, "eu")]).with_ranges(1, &[1]);
     let plan = preview(three, &Limits::default());
-    assert_eq!(told(&plan), ["r1 policy 1 +2", "r1 policy 1 2 3"]);
+    assert_eq!(describe_plan(&plan), ["r1 policy 1 +2", "r1 policy 1 2 3"]);
 }
 
 /// The meta range is the most costly range to lose, and it is small.
@@ -103,7 +103,7 @@ fn the_meta_range_has_five_replicas_where_there_are_five_nodes() {
     assert_eq!(four.plan(), [""; 0]);
     let mut five = Cluster { nodes: nodes(&all).nodes, ..four };
     let grown = preview(five.clone(), &Limits::default());
-    assert_eq!(told(&grown), ["r1 policy 1 2 3 +4", "r1 policy 1 2 3 4 5"]);
+    assert_eq!(describe_plan(&grown), ["r1 policy 1 2 3 +4", "r1 policy 1 2 3 4 5"]);
     grown.next.iter().for_each(|proposal| {
         five.apply(proposal);
         five.finish_changes();
@@ -113,7 +113,7 @@ fn the_meta_range_has_five_replicas_where_there_are_five_nodes() {
 }
 
 #[test]
-fn replicas_of_lost_nodes_are_replaced_and_those_of_silent_ones_are_not() {
+fn replicas_on_lost_nodes_are_replaced_but_not_on_briefly_unreachable_ones() {
     let mut cluster =
         nodes(&[(1, "eu"), (2, "eu"), (3, "eu"), (4, "eu")]).with_ranges(1, &[3, 1, 2]);
     cluster.node(3).health = Health::Silent;
@@ -135,7 +135,7 @@ fn replicas_of_lost_nodes_are_replaced_and_those_of_silent_ones_are_not() {
 }
 
 #[test]
-fn a_change_is_taken_back_if_its_node_falls_silent_or_the_lost_one_returns() {
+fn a_change_is_cancelled_if_its_target_is_unreachable_or_the_lost_node_returns() {
     let mut cluster =
         nodes(&[(1, "eu"), (2, "eu"), (3, "eu"), (4, "eu")]).with_ranges(1, &[1, 2, 3]);
     cluster.node(3).health = Health::Dead;
@@ -155,7 +155,7 @@ fn a_change_is_taken_back_if_its_node_falls_silent_or_the_lost_one_returns() {
 }
 
 #[test]
-fn what_is_blocked_says_what_is_missing() {
+fn a_blocked_change_explains_its_obstacle() {
     let all = [(1, "eu"), (2, "eu"), (3, "us"), (4, "us"), (5, "ap"), (6, "us")];
     let mut cluster = nodes(&all).with_ranges(1, &[1, 2, 3, 4, 5]);
     cluster = cluster.with_policy("eu=2,us=2,ap=1", "");
@@ -180,14 +180,14 @@ fn replicas_follow_a_changed_policy_one_at_a_time() {
     let cluster = nodes(&all).with_ranges(1, &[1, 2, 3]).with_policy("eu=1,us=1,ap=1", "us=1");
     let plan = preview(cluster, &Limits::default());
     let steps = ["r1 policy 1 3 4", "r1 policy 1 4 5", "r1 policy 1 4 5 +6"];
-    assert_eq!(told(&plan), steps);
+    assert_eq!(describe_plan(&plan), steps);
 }
 
 #[test]
 fn replicas_spread_over_regions_then_zones() {
     let all = [(1, "eu"), (2, "eu"), (3, "eu"), (4, "us"), (5, "us")];
     let cluster = nodes(&all).with_ranges(1, &[1, 2, 3]);
-    assert_eq!(told(&preview(cluster, &Limits::default())), ["r1 spread 1 2 4"]);
+    assert_eq!(describe_plan(&preview(cluster, &Limits::default())), ["r1 spread 1 2 4"]);
     let mut cluster = nodes(&all).with_ranges(1, &[1, 2, 3]).with_policy("eu=3", "");
     cluster.nodes.insert(NodeId(6), cluster.nodes[&NodeId(1)].clone());
     cluster.node(2).zone = "1".into();
@@ -227,17 +227,17 @@ fn load_moves_only_if_the_gap_is_wide() {
 }
 
 #[test]
-fn leaders_are_spread_and_go_where_the_keyspace_wants_them() {
+fn leaders_are_spread_and_move_to_the_preferred_region() {
     let all = [(1, "eu"), (2, "us"), (3, "ap")];
     let mut cluster = nodes(&all).with_ranges(4, &[1, 2, 3]);
     let plan = preview(cluster.clone(), &Limits::default());
-    assert_eq!(told(&plan), ["r1 lead prefer 2", "r2 lead prefer 3"]);
+    assert_eq!(describe_plan(&plan), ["r1 lead prefer 2", "r2 lead prefer 3"]);
     cluster = cluster.with_policy("us=1,eu=1,ap=1", "");
     assert_eq!(cluster.plan().len(), 4);
 }
 
 #[test]
-fn only_so_much_changes_at_once() {
+fn concurrent_changes_stay_within_the_limits() {
     let mut cluster =
         nodes(&[(1, "eu"), (2, "eu"), (3, "eu"), (4, "eu")]).with_ranges(9, &[1, 2, 3]);
     cluster.node(3).is_leaving = true;

@@ -27,7 +27,7 @@ pub(crate) struct Range {
     pub(crate) origins: BTreeMap<NodeId, OriginState>,
     pub(crate) leader: Option<ReplicaId>,
     /// The applied indexes that members have reported to this leader.
-    told: BTreeMap<ReplicaId, u64>,
+    reported: BTreeMap<ReplicaId, u64>,
     pub(crate) down: BTreeSet<NodeId>,
     pub(crate) gone: BTreeSet<NodeId>,
     generation: u32,
@@ -80,11 +80,11 @@ impl Range {
     /// Cancels the change in progress.
     pub(crate) fn cancel(&mut self) {
         let Some(next) = self.record.next.take() else { return };
-        let new: Vec<_> = next.iter().filter(|new| !self.rests(*new)).collect();
+        let new: Vec<_> = next.iter().filter(|new| !self.is_current(*new)).collect();
         self.record.leaving.extend(new);
     }
 
-    fn rests(&self, replica: ReplicaId) -> bool {
+    fn is_current(&self, replica: ReplicaId) -> bool {
         self.record.at_rest.iter().any(|other| other == replica)
     }
 
@@ -118,7 +118,7 @@ impl Range {
             return false;
         }
         self.leader = Some(replica);
-        self.told.clear();
+        self.reported.clear();
         self.read_record();
         true
     }
@@ -190,7 +190,7 @@ impl Range {
                 exists: self.stored.contains_key(&replica),
                 is_caught_up: self.stored.get(&replica) == Some(&self.last),
                 may_lead: true,
-                applied: self.told.get(&replica).copied().unwrap_or(0),
+                applied: self.reported.get(&replica).copied().unwrap_or(0),
                 is_gone: self.gone.contains(&replica.node),
             };
             (replica, peer)
@@ -200,7 +200,7 @@ impl Range {
             voters: self.voters.clone(),
             learners: self.learners.clone(),
             at: self.at,
-            synced: self.told.get(&leader).copied().unwrap_or(0),
+            synced: self.reported.get(&leader).copied().unwrap_or(0),
             peers: known.filter(|other| *other != leader).map(peer).collect(),
             origins: self.origins.clone(),
             is_settled: true,
@@ -214,10 +214,10 @@ impl Range {
         if let Step::Configure { voters, .. } = step {
             self.check_voters(voters);
         }
-        self.carry_out(step);
+        self.execute(step);
     }
 
-    fn carry_out(&mut self, step: &Step) {
+    fn execute(&mut self, step: &Step) {
         let commits = match step {
             Step::Configure { voters, .. } => self.has_majority(voters),
             Step::Admit(_) | Step::Seal(_) => self.has_majority(&self.voters),
@@ -254,7 +254,7 @@ impl Range {
                 let answers: Vec<_> = answer
                     .filter_map(|member| Some((*member, *self.stored.get(member)?)))
                     .collect();
-                self.told.extend(answers);
+                self.reported.extend(answers);
             }
         }
     }
@@ -262,7 +262,7 @@ impl Range {
     /// Commits the pending entry, if a majority is available.
     pub(crate) fn retry(&mut self) {
         if let Some(step) = self.pending.take() {
-            self.carry_out(&step);
+            self.execute(&step);
         }
     }
 
@@ -271,7 +271,7 @@ impl Range {
         assert_eq!(self.voters, [set(&next.voters)]);
         assert!(self.learners.is_superset(&set(&next.learners)));
         let before = std::mem::replace(&mut self.record.at_rest, next);
-        let old: Vec<_> = before.iter().filter(|old| !self.rests(*old)).collect();
+        let old: Vec<_> = before.iter().filter(|old| !self.is_current(*old)).collect();
         self.record.leaving.extend(old);
         self.read_record();
     }

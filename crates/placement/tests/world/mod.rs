@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Replaces the hot spots with new ones.
-    pub(crate) fn wander(&mut self, spots: usize) {
+    pub(crate) fn move_hot_spots(&mut self, spots: usize) {
         for id in std::mem::take(&mut self.hot) {
             self.cluster.ranges.entry(id).and_modify(|range| range.traffic = Traffic::default());
         }

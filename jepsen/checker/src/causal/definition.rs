@@ -8,8 +8,8 @@ struct Event<'a> {
     source: &'a Operation,
     log: bool,
     eventual: bool,
-    finds: Option<Option<i64>>,
-    leaves: Option<Option<i64>>,
+    state_read: Option<Option<i64>>,
+    state_written: Option<Option<i64>>,
 }
 
 /// Whether there is an order of the writes that explains every read.
@@ -18,7 +18,7 @@ pub(super) fn some_order_exists(operations: &[Operation]) -> bool {
     // Even an eventual read returns only values that were written.
     let thin = |event: &Event<'_>| {
         event.source.outcome == Outcome::Ok
-            && matches!(event.finds, Some(Some(_)))
+            && matches!(event.state_read, Some(Some(_)))
             && sources(&events, event).is_empty()
     };
     if events.iter().any(thin) {
@@ -29,7 +29,7 @@ pub(super) fn some_order_exists(operations: &[Operation]) -> bool {
 
 fn event(source: &Operation) -> Event<'_> {
     let level = source.extras.level.as_deref().unwrap_or("causal");
-    let (finds, leaves, conditional) = match &source.micro_ops[0] {
+    let (state_read, state_written, conditional) = match &source.micro_ops[0] {
         MicroOp::Read { value: Value::Integer(value), .. } => (Some(Some(*value)), None, false),
         MicroOp::Read { .. } => (Some(None), None, false),
         MicroOp::Write { value, .. } => (None, Some(Some(*value)), false),
@@ -43,8 +43,8 @@ fn event(source: &Operation) -> Event<'_> {
         source,
         log: conditional || matches!(level, "strict" | "sequential"),
         eventual: !conditional && level == "eventual",
-        finds: finds.filter(|_| did),
-        leaves: leaves.filter(|_| did),
+        state_read: state_read.filter(|_| did),
+        state_written: state_written.filter(|_| did),
     }
 }
 
@@ -53,43 +53,45 @@ fn key<'a>(event: &Event<'a>) -> &'a str {
 }
 
 /// The indexes of the writes that an event may have read.
-fn sources(events: &[Event<'_>], finder: &Event<'_>) -> Vec<usize> {
-    let fits = |write: &Event<'_>| write.leaves == finder.finds && key(write) == key(finder);
+fn sources(events: &[Event<'_>], reader: &Event<'_>) -> Vec<usize> {
+    let fits =
+        |write: &Event<'_>| write.state_written == reader.state_read && key(write) == key(reader);
     let all: Vec<usize> = (0..events.len()).filter(|&at| fits(&events[at])).collect();
-    let shown = finder.source.extras.version.as_ref();
+    let shown = reader.source.extras.version.as_ref();
     let by_version = |&at: &usize| {
         let write = events[at].source;
         shown.is_some() && write.outcome == Outcome::Ok && write.extras.version.as_ref() == shown
     };
-    if finder.finds == Some(None) && finder.leaves.is_none() && is_shown(events, finder) {
+    if reader.state_read == Some(None) && reader.state_written.is_none() && is_shown(events, reader)
+    {
         return all.into_iter().filter(by_version).collect();
     }
     all
 }
 
 /// Whether a read of an absent key returned the version of exactly one delete.
-fn is_shown(events: &[Event<'_>], finder: &Event<'_>) -> bool {
-    let shown = finder.source.extras.version.as_ref();
+fn is_shown(events: &[Event<'_>], reader: &Event<'_>) -> bool {
+    let shown = reader.source.extras.version.as_ref();
     let fits = |write: &&Event<'_>| {
-        write.leaves == Some(None)
-            && key(write) == key(finder)
+        write.state_written == Some(None)
+            && key(write) == key(reader)
             && write.source.outcome == Outcome::Ok
             && write.source.extras.version.as_ref() == shown
     };
-    shown.is_some() && finder.leaves.is_none() && events.iter().filter(fits).count() == 1
+    shown.is_some() && reader.state_written.is_none() && events.iter().filter(fits).count() == 1
 }
 
 /// Tries every source for each event from `next` on. `None` in `found` means the initial state, or no read.
 fn choose(events: &[Event<'_>], found: &mut Vec<Option<usize>>, next: usize) -> bool {
     let Some(event) = events.get(next) else { return fits(events, found) };
-    let looks = event.finds.is_some()
-        && !(event.eventual && event.leaves.is_none())
-        && !(event.source.outcome.is_unknown() && event.leaves.is_none());
-    if !looks {
+    let does_read = event.state_read.is_some()
+        && !(event.eventual && event.state_written.is_none())
+        && !(event.source.outcome.is_unknown() && event.state_written.is_none());
+    if !does_read {
         return choose(events, found, next + 1);
     }
     let candidates = sources(events, event);
-    let initial = event.finds == Some(None) && !is_shown(events, event);
+    let initial = event.state_read == Some(None) && !is_shown(events, event);
     let nowhere = candidates.is_empty() && event.source.outcome.is_unknown();
     for candidate in candidates.into_iter().map(Some).chain((initial || nowhere).then_some(None)) {
         found[next] = candidate;
@@ -113,12 +115,16 @@ fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
             }
         }
     }
-    let looks = |at: usize| {
+    let does_read = |at: usize| {
         let event = &events[at];
-        happened[at] && event.finds.is_some() && !(event.eventual && event.leaves.is_none())
+        happened[at]
+            && event.state_read.is_some()
+            && !(event.eventual && event.state_written.is_none())
     };
     // Every value that was certainly read must have a source.
-    if (0..count).any(|at| looks(at) && events[at].finds != Some(None) && found[at].is_none()) {
+    if (0..count)
+        .any(|at| does_read(at) && events[at].state_read != Some(None) && found[at].is_none())
+    {
         return false;
     }
     let mut session = vec![vec![false; count]; count];
@@ -132,10 +138,10 @@ fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
     close(&mut session);
     let mut past = session.clone();
     for at in 0..count {
-        if events[at].eventual && events[at].leaves.is_some() {
+        if events[at].eventual && events[at].state_written.is_some() {
             past.iter_mut().for_each(|row| row[at] = false);
         }
-        if let Some(source) = found[at].filter(|_| looks(at)) {
+        if let Some(source) = found[at].filter(|_| does_read(at)) {
             past[source][at] = true;
         }
     }
@@ -145,20 +151,20 @@ fn fits(events: &[Event<'_>], found: &[Option<usize>]) -> bool {
     }
     // `before[a][b]`: write a comes before write b in the order.
     let mut before = past.clone();
-    let writes = |at: usize| happened[at] && events[at].leaves.is_some();
+    let writes = |at: usize| happened[at] && events[at].state_written.is_some();
     let same_key = |a: usize, b: usize| key(&events[a]) == key(&events[b]);
     for b in (0..count).filter(|&b| writes(b) && events[b].eventual) {
         for a in (0..count).filter(|&a| writes(a) && same_key(a, b) && session[a][b]) {
             before[a][b] = true;
         }
     }
-    for finder in (0..count).filter(|&at| looks(at)) {
+    for reader in (0..count).filter(|&at| does_read(at)) {
         let counts = |&a: &usize| {
-            let told = !events[finder].log || events[a].log || session[a][finder];
-            writes(a) && same_key(a, finder) && past[a][finder] && told
+            let is_visible = !events[reader].log || events[a].log || session[a][reader];
+            writes(a) && same_key(a, reader) && past[a][reader] && is_visible
         };
         for a in (0..count).filter(counts) {
-            match found[finder] {
+            match found[reader] {
                 None => return false,
                 Some(source) if source != a => before[a][source] = true,
                 Some(_) => {}

@@ -4,14 +4,14 @@ use std::collections::{HashMap, VecDeque};
 
 use super::Pattern;
 use super::program::{Program, Source};
-use super::walk::{Broken, Nulls, Replaced, before, walk};
+use super::walk::{AbsentReads, Anomaly, Replaced, before, walk};
 use crate::history::Outcome;
 use crate::linearizable::register::{Action, show};
 use crate::{Cited, Violation};
 
 /// The reason why one step precedes another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Hop {
+enum Edge {
     /// Both are in one session.
     Session,
     /// The second saw the first.
@@ -23,7 +23,7 @@ enum Hop {
 }
 
 /// A chain of edges from a step to a later step.
-type Path = Vec<(usize, Hop, usize)>;
+type Path = Vec<(usize, Edge, usize)>;
 
 pub(super) struct Explain<'p, 'a> {
     program: &'p Program<'a>,
@@ -44,47 +44,49 @@ impl<'p, 'a> Explain<'p, 'a> {
     pub(super) fn thin_swap(&self) -> Option<Violation> {
         let swap = self.program.thin_swap?;
         let steps = &self.program.steps;
-        let finder = self.sources.iter().position(|&source| source == Source::Step(swap))?;
+        let reader = self.sources.iter().position(|&source| source == Source::Step(swap))?;
         let action = steps[swap].action?;
         let why = format!(
             "line {} read {}, which only line {} could have written, by replacing {}; but no client ever \
              wrote that value",
-            self.line(finder),
-            show(action.leaves()?),
+            self.line(reader),
+            show(action.state_written()?),
             self.line(swap),
-            show(action.finds()?),
+            show(action.state_read()?),
         );
-        let operations = self.cite([swap, finder]);
+        let operations = self.cite([swap, reader]);
         Some(Violation { key: self.key(swap), rule: "a value from thin air", operations, why })
     }
 
-    pub(super) fn broken(&self, broken: &Broken) -> (Pattern, Violation) {
-        match broken {
-            Broken::Cycle(left) => {
+    pub(super) fn anomaly(&self, anomaly: &Anomaly) -> (Pattern, Violation) {
+        match anomaly {
+            Anomaly::Cycle(left) => {
                 let cycle = self.cycle(left);
-                let saw = cycle.iter().find(|(_, hop, _)| *hop == Hop::Saw);
+                let saw = cycle.iter().find(|(_, edge, _)| *edge == Edge::Saw);
                 let at = saw.map_or(left[0], |&(from, ..)| from);
-                let why =
-                    format!("each operation causally precedes the next: {}", self.told(&cycle));
+                let why = format!(
+                    "each operation causally precedes the next: {}",
+                    self.describe_path(&cycle)
+                );
                 let rule = "an operation is in its own causal past";
                 (Pattern::CyclicCO, self.violation(at, rule, &cycle, &[], why))
             }
-            &Broken::Initial(finder, write) | &Broken::Absent(finder, write) => {
-                let path = self.path(write, finder);
-                let no_delete = match broken {
-                    Broken::Absent(..) => ", and every delete that it could have seen is older",
+            &Anomaly::Initial(reader, write) | &Anomaly::Absent(reader, write) => {
+                let path = self.path(write, reader);
+                let no_delete = match anomaly {
+                    Anomaly::Absent(..) => ", and every delete that it could have seen is older",
                     _ => "",
                 };
                 let why = format!(
                     "line {} read {} as absent, although {} from line {} is in its causal past{no_delete}: {}",
-                    self.line(finder),
-                    self.key(finder),
-                    self.left(write),
+                    self.line(reader),
+                    self.key(reader),
+                    self.show_write(write),
                     self.line(write),
-                    self.told(&path),
+                    self.describe_path(&path),
                 );
                 let rule = "a read missed a write in its causal past";
-                let violation = self.violation(finder, rule, &path, &[finder, write], why);
+                let violation = self.violation(reader, rule, &path, &[reader, write], why);
                 (Pattern::WriteCOInitRead, violation)
             }
         }
@@ -98,35 +100,35 @@ impl<'p, 'a> Explain<'p, 'a> {
     ) -> (Pattern, Violation) {
         let mut edges: Vec<&Replaced> =
             replaced.iter().filter(|edge| on_cycle[edge.older] && on_cycle[edge.newer]).collect();
-        edges.sort_by_key(|edge| self.line(edge.finder));
+        edges.sort_by_key(|edge| self.line(edge.reader));
         if let Some(edge) = self.overwritten(&edges) {
             let (newer, older) =
-                (self.path(edge.newer, edge.older), self.path(edge.older, edge.finder));
+                (self.path(edge.newer, edge.older), self.path(edge.older, edge.reader));
             let why = format!(
                 "line {} read {} from line {}, although {} from line {} had overwritten it in its causal \
                  past: {}; {}",
-                self.line(edge.finder),
-                self.left(edge.newer),
+                self.line(edge.reader),
+                self.show_write(edge.newer),
                 self.line(edge.newer),
-                self.left(edge.older),
+                self.show_write(edge.older),
                 self.line(edge.older),
-                self.told(&newer),
-                self.told(&older),
+                self.describe_path(&newer),
+                self.describe_path(&older),
             );
             let rule = "a read returned a value that was overwritten in its causal past";
             let path: Path = newer.into_iter().chain(older).collect();
-            let others = [edge.finder, edge.newer, edge.older];
-            let violation = self.violation(edge.finder, rule, &path, &others, why);
+            let others = [edge.reader, edge.newer, edge.older];
+            let violation = self.violation(edge.reader, rule, &path, &others, why);
             return (Pattern::WriteCORead, violation);
         }
         let mut best: Option<Path> = None;
-        let found = edges.iter().map(|edge| (edge.older, Hop::Replaced(edge.finder), edge.newer));
-        let own = self.program.own_order.iter().map(|&(older, newer)| (older, Hop::Own, newer));
+        let found = edges.iter().map(|edge| (edge.older, Edge::Replaced(edge.reader), edge.newer));
+        let own = self.program.own_order.iter().map(|&(older, newer)| (older, Edge::Own, newer));
         let own = own.filter(|&(older, _, newer)| on_cycle[older] && on_cycle[newer]);
-        let closing: Vec<(usize, Hop, usize)> = found.chain(own).collect();
-        let mut incoming: HashMap<usize, Vec<(usize, Hop)>> = HashMap::new();
-        for &(older, hop, newer) in &closing {
-            incoming.entry(newer).or_default().push((older, hop));
+        let closing: Vec<(usize, Edge, usize)> = found.chain(own).collect();
+        let mut incoming: HashMap<usize, Vec<(usize, Edge)>> = HashMap::new();
+        for &(older, edge, newer) in &closing {
+            incoming.entry(newer).or_default().push((older, edge));
         }
         for (tried, &closing) in closing.iter().enumerate() {
             if tried >= CYCLES_TRIED && best.is_some() {
@@ -141,7 +143,8 @@ impl<'p, 'a> Explain<'p, 'a> {
         }
         let cycle = best.expect("the causal order is acyclic, so a cycle has a write-order edge");
         let at = cycle.last().map_or(0, |&(from, ..)| from);
-        let why = format!("no order of the writes explains all reads: {}", self.told(&cycle));
+        let why =
+            format!("no order of the writes explains all reads: {}", self.describe_path(&cycle));
         let rule = "sessions disagree on the order of writes";
         (Pattern::CyclicCF, self.violation(at, rule, &cycle, &[], why))
     }
@@ -150,7 +153,7 @@ impl<'p, 'a> Explain<'p, 'a> {
     fn overwritten<'e>(&self, edges: &[&'e Replaced]) -> Option<&'e Replaced> {
         let keep: Vec<usize> = edges.iter().map(|edge| edge.older).collect();
         let settled = Program { sources: self.sources.to_vec(), ..self.program.clone() };
-        let (_, walked) = walk(&settled, &mut Nulls::Open, &keep);
+        let (_, walked) = walk(&settled, &mut AbsentReads::Open, &keep);
         let pasts = walked.ok()?.pasts;
         edges.iter().copied().find(|edge| {
             let past = pasts[edge.older].as_ref();
@@ -164,19 +167,19 @@ impl<'p, 'a> Explain<'p, 'a> {
         older: usize,
         newer: usize,
         on_cycle: &[bool],
-        incoming: &HashMap<usize, Vec<(usize, Hop)>>,
+        incoming: &HashMap<usize, Vec<(usize, Edge)>>,
     ) -> Option<Path> {
-        let mut came: Vec<Option<(usize, Hop)>> = vec![None; self.program.steps.len()];
+        let mut came: Vec<Option<(usize, Edge)>> = vec![None; self.program.steps.len()];
         let mut queue = VecDeque::from([older]);
         while let Some(at) = queue.pop_front() {
             if at == newer {
                 return Some(follow(&came, newer, older));
             }
-            let before = self.hops(at);
+            let before = self.edges_to(at);
             let others = incoming.get(&at).into_iter().flatten().copied();
-            for (from, hop) in before.chain(others) {
+            for (from, edge) in before.chain(others) {
                 if on_cycle[from] && came[from].is_none() && from != older {
-                    came[from] = Some((at, hop));
+                    came[from] = Some((at, edge));
                     queue.push_back(from);
                 }
             }
@@ -186,15 +189,15 @@ impl<'p, 'a> Explain<'p, 'a> {
 
     /// The shortest path from a step to one that has it in its past.
     fn path(&self, from: usize, to: usize) -> Path {
-        let mut came: Vec<Option<(usize, Hop)>> = vec![None; self.program.steps.len()];
+        let mut came: Vec<Option<(usize, Edge)>> = vec![None; self.program.steps.len()];
         let mut queue = VecDeque::from([to]);
         while let Some(at) = queue.pop_front() {
             if at == from {
                 return follow(&came, from, to);
             }
-            for (before, hop) in self.hops(at) {
+            for (before, edge) in self.edges_to(at) {
                 if came[before].is_none() && before != to {
-                    came[before] = Some((at, hop));
+                    came[before] = Some((at, edge));
                     queue.push_back(before);
                 }
             }
@@ -210,9 +213,9 @@ impl<'p, 'a> Explain<'p, 'a> {
         let mut at = left[0];
         while position[at].is_none() {
             position[at] = Some(way.len());
-            let before = self.hops(at).find(|&(before, _)| among(before));
-            let (before, hop) = before.expect("every remaining step waits for another one");
-            way.push((before, hop, at));
+            let before = self.edges_to(at).find(|&(before, _)| among(before));
+            let (before, edge) = before.expect("every remaining step waits for another one");
+            way.push((before, edge, at));
             at = before;
         }
         let mut cycle = way.split_off(position[at].unwrap_or_default());
@@ -220,43 +223,43 @@ impl<'p, 'a> Explain<'p, 'a> {
         cycle
     }
 
-    fn hops(&self, at: usize) -> impl Iterator<Item = (usize, Hop)> + use<'_, 'p, 'a> {
+    fn edges_to(&self, at: usize) -> impl Iterator<Item = (usize, Edge)> + use<'_, 'p, 'a> {
         let after = &self.program.steps[at].after;
-        let hop = |before| if after.contains(&before) { Hop::Session } else { Hop::Saw };
-        before(self.program, self.sources, at).map(move |before| (before, hop(before)))
+        let edge = |before| if after.contains(&before) { Edge::Session } else { Edge::Saw };
+        before(self.program, self.sources, at).map(move |before| (before, edge(before)))
     }
 
     /// Describes a path. Consecutive session edges are merged into one.
-    fn told(&self, path: &Path) -> String {
+    fn describe_path(&self, path: &Path) -> String {
         let mut parts: Vec<String> = Vec::new();
         let mut rest = path.as_slice();
-        while let Some(&(from, hop, mut to)) = rest.first() {
+        while let Some(&(from, edge, mut to)) = rest.first() {
             rest = &rest[1..];
-            while hop == Hop::Session
-                && let Some(&(_, Hop::Session, further)) = rest.first()
+            while edge == Edge::Session
+                && let Some(&(_, Edge::Session, further)) = rest.first()
             {
                 to = further;
                 rest = &rest[1..];
             }
             let (one, other) = (self.line(from), self.line(to));
             let processes = [from, to].map(|at| self.program.steps[at].source.process);
-            parts.push(match hop {
+            parts.push(match edge {
                 // These are the two steps of one eventual write.
-                Hop::Session if one == other => continue,
-                Hop::Session if processes[0] == processes[1] => {
+                Edge::Session if one == other => continue,
+                Edge::Session if processes[0] == processes[1] => {
                     format!("line {one} comes before line {other} in process {}", processes[0])
                 }
-                Hop::Session => format!(
+                Edge::Session => format!(
                     "line {one} of process {} comes before line {other} of process {} through a token",
                     processes[0], processes[1]
                 ),
-                Hop::Saw => format!("line {other} read {} from line {one}", self.left(from)),
-                Hop::Own => format!("line {other} is a later write in the session of line {one}"),
-                Hop::Replaced(finder) => format!(
+                Edge::Saw => format!("line {other} read {} from line {one}", self.show_write(from)),
+                Edge::Own => format!("line {other} is a later write in the session of line {one}"),
+                Edge::Replaced(reader) => format!(
                     "line {} read {} from line {other} with {} from line {one} in its causal past",
-                    self.line(finder),
-                    self.left(to),
-                    self.left(from),
+                    self.line(reader),
+                    self.show_write(to),
+                    self.show_write(from),
                 ),
             });
         }
@@ -272,19 +275,19 @@ impl<'p, 'a> Explain<'p, 'a> {
         why: String,
     ) -> Violation {
         let mut cited: Vec<usize> = others.to_vec();
-        for (at, &(from, hop, to)) in path.iter().enumerate() {
+        for (at, &(from, edge, to)) in path.iter().enumerate() {
             // Of consecutive session edges, cite only the first and the last step.
             let follows =
-                |next: usize| path.get(next).is_some_and(|&(_, other, _)| other == Hop::Session);
-            let session = hop == Hop::Session;
+                |next: usize| path.get(next).is_some_and(|&(_, other, _)| other == Edge::Session);
+            let session = edge == Edge::Session;
             if !(session && at > 0 && follows(at - 1)) {
                 cited.push(from);
             }
             if !(session && follows(at + 1)) {
                 cited.push(to);
             }
-            if let Hop::Replaced(finder) = hop {
-                cited.push(finder);
+            if let Edge::Replaced(reader) = edge {
+                cited.push(reader);
             }
         }
         Violation { key: self.key(at), rule, operations: self.cite(cited), why }
@@ -307,19 +310,19 @@ impl<'p, 'a> Explain<'p, 'a> {
     }
 
     /// Formats the state that a step wrote: `x = 1`, or `x = null` for a delete.
-    fn left(&self, at: usize) -> String {
+    fn show_write(&self, at: usize) -> String {
         let step = &self.program.steps[at];
-        let left = step.action.and_then(Action::leaves);
+        let left = step.action.and_then(Action::state_written);
         debug_assert!(step.source.outcome != Outcome::Fail, "a failed write has no effect");
         format!("{} = {}", self.key(at), left.map_or_else(|| "something".to_owned(), show))
     }
 }
 
-fn follow(came: &[Option<(usize, Hop)>], from: usize, to: usize) -> Path {
+fn follow(came: &[Option<(usize, Edge)>], from: usize, to: usize) -> Path {
     let (mut path, mut at) = (Vec::new(), from);
     while at != to {
-        let Some((next, hop)) = came[at] else { break };
-        path.push((at, hop, next));
+        let Some((next, edge)) = came[at] else { break };
+        path.push((at, edge, next));
         at = next;
     }
     path

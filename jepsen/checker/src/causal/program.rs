@@ -39,8 +39,8 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     /// The state that the step writes, if any.
-    pub(super) fn leaves(&self) -> Option<State> {
-        self.action.and_then(Action::leaves)
+    pub(super) fn state_written(&self) -> Option<State> {
+        self.action.and_then(Action::state_written)
     }
 
     /// The line of the step's return, or of its invocation if it never returned.
@@ -69,9 +69,9 @@ pub(super) enum Source {
 
 /// The writes of a key on one chain, in chain order, as pairs of position and step.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Line(Vec<(u32, usize)>);
+pub(super) struct ChainWrites(Vec<(u32, usize)>);
 
-impl Line {
+impl ChainWrites {
     /// The writes up to and including a position on the chain.
     pub(super) fn upto(&self, place: u32) -> impl DoubleEndedIterator<Item = usize> + '_ {
         let count = match self.0.last() {
@@ -87,9 +87,9 @@ impl Line {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Writes {
     /// The certain writes, by chain.
-    pub(super) by_chain: BTreeMap<usize, Line>,
+    pub(super) by_chain: BTreeMap<usize, ChainWrites>,
     /// Like `by_chain`, but only the log writes.
-    pub(super) log_by_chain: BTreeMap<usize, Line>,
+    pub(super) log_by_chain: BTreeMap<usize, ChainWrites>,
     /// The loose writes by process, in program order.
     pub(super) loose: BTreeMap<u64, Vec<usize>>,
     /// The deletes that may have happened, in line order.
@@ -153,7 +153,7 @@ impl<'a> Program<'a> {
         self.ranks = (0..steps.len()).map(line).collect();
         let version = |at: usize| steps[at].source.extras.version.as_ref();
         let mut writes: Vec<usize> =
-            (0..steps.len()).filter(|&at| steps[at].leaves().is_some()).collect();
+            (0..steps.len()).filter(|&at| steps[at].state_written().is_some()).collect();
         if writes.iter().any(|&at| steps[at].is_certain() && version(at).is_none()) {
             return;
         }
@@ -191,25 +191,25 @@ impl<'a> Program<'a> {
                 self.keys.len() - 1
             });
             let reads = matches!(does, Action::Read(_));
-            let judged = match source.outcome {
+            let checked = match source.outcome {
                 Outcome::Ok => !(reads && level == Level::Eventual),
                 Outcome::Fail | Outcome::Mismatch => false,
                 Outcome::Info | Outcome::Pending => !reads,
             };
             let mut step = Step {
                 source,
-                action: judged.then_some(does),
+                action: checked.then_some(does),
                 key,
                 level,
                 place: order.places[at],
                 loose: None,
                 after: order.after[at].clone(),
             };
-            if judged && level == Level::Eventual && step.is_certain() {
+            if checked && level == Level::Eventual && step.is_certain() {
                 step.action = None;
                 let write = Step { action: Some(does), after: Vec::new(), ..step.clone() };
                 eventual.push((at, write));
-            } else if judged && level == Level::Eventual {
+            } else if checked && level == Level::Eventual {
                 step.after.clear();
             }
             self.steps.push(step);
@@ -221,7 +221,7 @@ impl<'a> Program<'a> {
         }
         for step in &mut self.steps {
             let eventual = step.level == Level::Eventual;
-            if step.leaves().is_some() && (eventual || !step.is_certain()) {
+            if step.state_written().is_some() && (eventual || !step.is_certain()) {
                 step.loose = Some(self.loose);
                 self.loose += 1;
             }
@@ -235,7 +235,7 @@ impl<'a> Program<'a> {
         let mut deletes: BTreeMap<(usize, &Version), Option<usize>> = BTreeMap::new();
         let mut deleted = vec![false; self.keys.len()];
         for (at, step) in self.steps.iter().enumerate() {
-            match step.leaves() {
+            match step.state_written() {
                 Some(Some(value)) => {
                     if let Some(other) = writers.insert((step.key, value), at) {
                         let mut lines = [other, at].map(|at| self.steps[at].source.invoke_line);
@@ -256,12 +256,12 @@ impl<'a> Program<'a> {
             }
         }
         self.sources = vec![Source::Nothing; self.steps.len()];
-        let looks = |step: &Step<'_>| step.action.and_then(Action::finds);
+        let does_read = |step: &Step<'_>| step.action.and_then(Action::state_read);
         let certain = |&at: &usize| self.steps[at].is_certain();
         let mut happened: Vec<usize> = (0..self.steps.len()).filter(certain).collect();
         while let Some(at) = happened.pop() {
             let step = &self.steps[at];
-            let Some(found) = looks(step) else { continue };
+            let Some(found) = does_read(step) else { continue };
             let version = step.source.extras.version.as_ref();
             let shown = version.filter(|_| matches!(step.action, Some(Action::Read(_))));
             let source = match found {
@@ -290,7 +290,7 @@ impl<'a> Program<'a> {
     fn collect_writes(&mut self) {
         self.writes = vec![Writes::default(); self.keys.len()];
         let mut writes: Vec<usize> =
-            (0..self.steps.len()).filter(|&at| self.steps[at].leaves().is_some()).collect();
+            (0..self.steps.len()).filter(|&at| self.steps[at].state_written().is_some()).collect();
         writes.sort_by_key(|&at| self.steps[at].source.invoke_line);
         for at in writes {
             let step = &self.steps[at];
@@ -304,7 +304,7 @@ impl<'a> Program<'a> {
             if step.loose.is_some() {
                 of_key.loose.entry(step.source.process).or_default().push(at);
             }
-            if step.leaves() == Some(None) {
+            if step.state_written() == Some(None) {
                 of_key.deletes.push(at);
             }
         }
@@ -321,15 +321,15 @@ impl<'a> Program<'a> {
             // For an acknowledged eventual write, use the step of the write itself.
             let at = eventual.get(&step.source.invoke_line).copied().unwrap_or(at);
             let step = &self.steps[at];
-            let looks = step.action.and_then(Action::finds).is_some();
-            if looks && step.level.is_log() {
+            let does_read = step.action.and_then(Action::state_read).is_some();
+            if does_read && step.level.is_log() {
                 let by_chain = &self.writes[step.key].by_chain;
                 let local = |at: &usize| !self.steps[*at].level.is_log();
                 for (&chain, writes) in by_chain {
                     own_writes[at].extend(writes.upto(own.of(chain)).rfind(local));
                 }
             }
-            if step.leaves().is_some() && step.level == Level::Eventual {
+            if step.state_written().is_some() && step.level == Level::Eventual {
                 for (&chain, writes) in &self.writes[step.key].by_chain {
                     let last = writes.upto(own.of(chain)).next_back();
                     own_order.extend(last.map(|last| (last, at)));
@@ -340,7 +340,7 @@ impl<'a> Program<'a> {
     }
 
     /// The line of the first read of an absent key whose source is undecided.
-    pub(super) fn line_open(&self) -> Option<usize> {
+    pub(super) fn first_undecided_line(&self) -> Option<usize> {
         let open = |at: &usize| self.sources[*at] == Source::Open;
         let lines = (0..self.steps.len()).filter(open).map(|at| self.steps[at].source.invoke_line);
         lines.min()

@@ -10,23 +10,23 @@ use super::definition::some_order_exists;
 use super::*;
 use crate::Level;
 use crate::history::{Extras, MicroOp, Outcome, Value, Version};
-use crate::numbers::Numbers;
-use crate::replicas::{CAUSAL, MIXED, Shape, simulate};
+use crate::rng::Rng;
 use crate::sequential::litmus;
+use crate::simulated_store::{CAUSAL, MIXED, Workload, simulate};
 
 const PLAIN: &[&str] = &["r", "r", "w"];
 const CONDITIONAL: &[&str] = &["r", "r", "w", "cas", "pia"];
 const DELETES: &[&str] = &["r", "r", "w", "d"];
 const EVERYTHING: &[&str] = &["r", "r", "r", "w", "w", "cas", "pia", "d", "d"];
 
-const LONG: Shape = Shape {
+const LONG: Workload = Workload {
     clients: 12,
     operations: 3_000,
     keys: 6,
     replicas: 3,
     mix: PLAIN,
     levels: MIXED,
-    trouble_percent: 2,
+    failure_percent: 2,
     token_percent: 5,
     weak_percent: 0,
     version_percent: 0,
@@ -34,13 +34,13 @@ const LONG: Shape = Shape {
 };
 
 /// Changes an operation's result, position in the order, or outcome.
-fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
-    let other = operations[numbers.below(operations.len())].clone();
-    let at = numbers.below(operations.len());
+fn corrupt(operations: &mut [Operation], rng: &mut Rng) {
+    let other = operations[rng.below(operations.len())].clone();
+    let at = rng.below(operations.len());
     let process = operations[at].process;
     let is_last = !operations[at + 1..].iter().any(|later| later.process == process);
     let operation = &mut operations[at];
-    match (numbers.below(8), &mut operation.micro_ops[0], operation.outcome) {
+    match (rng.below(8), &mut operation.micro_ops[0], operation.outcome) {
         (0..=2, MicroOp::Read { value, .. }, Outcome::Ok) => {
             *value = match &other.micro_ops[0] {
                 MicroOp::Read { value, .. } => value.clone(),
@@ -58,7 +58,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
         }
         (4, MicroOp::CompareAndSet { .. }, Outcome::Ok) => operation.outcome = Outcome::Mismatch,
         (5, _, _) => operation.extras.level = other.extras.level,
-        (6, _, Outcome::Ok) if numbers.percent(20) => operation.outcome = Outcome::Fail,
+        (6, _, Outcome::Ok) if rng.percent(20) => operation.outcome = Outcome::Fail,
         _ => operation.extras.token_from = Some(other.process),
     }
 }
@@ -75,7 +75,7 @@ struct Tally {
 fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
     let expected = some_order_exists(operations);
     let program = Program::new(operations).unwrap();
-    if program.line_open().is_some() {
+    if program.first_undecided_line().is_some() {
         tally.open.set(tally.open.get() + 1);
     }
     let report = check_operations(operations, Budget::default());
@@ -107,29 +107,29 @@ fn checker_agrees(mix: &'static [&'static str], levels: &'static [Level]) -> Tal
     let outcome =
         TestRunner::new(config).run(&strategy, |(seed, clients, keys, operations, corruptions)| {
             let weak_percent = if seed % 3 == 0 { 0 } else { 60 };
-            let shape = Shape {
+            let workload = Workload {
                 clients,
                 operations,
                 keys,
                 mix,
                 levels,
                 replicas: 2,
-                trouble_percent: 15,
+                failure_percent: 15,
                 token_percent: 20,
                 weak_percent,
                 version_percent: 30,
                 final_reads: false,
             };
-            let mut operations = simulate(seed, shape);
+            let mut operations = simulate(seed, workload);
             if weak_percent == 0 {
                 prop_assert!(
                     some_order_exists(&operations),
                     "the simulated store is correct: {operations:#?}"
                 );
             }
-            let mut numbers = Numbers(!seed);
+            let mut rng = Rng(!seed);
             for _ in 0..corruptions {
-                corrupt(&mut operations, &mut numbers);
+                corrupt(&mut operations, &mut rng);
             }
             agree(&operations, &tally)
         });
@@ -177,27 +177,27 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 6, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_long_run_of_a_causal_store_fits(seed: u64) {
+    fn a_long_run_of_a_causal_store_is_accepted(seed: u64) {
         for (mix, levels) in [(PLAIN, CAUSAL), (PLAIN, MIXED), (CONDITIONAL, CAUSAL), (CONDITIONAL, MIXED)] {
-            let shape = Shape { mix, levels, ..LONG };
-            let report = check_operations(&simulate(seed, shape), Budget::default());
-            prop_assert_eq!(&report.verdict, &Verdict::Causal, "{:?}", shape);
+            let workload = Workload { mix, levels, ..LONG };
+            let report = check_operations(&simulate(seed, workload), Budget::default());
+            prop_assert_eq!(&report.verdict, &Verdict::Causal, "{:?}", workload);
         }
         // Versions identify deletes, except an indeterminate delete and one that a conditional write saw.
         for levels in [CAUSAL, MIXED] {
-            let shape = Shape { mix: DELETES, levels, version_percent: 100, trouble_percent: 0, ..LONG };
-            let report = check_operations(&simulate(seed, shape), Budget::default());
-            prop_assert_eq!(&report.verdict, &Verdict::Causal, "{:?}", shape);
+            let workload = Workload { mix: DELETES, levels, version_percent: 100, failure_percent: 0, ..LONG };
+            let report = check_operations(&simulate(seed, workload), Budget::default());
+            prop_assert_eq!(&report.verdict, &Verdict::Causal, "{:?}", workload);
         }
     }
 
     #[test]
-    fn a_long_run_of_a_store_that_forgets_is_rejected(seed: u64) {
+    fn a_long_run_of_a_store_that_ignores_dependencies_is_rejected(seed: u64) {
         for (mix, levels) in [(PLAIN, CAUSAL), (PLAIN, MIXED), (DELETES, CAUSAL), (CONDITIONAL, MIXED)] {
-            let shape = Shape { mix, levels, weak_percent: 25, version_percent: 100, ..LONG };
-            let report = check_operations(&simulate(seed, shape), Budget::default());
+            let workload = Workload { mix, levels, weak_percent: 25, version_percent: 100, ..LONG };
+            let report = check_operations(&simulate(seed, workload), Budget::default());
             let rejected = matches!(report.verdict, Verdict::Violation(..));
-            prop_assert!(rejected, "{:?}: {}", shape, report.verdict);
+            prop_assert!(rejected, "{:?}: {}", workload, report.verdict);
         }
     }
 }
@@ -260,7 +260,7 @@ fn pattern(operations: &[Operation]) -> Option<Pattern> {
 }
 
 #[test]
-fn the_litmus_programs_tell_causal_from_sequential() {
+fn the_litmus_programs_distinguish_causal_from_sequential() {
     let forbidden = |name: &str, outcome: &litmus::Outcomes| {
         let litmus = litmus::ALL.iter().find(|litmus| litmus.name.starts_with(name)).unwrap();
         pattern(&litmus.operations(outcome).unwrap())
@@ -286,7 +286,7 @@ fn the_litmus_programs_tell_causal_from_sequential() {
 }
 
 #[test]
-fn a_verdict_says_how_the_cause_came_to_be_known() {
+fn a_violation_explains_the_causal_chain() {
     let steps = [
         (0, write("x", 1)),
         (0, write("x", 2)),
@@ -315,7 +315,7 @@ fn a_verdict_says_how_the_cause_came_to_be_known() {
 }
 
 #[test]
-fn a_token_carries_what_had_completed_when_it_was_taken_over_and_no_more() {
+fn a_token_carries_only_operations_completed_before_it_was_passed() {
     let mut steps = run(&[(0, write("x", 1)), (1, read("x", None)), (0, write("y", 1))]);
     assert_eq!(pattern(&steps), None);
     steps[1].extras.token_from = Some(0);
@@ -328,7 +328,7 @@ fn a_token_carries_what_had_completed_when_it_was_taken_over_and_no_more() {
 }
 
 #[test]
-fn an_eventual_write_is_in_its_own_session_s_past_and_carries_none() {
+fn an_eventual_write_is_visible_to_its_session_and_has_no_dependencies() {
     use Level::{Causal, Eventual};
     let carries =
         [(0, write("x", 1)), (0, write("y", 1)), (1, read("y", Some(1))), (1, read("x", None))];
@@ -354,7 +354,7 @@ fn an_eventual_write_is_in_its_own_session_s_past_and_carries_none() {
 }
 
 #[test]
-fn an_eventual_read_promises_nothing_but_no_thin_air() {
+fn an_eventual_read_is_checked_only_for_values_from_thin_air() {
     use Level::{Causal, Eventual};
     let steps =
         [(0, write("x", 1)), (0, read("x", None)), (1, read("x", Some(1))), (1, read("x", None))];
@@ -365,7 +365,7 @@ fn an_eventual_read_promises_nothing_but_no_thin_air() {
 }
 
 #[test]
-fn a_strict_read_need_not_show_a_local_write_that_its_session_only_saw() {
+fn a_strict_read_may_miss_a_local_write_that_its_session_only_read() {
     use Level::{Causal, Strict};
     let steps = [(0, write("x", 1)), (1, read("x", Some(1))), (1, read("x", None))];
     assert_eq!(pattern(&with_levels(run(&steps), &[Causal, Causal, Strict])), None);
@@ -385,7 +385,7 @@ fn a_strict_read_need_not_show_a_local_write_that_its_session_only_saw() {
 }
 
 #[test]
-fn a_failed_write_is_never_seen_and_an_unknown_one_brings_its_past() {
+fn a_failed_write_is_never_visible_and_an_indeterminate_one_carries_its_past() {
     let mut steps = run(&[
         (0, write("x", 1)),
         (0, write("y", 1)),
@@ -405,7 +405,7 @@ fn a_failed_write_is_never_seen_and_an_unknown_one_brings_its_past() {
 }
 
 #[test]
-fn an_unknown_cas_that_was_seen_found_what_it_asked_for() {
+fn an_indeterminate_cas_that_was_read_saw_its_expected_value() {
     let cas = MicroOp::CompareAndSet { key: key(), from: Some(1), to: 2 };
     let mut steps =
         run(&[(0, write("x", 1)), (1, cas), (2, read("x", Some(2))), (2, read("x", Some(1)))]);
@@ -417,7 +417,7 @@ fn an_unknown_cas_that_was_seen_found_what_it_asked_for() {
 }
 
 #[test]
-fn absence_is_explained_by_any_delete_that_can_be_or_by_the_one_of_its_version() {
+fn an_absent_key_matches_any_possible_delete_unless_its_version_identifies_one() {
     let steps = [
         (0, write("x", 1)),
         (0, delete("x")),
@@ -439,7 +439,7 @@ fn absence_is_explained_by_any_delete_that_can_be_or_by_the_one_of_its_version()
 }
 
 #[test]
-fn what_cannot_be_judged_is_unknown_and_says_why() {
+fn an_uncheckable_history_is_unknown_with_a_reason() {
     let doubt =
         |operations: &[Operation]| match check_operations(operations, Budget::default()).verdict {
             Verdict::Unknown(doubt) => doubt.to_string(),
@@ -456,10 +456,10 @@ fn what_cannot_be_judged_is_unknown_and_says_why() {
     level[0].extras.level = Some("linear".to_owned());
     assert_eq!(doubt(&level), "line 1: unknown consistency level linear");
     // There are many deletes, and the budget is too small to find out which one was seen.
-    let shape = Shape { mix: EVERYTHING, levels: CAUSAL, weak_percent: 1, ..LONG };
+    let workload = Workload { mix: EVERYTHING, levels: CAUSAL, weak_percent: 1, ..LONG };
     let unclear = (0..200).any(|seed| {
-        let shape = Shape { operations: 40, keys: 1, clients: 6, ..shape };
-        let report = check_operations(&simulate(seed, shape), Budget { operations: 0 });
+        let workload = Workload { operations: 40, keys: 1, clients: 6, ..workload };
+        let report = check_operations(&simulate(seed, workload), Budget { operations: 0 });
         matches!(report.verdict, Verdict::Unknown(Doubt::Absent { .. }))
     });
     assert!(unclear);
@@ -474,23 +474,23 @@ fn an_empty_history_is_causal() {
 #[test]
 #[ignore = "a measurement without assertions"]
 fn runs_with_deletes_are_measured() {
-    for (version_percent, trouble_percent) in [(100, 0), (100, 2), (0, 0), (0, 2)] {
+    for (version_percent, failure_percent) in [(100, 0), (100, 2), (0, 0), (0, 2)] {
         for (operations, keys) in [(300, 6), (1_000, 20), (3_000, 60)] {
             for levels in [CAUSAL, MIXED] {
-                let shape = Shape {
+                let workload = Workload {
                     mix: EVERYTHING,
                     levels,
                     operations,
                     keys,
                     version_percent,
-                    trouble_percent,
+                    failure_percent,
                     ..LONG
                 };
-                let judged = |seed| check_operations(&simulate(seed, shape), Budget::default());
+                let checked = |seed| check_operations(&simulate(seed, workload), Budget::default());
                 let decided =
-                    (0..30).filter(|&seed| judged(seed).verdict == Verdict::Causal).count();
+                    (0..30).filter(|&seed| checked(seed).verdict == Verdict::Causal).count();
                 println!(
-                    "{operations} operations, versions {version_percent} %, failures {trouble_percent} %, \
+                    "{operations} operations, versions {version_percent} %, failures {failure_percent} %, \
                      {} levels: {decided} of 30 decided",
                     levels.len()
                 );
@@ -505,7 +505,7 @@ fn runs_with_deletes_are_measured() {
 fn causal_is_measured() {
     for (mix, levels) in [(PLAIN, CAUSAL), (PLAIN, MIXED), (DELETES, MIXED)] {
         let version_percent = 100;
-        let shape = Shape {
+        let workload = Workload {
             operations: 100_000,
             clients: 50,
             keys: 200,
@@ -516,7 +516,7 @@ fn causal_is_measured() {
         };
         crate::measure::report(
             &format!("causal, {mix:?}, {} levels", levels.len()),
-            &simulate(1, shape),
+            &simulate(1, workload),
             |operations| check_operations(operations, Budget::default()).verdict.to_string(),
         );
     }

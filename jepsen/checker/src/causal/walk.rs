@@ -24,12 +24,12 @@ pub(super) struct Dependencies {
     loose: Vec<u64>,
 }
 
-/// An edge in the order of the writes: `finder` read `newer`, and had `older` in its past.
+/// An edge in the order of the writes: `reader` read `newer`, and had `older` in its past.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replaced {
     pub(super) older: usize,
     pub(super) newer: usize,
-    pub(super) finder: usize,
+    pub(super) reader: usize,
 }
 
 /// The result of a walk that computed the past of every step.
@@ -42,7 +42,7 @@ pub(super) struct Walked {
 
 /// Why a step is impossible.
 #[derive(Debug)]
-pub(super) enum Broken {
+pub(super) enum Anomaly {
     /// These steps wait for each other.
     Cycle(Vec<usize>),
     /// The first step read the initial state, with the second step, a write, in its past.
@@ -53,7 +53,7 @@ pub(super) enum Broken {
 }
 
 /// How to treat a read of an absent key whose source the deletes and versions leave undecided.
-pub(super) enum Nulls<'g> {
+pub(super) enum AbsentReads<'g> {
     /// Accept any possible delete, and leave it out of the read's past.
     Open,
     /// Use the delete of the current guess.
@@ -102,11 +102,11 @@ impl Guesses {
 /// Visits all steps. Returns the sources found so far, and the pasts of the steps in `keep`.
 pub(super) fn walk(
     program: &Program<'_>,
-    nulls: &mut Nulls<'_>,
+    absent_reads: &mut AbsentReads<'_>,
     keep: &[usize],
-) -> (Vec<Source>, Result<Walked, Broken>) {
+) -> (Vec<Source>, Result<Walked, Anomaly>) {
     let mut walk = Walk::new(program, keep);
-    let outcome = walk.run(nulls);
+    let outcome = walk.run(absent_reads);
     let Walk { sources, replaced, pasts, .. } = walk;
     (sources, outcome.map(|()| Walked { replaced, pasts }))
 }
@@ -235,7 +235,7 @@ impl<'p, 'a> Walk<'p, 'a> {
         }
         for at in 0..count {
             let step = &program.steps[at];
-            walk.keep[at] |= step.leaves().is_some() && open[step.key];
+            walk.keep[at] |= step.state_written().is_some() && open[step.key];
             for before in before(program, &walk.sources, at) {
                 walk.waiting[at] += 1;
                 walk.next[before].push(at);
@@ -244,22 +244,22 @@ impl<'p, 'a> Walk<'p, 'a> {
         }
         for at in 0..count {
             if walk.waiting[at] == 0 {
-                walk.is_ready(at);
+                walk.mark_ready(at);
             }
         }
         walk
     }
 
-    fn is_ready(&mut self, at: usize) {
+    fn mark_ready(&mut self, at: usize) {
         self.ready.push(Reverse((self.program.steps[at].source.invoke_line, at)));
     }
 
-    fn run(&mut self, nulls: &mut Nulls<'_>) -> Result<(), Broken> {
+    fn run(&mut self, absent_reads: &mut AbsentReads<'_>) -> Result<(), Anomaly> {
         while let Some(Reverse((_, at))) = self.ready.pop() {
             let step = &self.program.steps[at];
             let (mut past, mut found_past) = self.take_past(at);
             if self.sources[at] == Source::Open {
-                let source = self.look(at, &past, nulls)?;
+                let source = self.choose_source(at, &past, absent_reads)?;
                 if let Some(Source::Step(delete)) = source {
                     self.sources[at] = Source::Step(delete);
                     if !self.done[delete] {
@@ -276,7 +276,7 @@ impl<'p, 'a> Walk<'p, 'a> {
             match self.sources[at] {
                 Source::Initial => {
                     if let Some(&write) = self.seen(at, &past).first() {
-                        return Err(Broken::Initial(at, write));
+                        return Err(Anomaly::Initial(at, write));
                     }
                 }
                 Source::Step(found) => self.replace(at, found, &past, found_past.as_deref()),
@@ -290,12 +290,12 @@ impl<'p, 'a> Walk<'p, 'a> {
             for next in std::mem::take(&mut self.next[at]) {
                 self.waiting[next] -= 1;
                 if self.waiting[next] == 0 {
-                    self.is_ready(next);
+                    self.mark_ready(next);
                 }
             }
         }
         let left: Vec<usize> = (0..self.done.len()).filter(|&at| !self.done[at]).collect();
-        if left.is_empty() { Ok(()) } else { Err(Broken::Cycle(left)) }
+        if left.is_empty() { Ok(()) } else { Err(Anomaly::Cycle(left)) }
     }
 
     /// Returns the past of a step, excluding the step, and the past of the write that it read. Drops the
@@ -369,26 +369,26 @@ impl<'p, 'a> Walk<'p, 'a> {
     /// the past of `found`, which precede it anyway.
     fn replace(
         &mut self,
-        finder: usize,
+        reader: usize,
         found: usize,
         past: &Dependencies,
         found_past: Option<&Dependencies>,
     ) {
-        for older in self.seen(finder, past) {
+        for older in self.seen(reader, past) {
             let step = &self.program.steps[older];
             if older != found && !found_past.is_some_and(|past| past.holds(step)) {
-                self.replaced.push(Replaced { older, newer: found, finder });
+                self.replaced.push(Replaced { older, newer: found, reader });
             }
         }
     }
 
     /// Chooses the source of a read of an absent key. `None` leaves it undecided.
-    fn look(
+    fn choose_source(
         &self,
         at: usize,
         past: &Dependencies,
-        nulls: &mut Nulls<'_>,
-    ) -> Result<Option<Source>, Broken> {
+        absent_reads: &mut AbsentReads<'_>,
+    ) -> Result<Option<Source>, Anomaly> {
         let seen = self.seen(at, past);
         // No write replaced the initial state. Choosing a delete instead would only enlarge the past.
         let Some(&write) = seen.first() else { return Ok(Some(Source::Initial)) };
@@ -397,7 +397,7 @@ impl<'p, 'a> Walk<'p, 'a> {
             let past = self.pasts[other].as_ref();
             one != other && past.is_some_and(|past| past.holds(&steps[one]))
         };
-        let deletes = |write: &&usize| steps[**write].leaves() == Some(None);
+        let deletes = |write: &&usize| steps[**write].state_written() == Some(None);
         // If a visible delete follows all other visible writes, choosing it adds nothing to the past.
         let last = |delete: &&usize| {
             seen.iter().all(|&other| other == **delete || is_before(other, **delete))
@@ -415,13 +415,13 @@ impl<'p, 'a> Walk<'p, 'a> {
             !comes_later && !seen.iter().any(|&other| is_before(*delete, other))
         };
         let others = of_key.iter().copied().filter(|delete| !in_past.contains(delete));
-        match nulls {
-            Nulls::Open => {
+        match absent_reads {
+            AbsentReads::Open => {
                 let mut all = in_past.iter().copied().chain(others);
                 let open = all.any(|delete| possible(&delete));
-                if open { Ok(None) } else { Err(Broken::Absent(at, write)) }
+                if open { Ok(None) } else { Err(Anomaly::Absent(at, write)) }
             }
-            Nulls::Guessed(guesses) => {
+            AbsentReads::Guessed(guesses) => {
                 // Try the most likely deletes first: the latest visible write if it is a delete, then the
                 // deletes that began after that write, then the other visible deletes, then the rest.
                 let rank = |at: usize| self.program.ranks[at];
@@ -437,7 +437,7 @@ impl<'p, 'a> Walk<'p, 'a> {
                 let candidates = first.iter().chain(&newer).chain(third).chain(&older).copied();
                 match guesses.choose(candidates.filter(possible)) {
                     Some(delete) => Ok(Some(Source::Step(delete))),
-                    None => Err(Broken::Absent(at, write)),
+                    None => Err(Anomaly::Absent(at, write)),
                 }
             }
         }

@@ -1,8 +1,8 @@
 use super::*;
 use crate::history::Extras;
-use crate::numbers::Numbers;
 use crate::promise::Verdict;
-use crate::steps::run;
+use crate::rng::Rng;
+use crate::test_history::run;
 
 /// Generates a history in which each read returns all certain additions plus some others, or a slightly wrong
 /// sum.
@@ -13,18 +13,18 @@ fn history(
     clients: usize,
     wrong_percent: usize,
 ) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+    let mut rng = Rng(seed);
     let mut operations: Vec<Operation> = Vec::new();
     let mut processes: Vec<u64> = (0..clients as u64).collect();
     let mut open: Vec<Option<usize>> = vec![None; clients];
     let (mut line, mut fresh) = (0, clients as u64);
     let levels = ["strict", "sequential", "causal", "eventual"];
     while operations.len() < count || open.iter().any(Option::is_some) {
-        let client = numbers.below(clients);
+        let client = rng.below(clients);
         if let Some(at) = open[client].take() {
             line += 1;
             let operation = &mut operations[at];
-            match numbers.below(10) {
+            match rng.below(10) {
                 0 => {
                     processes[client] = fresh;
                     fresh += 1;
@@ -35,22 +35,22 @@ fn history(
             }
         } else if operations.len() < count {
             line += 1;
-            let key = format!("c{}", numbers.below(keys));
-            let amount = numbers.below(9) as i64 - 4;
+            let key = format!("c{}", rng.below(keys));
+            let amount = rng.below(9) as i64 - 4;
             let bounds = (i64::MIN, i64::MAX);
             let read = MicroOp::Read { key: key.clone(), value: Value::Absent };
-            let micro_ops = match numbers.below(7) {
+            let micro_ops = match rng.below(7) {
                 0..=2 => vec![read],
                 3 => vec![MicroOp::BoundedAdd { key, amount, low: bounds.0, high: bounds.1 }],
                 4 => vec![MicroOp::Add { key, amount }, read],
                 _ => vec![MicroOp::Add { key, amount }],
             };
-            let token = numbers.percent(10).then(|| processes[numbers.below(clients)]);
-            let level = levels[numbers.below(4)];
+            let token = rng.percent(10).then(|| processes[rng.below(clients)]);
+            let level = levels[rng.below(4)];
             let extras = Extras {
                 level: Some(level.to_owned()),
                 token_from: token,
-                is_final: matches!(micro_ops[0], MicroOp::Read { .. }) && numbers.percent(20),
+                is_final: matches!(micro_ops[0], MicroOp::Read { .. }) && rng.percent(20),
                 ..Extras::default()
             };
             open[client] = Some(operations.len());
@@ -64,25 +64,24 @@ fn history(
             });
         }
     }
-    let known = Known::new(&operations, Level::Strict).unwrap();
+    let visibility = Visibility::new(&operations, Level::Strict).unwrap();
     let mut values = vec![None; operations.len()];
-    known.order.walk(|at, own| {
+    visibility.order.walk(|at, own| {
         if matches!(operations[at].micro_ops.last(), Some(MicroOp::Read { .. })) {
             // Operations outside this window are not in flight.
             let recent = at.saturating_sub(40)..(at + 40).min(operations.len());
             let shown = |&write: &usize| {
                 let same =
                     operations[write].micro_ops[0].key() == operations[at].micro_ops[0].key();
-                let certain = at == write || known.shows(at, own, write).is_some();
+                let certain = at == write || visibility.must_see(at, own, write).is_some();
                 let old = !recent.contains(&write);
-                same && known.may_show(at, write) && (certain || (!old && numbers.percent(50)))
+                same && visibility.may_see(at, write) && (certain || (!old && rng.percent(50)))
             };
             let sum: i64 = (0..operations.len())
                 .filter(shown)
                 .filter_map(|write| amount(&operations[write]).unwrap())
                 .sum();
-            let wrong =
-                if numbers.percent(wrong_percent) { numbers.below(21) as i64 - 10 } else { 0 };
+            let wrong = if rng.percent(wrong_percent) { rng.below(21) as i64 - 10 } else { 0 };
             values[at] = Some(sum + wrong);
         }
     });
@@ -98,9 +97,9 @@ fn history(
 
 /// The reference checker: tries every subset of the possible additions.
 fn every_read_has_a_choice(operations: &[Operation]) -> bool {
-    let known = Known::new(operations, Level::Strict).unwrap();
+    let visibility = Visibility::new(operations, Level::Strict).unwrap();
     let mut right = true;
-    known.order.walk(|at, own| {
+    visibility.order.walk(|at, own| {
         let operation = &operations[at];
         let Some(MicroOp::Read { key, value }) = operation.micro_ops.last() else { return };
         if operation.outcome != Outcome::Ok {
@@ -110,9 +109,9 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
         let of_key =
             (0..operations.len()).filter(|&write| operations[write].micro_ops[0].key() == key);
         let (mut certain, mut open) = (0, Vec::new());
-        for write in of_key.filter(|&write| known.may_show(at, write)) {
+        for write in of_key.filter(|&write| visibility.may_see(at, write)) {
             let Some(amount) = amount(&operations[write]).unwrap() else { continue };
-            if at == write || known.shows(at, own, write).is_some() {
+            if at == write || visibility.must_see(at, own, write).is_some() {
                 certain += amount;
             } else {
                 open.push(amount);
@@ -133,7 +132,7 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn the_checker_agrees_with_every_choice_of_what_is_possible() {
+fn the_checker_agrees_with_a_brute_force_search() {
     let (mut kept, mut broken) = (0, 0);
     for seed in 0..6_000 {
         let wrong_percent = if seed % 2 == 0 { 0 } else { 30 };
@@ -161,7 +160,7 @@ fn is_kept(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn a_causal_read_shows_what_its_session_added_and_a_strict_one_what_the_log_acknowledged() {
+fn a_causal_read_sees_its_own_additions_and_a_strict_read_those_in_the_log() {
     let adds = |level| (0, level, add(5));
     assert!(is_kept(&run(&[adds("causal"), (1, "causal", read(0))])));
     assert!(!is_kept(&run(&[adds("causal"), (0, "causal", read(0))])));
@@ -192,7 +191,7 @@ fn a_final_read_is_exact_up_to_unknown_outcomes() {
 }
 
 #[test]
-fn an_addition_that_counted_twice_is_told() {
+fn an_addition_that_counted_twice_is_reported() {
     let mut steps = run(&[(0, "strict", add(5)), (1, "strict", read(10))]);
     let verdict = check_operations(&steps, Level::Strict).verdict;
     assert_eq!(
@@ -209,7 +208,7 @@ key c: a counter is above its maximum possible value
 }
 
 #[test]
-fn an_addition_that_answers_its_sum_shows_itself() {
+fn the_sum_that_an_addition_returns_includes_that_addition() {
     let answered = |sum| {
         let mut steps = run(&[(0, "causal", add(5)), (1, "eventual", add(3))]);
         steps[1].micro_ops.push(read(sum));
@@ -219,7 +218,7 @@ fn an_addition_that_answers_its_sum_shows_itself() {
 }
 
 #[test]
-fn a_deleted_counter_is_not_judged() {
+fn a_deleted_counter_gives_the_verdict_unknown() {
     let steps = run(&[(0, "strict", MicroOp::Delete { key: "c".to_owned() })]);
     let verdict = check_operations(&steps, Level::Strict).verdict;
     let doubt = Doubt::NotOfType { line: 1, text: "c: delete".to_owned() };
@@ -230,16 +229,16 @@ fn a_deleted_counter_is_not_judged() {
 #[test]
 #[ignore = "a measurement without assertions"]
 fn counters_are_measured() {
-    let mut numbers = Numbers(1);
+    let mut rng = Rng(1);
     let mut sums = [0; 200];
     let mut steps = Vec::new();
     let levels = ["strict", "sequential", "causal", "eventual"];
     for _ in 0..100_000 {
-        let (process, level) = (numbers.below(50) as u64, levels[numbers.below(4)]);
-        let at = numbers.below(sums.len());
-        let amount = numbers.below(9) as i64 - 4;
+        let (process, level) = (rng.below(50) as u64, levels[rng.below(4)]);
+        let at = rng.below(sums.len());
+        let amount = rng.below(9) as i64 - 4;
         let key = format!("c{at}");
-        if numbers.percent(50) {
+        if rng.percent(50) {
             steps.push((process, level, MicroOp::Read { key, value: Value::Integer(sums[at]) }));
         } else {
             sums[at] += amount;

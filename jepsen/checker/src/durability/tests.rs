@@ -1,18 +1,18 @@
 use super::*;
 use crate::history::{MicroOp, Value};
-use crate::numbers::Numbers;
 use crate::promise::Verdict;
-use crate::replicas::{MIXED, Shape, simulate};
-use crate::steps::run;
+use crate::rng::Rng;
+use crate::simulated_store::{MIXED, Workload, simulate};
+use crate::test_history::run;
 
-const SMALL: Shape = Shape {
+const SMALL: Workload = Workload {
     clients: 3,
     operations: 8,
     keys: 2,
     replicas: 2,
     mix: &["r", "w", "w", "d", "cas"],
     levels: MIXED,
-    trouble_percent: 15,
+    failure_percent: 15,
     token_percent: 20,
     weak_percent: 0,
     version_percent: 0,
@@ -40,17 +40,20 @@ fn nothing_is_lost(operations: &[Operation]) -> bool {
     }
     let leaves = |at: usize| {
         let failed = matches!(operations[at].outcome, Outcome::Fail | Outcome::Mismatch);
-        action(&operations[at]).unwrap().leaves().filter(|_| !failed)
+        action(&operations[at]).unwrap().state_written().filter(|_| !failed)
     };
-    let finds = |at: usize| {
-        action(&operations[at]).unwrap().finds().filter(|_| operations[at].outcome == Outcome::Ok)
+    let state_read = |at: usize| {
+        action(&operations[at])
+            .unwrap()
+            .state_read()
+            .filter(|_| operations[at].outcome == Outcome::Ok)
     };
     (0..count).filter(|&read| operations[read].extras.is_final).all(|read| {
-        let Some(state) = finds(read) else { return true };
+        let Some(state) = state_read(read) else { return true };
         let of_key: Vec<usize> = (0..count)
             .filter(|&at| leaves(at).is_some() && key(&operations[at]) == key(&operations[read]))
             .collect();
-        let suspects: Vec<usize> =
+        let candidates: Vec<usize> =
             of_key.iter().copied().filter(|&at| leaves(at) == Some(state)).collect();
         let acknowledged: Vec<usize> = of_key
             .iter()
@@ -65,18 +68,19 @@ fn nothing_is_lost(operations: &[Operation]) -> bool {
             let (a, b) = (&operations[one], &operations[other]);
             let log = level(a).is_log() && level(b).is_log() && a.outcome == Outcome::Ok;
             let by_log = log && a.return_line.is_some_and(|line| line < b.invoke_line);
-            let unique = suspects.len() == 1 && state.is_some();
+            let unique = candidates.len() == 1 && state.is_some();
             let saw = |at: usize| {
-                finds(at) == Some(state)
+                state_read(at) == Some(state)
                     && key(&operations[at]) == key(b)
                     && level(&operations[at]) != Level::Eventual
                     && session[at][other]
             };
-            let by_sight = unique && level(b) != Level::Eventual && (0..count).any(saw);
-            one != other && (by_log || session[one][other] || by_sight)
+            let by_read = unique && level(b) != Level::Eventual && (0..count).any(saw);
+            one != other && (by_log || session[one][other] || by_read)
         };
         let initial = state.is_none() && acknowledged.is_empty();
-        initial || suspects.iter().any(|&one| !acknowledged.iter().any(|&other| before(one, other)))
+        initial
+            || candidates.iter().any(|&one| !acknowledged.iter().any(|&other| before(one, other)))
     })
 }
 
@@ -84,7 +88,7 @@ fn nothing_is_lost(operations: &[Operation]) -> bool {
 fn the_checker_agrees_with_the_definition() {
     let (mut kept, mut broken) = (0, 0);
     for seed in 0..8_000 {
-        let mut numbers = Numbers(!seed);
+        let mut rng = Rng(!seed);
         let mut operations = simulate(seed, SMALL);
         if seed % 3 == 0 {
             assert!(
@@ -93,14 +97,14 @@ fn the_checker_agrees_with_the_definition() {
             );
         }
         for _ in 0..seed % 3 {
-            let other = operations[numbers.below(operations.len())].clone();
-            let at = numbers.below(operations.len());
+            let other = operations[rng.below(operations.len())].clone();
+            let at = rng.below(operations.len());
             let operation = &mut operations[at];
             match &mut operation.micro_ops[0] {
                 MicroOp::Read { value, .. } => {
                     *value = match other.micro_ops[0] {
                         MicroOp::Write { value, .. } => Value::Integer(value),
-                        _ if numbers.percent(30) => Value::Absent,
+                        _ if rng.percent(30) => Value::Absent,
                         _ => continue,
                     };
                 }
@@ -129,7 +133,7 @@ fn read(value: Option<i64>) -> MicroOp {
 }
 
 #[test]
-fn a_missing_write_is_told_with_the_one_that_is_there_instead() {
+fn a_lost_write_is_reported_with_the_write_that_survived() {
     let steps = [(0, "strict", write(1)), (1, "strict", write(2)), (9, "strict", read(Some(1)))];
     let verdict = check_operations(&run(&steps), Level::Strict).verdict;
     assert_eq!(
@@ -146,7 +150,7 @@ key x: an acknowledged write is missing at the end
 
 #[test]
 fn a_local_write_of_another_session_may_lose_though_it_came_later() {
-    let judge = |levels: [&str; 2], processes: [u64; 2], found: Option<i64>| {
+    let verify = |levels: [&str; 2], processes: [u64; 2], found: Option<i64>| {
         let steps = [
             (processes[0], levels[0], write(1)),
             (processes[1], levels[1], write(2)),
@@ -154,13 +158,13 @@ fn a_local_write_of_another_session_may_lose_though_it_came_later() {
         ];
         matches!(check_operations(&run(&steps), Level::Strict).verdict, Verdict::Kept)
     };
-    assert!(judge(["causal", "causal"], [0, 1], Some(1)));
-    assert!(!judge(["causal", "causal"], [0, 0], Some(1)));
-    assert!(!judge(["eventual", "eventual"], [0, 0], Some(1)));
-    assert!(judge(["strict", "causal"], [0, 1], Some(1)));
-    assert!(!judge(["strict", "strict"], [0, 1], Some(1)));
-    assert!(!judge(["causal", "causal"], [0, 1], None));
-    assert!(judge(["causal", "causal"], [0, 1], Some(2)));
+    assert!(verify(["causal", "causal"], [0, 1], Some(1)));
+    assert!(!verify(["causal", "causal"], [0, 0], Some(1)));
+    assert!(!verify(["eventual", "eventual"], [0, 0], Some(1)));
+    assert!(verify(["strict", "causal"], [0, 1], Some(1)));
+    assert!(!verify(["strict", "strict"], [0, 1], Some(1)));
+    assert!(!verify(["causal", "causal"], [0, 1], None));
+    assert!(verify(["causal", "causal"], [0, 1], Some(2)));
 }
 
 #[test]
@@ -193,8 +197,9 @@ fn a_history_without_final_reads_is_unknown() {
 #[test]
 #[ignore = "a measurement without assertions"]
 fn durability_and_convergence_are_measured() {
-    let shape = Shape { clients: 50, operations: 100_000, keys: 200, trouble_percent: 2, ..SMALL };
-    let operations = simulate(1, shape);
+    let workload =
+        Workload { clients: 50, operations: 100_000, keys: 200, failure_percent: 2, ..SMALL };
+    let operations = simulate(1, workload);
     crate::measure::report("durability", &operations, |operations| {
         check_operations(operations, Level::Strict).verdict.to_string()
     });

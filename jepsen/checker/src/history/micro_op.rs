@@ -149,7 +149,7 @@ impl MicroOp {
     /// Whether `self` can be the completion of `invoked`: equal except for the result of a read.
     pub fn completes(&self, invoked: &Self) -> bool {
         match (self, invoked) {
-            (Self::Read { key, .. }, Self::Read { key: asked, .. }) => key == asked,
+            (Self::Read { key, .. }, Self::Read { key: invoked_key, .. }) => key == invoked_key,
             _ => self == invoked,
         }
     }

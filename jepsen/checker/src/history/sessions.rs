@@ -74,7 +74,10 @@ impl State {
             }
             (Self::Open { line: open, micro_ops: invoked }, _) => {
                 let same = micro_ops.len() == invoked.len()
-                    && micro_ops.iter().zip(invoked).all(|(done, asked)| done.completes(asked));
+                    && micro_ops
+                        .iter()
+                        .zip(invoked)
+                        .all(|(done, invoked_op)| done.completes(invoked_op));
                 if !same {
                     return Err(HistoryError::OtherOperation { line, open: *open });
                 }

@@ -59,7 +59,7 @@ fn an_invocation_is_paired_with_its_completion() {
 }
 
 #[test]
-fn a_completion_s_word_replaces_its_invocation_s() {
+fn the_extras_of_a_completion_override_those_of_its_invocation() {
     let text = r#"{"index":0,"type":"invoke","process":1,"time":7,"f":"txn","value":[["cas","a",[1,2]]],"node":"n1","level":"strict"}
 {"index":1,"type":"fail","process":1,"time":9,"f":"cas-mismatch","value":[["cas","a",[1,2]]],"node":"n2","version":3}
 "#;
@@ -71,7 +71,7 @@ fn a_completion_s_word_replaces_its_invocation_s() {
 }
 
 #[test]
-fn what_is_no_history_is_refused_with_its_line() {
+fn an_invalid_history_is_rejected_with_its_line_number() {
     let (r, w, r1) = (r#"[["r","k",null]]"#, r#"[["w","k",1]]"#, r#"[["r","k",1]]"#);
     let ok = lines(&[("invoke", 0, r), ("ok", 0, r1)]);
     let cases = [

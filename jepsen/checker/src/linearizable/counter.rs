@@ -54,7 +54,7 @@ impl Action {
             Outcome::Ok => Some(action),
             Outcome::Info | Outcome::Pending => Some(action).filter(|action| action.amount != 0),
             Outcome::Mismatch => {
-                Some(Self { within: false, amount: 0, ..action }).filter(Self::demands)
+                Some(Self { within: false, amount: 0, ..action }).filter(Self::is_constrained)
             }
             Outcome::Fail => None,
         }
@@ -67,7 +67,7 @@ impl Action {
     }
 
     /// Whether the action excludes any sums.
-    fn demands(&self) -> bool {
+    fn is_constrained(&self) -> bool {
         (self.low, self.high) != (i128::MIN, i128::MAX)
     }
 
@@ -128,7 +128,7 @@ impl Object for Counter<'_> {
         action.allows(sum).then(|| sum + action.amount)
     }
 
-    fn looks(&self, step: usize) -> bool {
+    fn is_read_only(&self, step: usize) -> bool {
         self.steps[step].action.amount == 0
     }
 
@@ -140,7 +140,7 @@ impl Object for Counter<'_> {
         sum.to_string()
     }
 
-    fn demand(&self, step: usize) -> String {
+    fn describe(&self, step: usize) -> String {
         self.steps[step].action.to_string()
     }
 }
@@ -152,7 +152,7 @@ impl fmt::Display for Action {
         let end = |end: i128, none| if end == none { String::new() } else { end.to_string() };
         let interval = format!("{}..={}", end(low, i128::MIN), end(high, i128::MAX));
         match within {
-            true if !self.demands() => f.write_str("saw any sum")?,
+            true if !self.is_constrained() => f.write_str("saw any sum")?,
             true if low > high => f.write_str("saw two sums at once")?,
             true if low == high => write!(f, "saw {low}")?,
             true => write!(f, "saw a sum within {interval}")?,

@@ -6,11 +6,11 @@ use std::io;
 use super::*;
 use crate::Recorder;
 use crate::history::{Extras, MicroOp, Outcome, Value};
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 
 /// The content of the key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Held {
+pub(super) enum Contents {
     Sum(i64),
     List(Vec<i64>),
 }
@@ -34,18 +34,18 @@ pub(super) enum Fault {
 
 /// The parameters of a simulated run.
 #[derive(Clone, Debug)]
-pub(super) struct Shape {
+pub(super) struct Workload {
     pub(super) clients: usize,
     pub(super) operations: usize,
     /// The content before the first operation.
-    pub(super) empty: Held,
+    pub(super) empty: Contents,
     /// The operations to choose from. `+` joins the micro-operations of one operation.
     pub(super) mix: &'static [&'static str],
     /// The number of distinct values to add or append. With `None`, each value is larger than all earlier
     /// ones.
     pub(super) values: Option<usize>,
     /// The percentage of operations that end indeterminate, or fail before they take effect.
-    pub(super) trouble_percent: usize,
+    pub(super) failure_percent: usize,
     /// The fault, the number of operations before it can occur, its probability in percent, and its maximum
     /// count.
     pub(super) fault: Option<(Fault, usize, usize, usize)>,
@@ -57,23 +57,23 @@ pub(super) const LIST: &[&str] = &["r", "r", "append", "append", "append+r", "ap
 pub(super) const APPENDS: &[&str] = &["r", "append"];
 
 /// Applies a micro-operation to `held` and returns the reply, or `None` if it is out of bounds.
-fn perform(op: &MicroOp, held: &mut Held) -> Option<MicroOp> {
+fn perform(op: &MicroOp, held: &mut Contents) -> Option<MicroOp> {
     let answer = match (op, held) {
-        (MicroOp::Read { key, .. }, Held::Sum(sum)) => {
+        (MicroOp::Read { key, .. }, Contents::Sum(sum)) => {
             MicroOp::Read { key: key.clone(), value: Value::Integer(*sum) }
         }
-        (MicroOp::Read { key, .. }, Held::List(list)) => {
+        (MicroOp::Read { key, .. }, Contents::List(list)) => {
             MicroOp::Read { key: key.clone(), value: Value::List(list.clone()) }
         }
-        (MicroOp::Add { amount, .. }, Held::Sum(sum)) => {
+        (MicroOp::Add { amount, .. }, Contents::Sum(sum)) => {
             *sum += amount;
             op.clone()
         }
-        (MicroOp::BoundedAdd { amount, low, high, .. }, Held::Sum(sum)) => {
+        (MicroOp::BoundedAdd { amount, low, high, .. }, Contents::Sum(sum)) => {
             *sum = Some(*sum + amount).filter(|after| (low..=high).contains(&after))?;
             op.clone()
         }
-        (MicroOp::Append { value, .. }, Held::List(list)) => {
+        (MicroOp::Append { value, .. }, Contents::List(list)) => {
             list.push(*value);
             op.clone()
         }
@@ -83,7 +83,7 @@ fn perform(op: &MicroOp, held: &mut Held) -> Option<MicroOp> {
 }
 
 /// Applies an operation and returns the reply. An operation that is out of bounds has no effect.
-fn perform_all(ops: &[MicroOp], held: &mut Held) -> Option<Vec<MicroOp>> {
+fn perform_all(ops: &[MicroOp], held: &mut Contents) -> Option<Vec<MicroOp>> {
     let mut after = held.clone();
     let answers = ops.iter().map(|op| perform(op, &mut after)).collect::<Option<_>>()?;
     *held = after;
@@ -91,8 +91,8 @@ fn perform_all(ops: &[MicroOp], held: &mut Held) -> Option<Vec<MicroOp>> {
 }
 
 /// Tries every order that real time allows, with and without each indeterminate operation.
-pub(super) fn some_order_is_legal(operations: &[Operation], empty: &Held) -> bool {
-    fn extend(left: &[&Operation], held: &Held) -> bool {
+pub(super) fn some_order_is_legal(operations: &[Operation], empty: &Contents) -> bool {
+    fn extend(left: &[&Operation], held: &Contents) -> bool {
         let Some(deadline) = left.iter().filter_map(|op| op.return_line).min() else { return true };
         left.iter().enumerate().any(|(at, op)| {
             let mut after = held.clone();
@@ -121,32 +121,32 @@ enum Client {
 /// Simulates a store with concurrent clients. Each operation takes effect atomically between its call and its
 /// return. An indeterminate one takes effect before or after its `info`, or never. Also returns whether the
 /// fault occurred.
-pub(super) fn simulate(seed: u64, shape: &Shape) -> (Vec<Operation>, bool) {
-    let mut numbers = Numbers(seed);
+pub(super) fn simulate(seed: u64, workload: &Workload) -> (Vec<Operation>, bool) {
+    let mut rng = Rng(seed);
     let recorder = Recorder::new(io::sink());
     let mut clients: Vec<_> =
-        (0..shape.clients).map(|_| (recorder.process(), Client::Idle)).collect();
-    let mut store = Store { held: shape.empty.clone(), past: Vec::new(), faults: 0 };
+        (0..workload.clients).map(|_| (recorder.process(), Client::Idle)).collect();
+    let mut store = Store { held: workload.empty.clone(), past: Vec::new(), faults: 0 };
     let (mut invoked, mut time) = (0, 0);
     let mut late: Vec<Vec<MicroOp>> = Vec::new();
-    while invoked < shape.operations || clients.iter().any(|(_, c)| !matches!(c, Client::Idle)) {
+    while invoked < workload.operations || clients.iter().any(|(_, c)| !matches!(c, Client::Idle)) {
         time += 1;
-        if !late.is_empty() && numbers.percent(10) {
-            let ops = late.swap_remove(numbers.below(late.len()));
+        if !late.is_empty() && rng.percent(10) {
+            let ops = late.swap_remove(rng.below(late.len()));
             perform_all(&ops, &mut store.held);
         }
-        let chosen = numbers.below(shape.clients);
+        let chosen = rng.below(workload.clients);
         let (process, client) = &mut clients[chosen];
         *client = match std::mem::replace(client, Client::Idle) {
-            Client::Idle if invoked == shape.operations => Client::Idle,
+            Client::Idle if invoked == workload.operations => Client::Idle,
             Client::Idle => {
                 invoked += 1;
-                let ops = draw(&mut numbers, shape, invoked as i64);
+                let ops = draw(&mut rng, workload, invoked as i64);
                 recorder.invoke(*process, time, ops.clone(), Extras::default()).unwrap();
                 Client::Called(ops)
             }
-            Client::Called(ops) if numbers.percent(shape.trouble_percent) => {
-                if numbers.percent(50) {
+            Client::Called(ops) if rng.percent(workload.failure_percent) => {
+                if rng.percent(50) {
                     recorder.fail(*process, time, Extras::default()).unwrap();
                 } else {
                     *process = recorder.info(*process, time, Extras::default()).unwrap();
@@ -154,11 +154,9 @@ pub(super) fn simulate(seed: u64, shape: &Shape) -> (Vec<Operation>, bool) {
                 }
                 Client::Idle
             }
-            Client::Called(ops) => {
-                Client::Applied(store.answer(&ops, shape, invoked, &mut numbers))
-            }
+            Client::Called(ops) => Client::Applied(store.answer(&ops, workload, invoked, &mut rng)),
             Client::Applied(answer) => {
-                if numbers.percent(shape.trouble_percent / 2) {
+                if rng.percent(workload.failure_percent / 2) {
                     *process = recorder.info(*process, time, Extras::default()).unwrap();
                 } else if let Some(ops) = answer {
                     recorder.ok(*process, time, ops, Extras::default()).unwrap();
@@ -172,13 +170,13 @@ pub(super) fn simulate(seed: u64, shape: &Shape) -> (Vec<Operation>, bool) {
     (recorder.history().operations(), store.faults > 0)
 }
 
-fn draw(numbers: &mut Numbers, shape: &Shape, fresh: i64) -> Vec<MicroOp> {
-    let mix = shape.mix[numbers.below(shape.mix.len())];
+fn draw(rng: &mut Rng, workload: &Workload, fresh: i64) -> Vec<MicroOp> {
+    let mix = workload.mix[rng.below(workload.mix.len())];
     let mut micro_op = |(at, name): (usize, &str)| {
         let key = "k".to_owned();
         let value =
-            shape.values.map_or(2 * fresh + at as i64, |count| numbers.below(count) as i64 + 1);
-        let amount = if shape.values.is_some() && numbers.percent(30) { -value } else { value };
+            workload.values.map_or(2 * fresh + at as i64, |count| rng.below(count) as i64 + 1);
+        let amount = if workload.values.is_some() && rng.percent(30) { -value } else { value };
         match name {
             "r" => MicroOp::Read { key, value: Value::Absent },
             "add" => MicroOp::Add { key, amount },
@@ -191,8 +189,8 @@ fn draw(numbers: &mut Numbers, shape: &Shape, fresh: i64) -> Vec<MicroOp> {
 }
 
 struct Store {
-    held: Held,
-    past: Vec<Held>,
+    held: Contents,
+    past: Vec<Contents>,
     faults: usize,
 }
 
@@ -200,12 +198,12 @@ impl Store {
     fn answer(
         &mut self,
         ops: &[MicroOp],
-        shape: &Shape,
+        workload: &Workload,
         invoked: usize,
-        numbers: &mut Numbers,
+        rng: &mut Rng,
     ) -> Option<Vec<MicroOp>> {
-        let faulty = shape.fault.filter(|&(_, from, percent, most)| {
-            invoked >= from && self.faults < most && numbers.percent(percent)
+        let faulty = workload.fault.filter(|&(_, from, percent, most)| {
+            invoked >= from && self.faults < most && rng.percent(percent)
         });
         let before = self.held.clone();
         self.past.push(before.clone());
@@ -213,7 +211,7 @@ impl Store {
         let changed = self.held != before;
         let is_fault = match (faulty.map(|(fault, ..)| fault), &mut self.held) {
             (Some(Fault::StaleRead), held) if !changed && self.past[0] != *held => {
-                let past = &mut self.past[numbers.below(self.past.len().div_ceil(2))].clone();
+                let past = &mut self.past[rng.below(self.past.len().div_ceil(2))].clone();
                 answer = perform_all(ops, past);
                 true
             }
@@ -222,25 +220,25 @@ impl Store {
                 true
             }
             (Some(Fault::Doubled), held) if changed => perform_all(ops, held).is_some(),
-            (Some(Fault::Reordered), Held::List(list)) if changed && list.len() > 1 => {
+            (Some(Fault::Reordered), Contents::List(list)) if changed && list.len() > 1 => {
                 let last = list.pop().unwrap();
-                list.insert(numbers.below(list.len().div_ceil(2)), last);
+                list.insert(rng.below(list.len().div_ceil(2)), last);
                 true
             }
-            (Some(Fault::Phantom), Held::List(list)) => {
+            (Some(Fault::Phantom), Contents::List(list)) => {
                 list.push(-7);
                 true
             }
-            (Some(Fault::Phantom), Held::Sum(sum)) => {
+            (Some(Fault::Phantom), Contents::Sum(sum)) => {
                 *sum += 1;
                 true
             }
-            (Some(Fault::OutOfBounds), Held::Sum(sum)) if answer.is_none() => {
+            (Some(Fault::OutOfBounds), Contents::Sum(sum)) if answer.is_none() => {
                 let bounded = |op: &MicroOp| match op {
                     MicroOp::BoundedAdd { amount, .. } => *amount,
                     _ => 0,
                 };
-                let unbounded = ops.iter().map(|op| perform(op, &mut Held::Sum(*sum)));
+                let unbounded = ops.iter().map(|op| perform(op, &mut Contents::Sum(*sum)));
                 answer =
                     Some(unbounded.zip(ops).map(|(done, op)| done.unwrap_or(op.clone())).collect());
                 *sum += ops.iter().map(bounded).sum::<i64>();
@@ -254,24 +252,24 @@ impl Store {
 }
 
 /// Changes an operation's result or outcome.
-pub(super) fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
-    let operation = &mut operations[numbers.below(operations.len())];
+pub(super) fn corrupt(operations: &mut [Operation], rng: &mut Rng) {
+    let operation = &mut operations[rng.below(operations.len())];
     let (invoke_line, outcome) = (operation.invoke_line, operation.outcome);
-    let at = numbers.below(operation.micro_ops.len());
+    let at = rng.below(operation.micro_ops.len());
     let reads = operation.micro_ops.iter().any(|op| matches!(op, MicroOp::Read { .. }));
     match (&mut operation.micro_ops[at], outcome) {
         (MicroOp::Read { value: Value::Integer(sum), .. }, Outcome::Ok) => {
-            *sum += numbers.below(5) as i64 - 2;
+            *sum += rng.below(5) as i64 - 2;
         }
         (MicroOp::Read { value: Value::List(list), .. }, Outcome::Ok) => {
-            let place = numbers.below(list.len() + 1);
-            match numbers.below(3) {
-                0 => list.insert(place, numbers.below(6) as i64 + 1),
+            let place = rng.below(list.len() + 1);
+            match rng.below(3) {
+                0 => list.insert(place, rng.below(6) as i64 + 1),
                 1 if place > 1 => list.swap(place - 2, place - 1),
                 _ => drop(list.pop()),
             }
         }
-        (_, Outcome::Ok) if numbers.percent(50) => operation.outcome = Outcome::Fail,
+        (_, Outcome::Ok) if rng.percent(50) => operation.outcome = Outcome::Fail,
         (MicroOp::BoundedAdd { .. }, Outcome::Ok) => operation.outcome = Outcome::Mismatch,
         (_, Outcome::Ok) => operation.return_line = Some(invoke_line + 1),
         // Its reads would need results.

@@ -8,8 +8,8 @@
 //!
 //! An absent list is empty. A read in an indeterminate operation requires nothing.
 
-mod beginnings;
-pub(super) mod evident;
+pub(super) mod anomalies;
+mod prefixes;
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,7 +18,7 @@ use super::kind::doubt;
 use super::object::{Step, cite};
 use crate::Violation;
 use crate::history::{MicroOp, Operation, Outcome, Value};
-pub(super) use beginnings::Beginnings;
+pub(super) use prefixes::Prefixes;
 
 /// The precondition and effect of an operation on the list.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -113,7 +113,7 @@ impl<'a> List<'a> {
     }
 
     /// The steps that certainly read a list, each with that list.
-    fn finders(&self) -> impl Iterator<Item = (&Step<'a, Action<'a>>, &'a [i64])> {
+    fn readers(&self) -> impl Iterator<Item = (&Step<'a, Action<'a>>, &'a [i64])> {
         self.steps.iter().filter_map(|step| Some((step, step.action.before()?)))
     }
 

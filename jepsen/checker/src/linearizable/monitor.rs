@@ -98,18 +98,18 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_versions_of_their_own() {
+    fn versions_are_compared_per_key() {
         assert_eq!(check(&[read(1, 2, "a", &[4]), read(3, 4, "b", &[3])]), None);
     }
 
     #[test]
-    fn a_stamp_compares_by_its_time_first() {
+    fn a_commit_timestamp_compares_by_its_time_first() {
         assert_eq!(check(&[read(1, 2, "k", &[4, 9]), read(3, 4, "k", &[5, 1])]), None);
         assert!(check(&[read(1, 2, "k", &[5, 2]), read(3, 4, "k", &[5, 1])]).is_some());
     }
 
     #[test]
-    fn a_reply_without_a_version_says_nothing() {
+    fn a_reply_without_a_version_is_ignored() {
         let mut silent = read(3, 4, "k", &[]);
         silent.extras.version = None;
         assert_eq!(check(&[read(1, 2, "k", &[4]), silent, read(5, 6, "k", &[4])]), None);

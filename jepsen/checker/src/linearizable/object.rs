@@ -58,7 +58,7 @@ pub(super) trait Object: Clone {
     fn after(&self, step: usize, state: Self::State) -> Option<Self::State>;
 
     /// Whether a step never changes the state.
-    fn looks(&self, step: usize) -> bool;
+    fn is_read_only(&self, step: usize) -> bool;
 
     /// A number that identifies the state.
     fn number(state: Self::State) -> u128;
@@ -73,16 +73,16 @@ pub(super) trait Object: Clone {
     fn take(&mut self, _step: usize) {}
 
     /// Called when the search undoes a step.
-    fn put_back(&mut self, _step: usize) {}
+    fn undo(&mut self, _step: usize) {}
 
     /// Formats a state.
     fn show(&self, state: Self::State) -> String;
 
     /// Describes the state that a step requires, such as `saw 5`.
-    fn demand(&self, step: usize) -> String;
+    fn describe(&self, step: usize) -> String;
 
-    /// Whether `writer` produced the state that `finder` requires.
-    fn made(&self, _writer: usize, _finder: usize) -> bool {
+    /// Whether `writer` produced the state that `reader` requires.
+    fn wrote_state_of(&self, _writer: usize, _finder: usize) -> bool {
         false
     }
 }

@@ -5,19 +5,22 @@ use std::collections::BTreeMap;
 use super::definition::*;
 use super::*;
 use crate::history::{Extras, MicroOp, Outcome, Value};
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 
 /// The verdict of the search alone, and the violation that the quick checks found.
-fn judged(operations: &[Operation], empty: &Held) -> (Found, Option<Violation>) {
+fn checked(operations: &[Operation], empty: &Contents) -> (Found, Option<Violation>) {
     let references: Vec<_> = operations.iter().collect();
     match empty {
-        Held::Sum(_) => {
+        Contents::Sum(_) => {
             let counter = Counter::new("k", &references).unwrap();
-            (search::judge(&counter, Budget::default()), bounds::judge(&counter))
+            (search::verify(&counter, Budget::default()), bounds::verify(&counter))
         }
-        Held::List(_) => {
+        Contents::List(_) => {
             let list = List::new("k", &references).unwrap();
-            (search::judge(&Beginnings::new(&list), Budget::default()), list::evident::judge(&list))
+            (
+                search::verify(&Prefixes::new(&list), Budget::default()),
+                list::anomalies::verify(&list),
+            )
         }
     }
 }
@@ -25,20 +28,20 @@ fn judged(operations: &[Operation], empty: &Held) -> (Found, Option<Violation>) 
 /// Compares the checkers with the reference model on small valid and invalid histories. Each fault must
 /// produce at least `least` illegal histories. The runs without a fault must produce at least `least` illegal
 /// ones and `least` legal ones.
-fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
+fn checkers_agree(workload: &Workload, faults: &[Fault], least: usize) {
     let (mut legal, mut quick) = (0, 0);
     let mut illegal: BTreeMap<Option<Fault>, usize> = BTreeMap::new();
     let kinds = faults.iter().copied().map(Some).chain([None]);
     for (at, fault) in kinds.cycle().take(1_500 * (faults.len() + 1)).enumerate() {
-        let mut numbers = Numbers(at as u64);
-        let shape = Shape {
-            clients: 2 + numbers.below(3),
-            operations: 2 + numbers.below(7),
+        let mut rng = Rng(at as u64);
+        let workload = Workload {
+            clients: 2 + rng.below(3),
+            operations: 2 + rng.below(7),
             fault: fault.map(|fault| (fault, 0, 60, 2)),
-            ..shape.clone()
+            ..workload.clone()
         };
-        let (mut operations, faulty) = simulate(numbers.next(), &shape);
-        let right = some_order_is_legal(&operations, &shape.empty);
+        let (mut operations, faulty) = simulate(rng.next(), &workload);
+        let right = some_order_is_legal(&operations, &workload.empty);
         assert!(right || faulty, "{at}: a fault-free run is linearizable\n{operations:#?}");
         for operation in &mut operations {
             // Leave every second line free, so that a corruption can move a return there.
@@ -46,16 +49,16 @@ fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
             operation.return_line = operation.return_line.map(|line| line * 2);
         }
         if fault.is_none() {
-            (0..numbers.below(3)).for_each(|_| corrupt(&mut operations, &mut numbers));
+            (0..rng.below(3)).for_each(|_| corrupt(&mut operations, &mut rng));
         }
-        let expected = some_order_is_legal(&operations, &shape.empty);
+        let expected = some_order_is_legal(&operations, &workload.empty);
         if !expected {
             *illegal.entry(fault).or_default() += 1;
         } else if fault.is_none() {
             legal += 1;
         }
 
-        let (found, violation) = judged(&operations, &shape.empty);
+        let (found, violation) = checked(&operations, &workload.empty);
         assert_eq!(matches!(found, Found::Order), expected, "{at}: {found:?}\n{operations:#?}");
         if let Some(violation) = violation {
             assert!(!expected, "{at}: {violation}\n{operations:#?}");
@@ -75,47 +78,48 @@ fn checkers_agree(shape: &Shape, faults: &[Fault], least: usize) {
     );
 }
 
-fn shape(empty: Held, mix: &'static [&'static str], values: Option<usize>) -> Shape {
-    Shape { clients: 8, operations: 0, empty, mix, values, trouble_percent: 20, fault: None }
+fn workload(empty: Contents, mix: &'static [&'static str], values: Option<usize>) -> Workload {
+    Workload { clients: 8, operations: 0, empty, mix, values, failure_percent: 20, fault: None }
 }
 
-fn nothing() -> Held {
-    Held::List(Vec::new())
+fn empty_list() -> Contents {
+    Contents::List(Vec::new())
 }
 
 #[test]
 fn checkers_agree_with_every_permutation_on_counters() {
     use Fault::{Doubled, Lost, OutOfBounds, Phantom, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Phantom, OutOfBounds];
-    checkers_agree(&shape(Held::Sum(0), COUNTER, Some(4)), &faults, 150);
+    checkers_agree(&workload(Contents::Sum(0), COUNTER, Some(4)), &faults, 150);
 }
 
 #[test]
 fn checkers_agree_with_every_permutation_on_lists_of_elements_appended_once() {
     use Fault::{Doubled, Lost, Phantom, Reordered, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Reordered, Phantom];
-    checkers_agree(&shape(nothing(), LIST, None), &faults, 150);
+    checkers_agree(&workload(empty_list(), LIST, None), &faults, 150);
 }
 
 #[test]
 fn checkers_agree_with_every_permutation_on_lists_of_few_elements() {
     use Fault::{Doubled, Lost, Phantom, Reordered, StaleRead};
     let faults = [StaleRead, Lost, Doubled, Reordered, Phantom];
-    checkers_agree(&shape(nothing(), LIST, Some(3)), &faults, 150);
+    checkers_agree(&workload(empty_list(), LIST, Some(3)), &faults, 150);
 }
 
 #[test]
 fn a_long_run_of_a_real_counter_or_list_is_linearizable() {
     for seed in 0..4 {
-        for (empty, mix, values, trouble_percent) in [
-            (Held::Sum(0), COUNTER, Some(4), 0),
-            (Held::Sum(0), ADDITIONS, Some(9), 1),
-            (Held::Sum(0), ADDITIONS, None, 2),
-            (nothing(), LIST, None, 2),
-            (nothing(), LIST, Some(5), 0),
+        for (empty, mix, values, failure_percent) in [
+            (Contents::Sum(0), COUNTER, Some(4), 0),
+            (Contents::Sum(0), ADDITIONS, Some(9), 1),
+            (Contents::Sum(0), ADDITIONS, None, 2),
+            (empty_list(), LIST, None, 2),
+            (empty_list(), LIST, Some(5), 0),
         ] {
-            let shape = Shape { operations: 1_500, trouble_percent, ..shape(empty, mix, values) };
-            let (operations, _) = simulate(seed, &shape);
+            let workload =
+                Workload { operations: 1_500, failure_percent, ..workload(empty, mix, values) };
+            let (operations, _) = simulate(seed, &workload);
             let verdict = check_operations(&operations, Budget::default()).verdict;
             assert_eq!(verdict, Verdict::Linearizable, "{seed}: {mix:?}");
         }
@@ -128,17 +132,17 @@ fn one_fault_in_a_long_run_is_a_violation() {
     for fault in [StaleRead, Lost, Doubled, Reordered, Phantom] {
         for seed in 0..20 {
             // These sums and lists only grow, so no state recurs.
-            for (empty, mix) in [(Held::Sum(0), ADDITIONS), (nothing(), APPENDS)] {
-                if fault == Reordered && empty != nothing() {
+            for (empty, mix) in [(Contents::Sum(0), ADDITIONS), (empty_list(), APPENDS)] {
+                if fault == Reordered && empty != empty_list() {
                     continue;
                 }
-                let shape = Shape {
+                let workload = Workload {
                     operations: 300,
-                    trouble_percent: 0,
+                    failure_percent: 0,
                     fault: Some((fault, 150, 100, 1)),
-                    ..shape(empty, mix, None)
+                    ..workload(empty, mix, None)
                 };
-                let (operations, faulty) = simulate(seed, &shape);
+                let (operations, faulty) = simulate(seed, &workload);
                 let verdict = check_operations(&operations, Budget::default()).verdict;
                 assert!(
                     faulty && matches!(verdict, Verdict::Violation(_)),
@@ -190,7 +194,7 @@ fn is_legal(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn micro_operations_of_one_operation_happen_at_one_moment() {
+fn the_micro_operations_of_one_operation_are_atomic() {
     let both = |one: &[MicroOp], other: &[MicroOp]| {
         is_legal(&[operation(1, Some(3), one), operation(2, Some(4), other)])
     };
@@ -211,7 +215,7 @@ fn micro_operations_of_one_operation_happen_at_one_moment() {
 }
 
 #[test]
-fn an_addition_is_out_of_bounds_only_if_it_is() {
+fn a_bounded_addition_mismatches_exactly_when_it_exceeds_its_bounds() {
     let bounded = |amount| MicroOp::BoundedAdd { key: "k".to_owned(), amount, low: 0, high: 5 };
     let tried = |held: i64, amount: i64, outcome| {
         let before = operation(1, Some(2), &[add(held)]);
@@ -245,7 +249,7 @@ fn an_absent_counter_is_0_and_an_absent_list_is_empty() {
 }
 
 /// Builds `count` concurrent operations, and one more concurrent operation that consists of `more`.
-fn beside(
+fn concurrent(
     count: usize,
     certain: bool,
     one: impl Fn(usize) -> MicroOp,
@@ -258,19 +262,19 @@ fn beside(
 }
 
 #[test]
-fn orders_that_come_to_the_same_are_tried_once() {
+fn equivalent_orders_are_tried_once() {
     let budget = Budget { configurations: 1 << 12 };
     let verdict = |operations: &[Operation]| check_operations(operations, budget).verdict;
     // Ten additions have 3,628,800 orders, and 1,024 subsets.
-    let odd = verdict(&beside(10, true, |_| add(2), &[sum(7)]));
+    let odd = verdict(&concurrent(10, true, |_| add(2), &[sum(7)]));
     assert!(matches!(odd, Verdict::Violation(_)), "{odd}");
     // Sixty indeterminate additions have 2^60 subsets, but the additions are interchangeable.
-    let odd = verdict(&beside(60, false, |_| add(2), &[sum(7)]));
+    let odd = verdict(&concurrent(60, false, |_| add(2), &[sum(7)]));
     assert!(matches!(odd, Verdict::Violation(_)), "{odd}");
-    let even = verdict(&beside(60, false, |_| add(2), &[sum(8)]));
+    let even = verdict(&concurrent(60, false, |_| add(2), &[sum(8)]));
     assert_eq!(even, Verdict::Linearizable);
     // All orders of the appends that give a list that no read returns are one state.
-    let mut appends = beside(10, true, |at| append(at as i64), &[list(&[])]);
+    let mut appends = concurrent(10, true, |at| append(at as i64), &[list(&[])]);
     appends
         .extend([operation(90, Some(91), &[append(11)]), operation(92, Some(93), &[append(12)])]);
     let order = |end: &[i64]| {
@@ -283,14 +287,14 @@ fn orders_that_come_to_the_same_are_tried_once() {
 }
 
 #[test]
-fn a_search_among_too_many_unknown_additions_says_that_it_does_not_know() {
-    let operations = beside(40, false, |at| add(1 << at), &[sum(7)]);
+fn too_many_indeterminate_additions_give_the_verdict_unknown() {
+    let operations = concurrent(40, false, |at| add(1 << at), &[sum(7)]);
     let report = check_operations(&operations, Budget { configurations: 10_000 });
     assert_eq!(report.verdict, Verdict::Unknown { key: "k".to_owned(), doubt: Doubt::OutOfBudget });
 }
 
 #[test]
-fn a_key_of_several_objects_is_doubted_where_it_becomes_so() {
+fn a_key_with_several_types_is_unknown_at_the_first_conflicting_operation() {
     let key = || "k".to_owned();
     let write = MicroOp::Write { key: key(), value: 1 };
     let remove = MicroOp::Remove { key: key(), element: 1 };
@@ -303,12 +307,15 @@ fn a_key_of_several_objects_is_doubted_where_it_becomes_so() {
             _ => None,
         }
     };
-    let told = |line, text: &str| Some((line, text.to_owned()));
-    assert_eq!(doubts(&[&[sum(0)], &[add(1)], std::slice::from_ref(&write)]), told(5, "write 1"));
-    assert_eq!(doubts(&[&[list(&[])], &[append(1)], &[add(1)]]), told(5, "add 1"));
-    assert_eq!(doubts(&[&[add(1)], &[list(&[1])]]), told(3, "read [1]"), "a set");
-    assert_eq!(doubts(&[&[add(1)], &[remove]]), told(3, "remove 1"), "a set");
-    assert_eq!(doubts(&[&[write, sum(1)]]), told(1, "write 1, read 1"));
-    assert_eq!(doubts(&[&[add(1), elsewhere]]), told(1, "k: add 1, l: add 1"));
+    let rejected = |line, text: &str| Some((line, text.to_owned()));
+    assert_eq!(
+        doubts(&[&[sum(0)], &[add(1)], std::slice::from_ref(&write)]),
+        rejected(5, "write 1")
+    );
+    assert_eq!(doubts(&[&[list(&[])], &[append(1)], &[add(1)]]), rejected(5, "add 1"));
+    assert_eq!(doubts(&[&[add(1)], &[list(&[1])]]), rejected(3, "read [1]"), "a set");
+    assert_eq!(doubts(&[&[add(1)], &[remove]]), rejected(3, "remove 1"), "a set");
+    assert_eq!(doubts(&[&[write, sum(1)]]), rejected(1, "write 1, read 1"));
+    assert_eq!(doubts(&[&[add(1), elsewhere]]), rejected(1, "k: add 1, l: add 1"));
     assert_eq!(doubts(&[&[sum(0)], &[add(1)], &[sum(0)]]), None);
 }

@@ -29,7 +29,7 @@ pub(crate) enum Action {
 
 impl Action {
     /// The state that the action reads, if any.
-    pub(crate) fn finds(self) -> Option<State> {
+    pub(crate) fn state_read(self) -> Option<State> {
         match self {
             Self::Read(state) | Self::Swap(state, _) => Some(state),
             Self::Write(_) | Self::Mismatch(_) => None,
@@ -37,7 +37,7 @@ impl Action {
     }
 
     /// The state that the action writes, if any.
-    pub(crate) fn leaves(self) -> Option<State> {
+    pub(crate) fn state_written(self) -> Option<State> {
         match self {
             Self::Write(state) | Self::Swap(_, state) => Some(state),
             Self::Read(_) | Self::Mismatch(_) => None,
@@ -69,7 +69,7 @@ impl<'a> Register<'a> {
                     register.failed.insert(to, operation);
                 }
                 (Outcome::Fail | Outcome::Mismatch, _) => {
-                    if let Some(state) = action.leaves() {
+                    if let Some(state) = action.state_written() {
                         register.failed.insert(state, operation);
                     }
                 }
@@ -93,11 +93,11 @@ impl<'a> Register<'a> {
         // Dropping an indeterminate cas may leave its expected value unread. Repeat until nothing changes.
         loop {
             let found: HashSet<State> =
-                self.steps.iter().filter_map(|step| step.action.finds()).collect();
+                self.steps.iter().filter_map(|step| step.action.state_read()).collect();
             let before = self.steps.len();
             self.steps.retain(|step| {
                 step.is_certain()
-                    || step.action.leaves().is_some_and(|state| found.contains(&state))
+                    || step.action.state_written().is_some_and(|state| found.contains(&state))
             });
             if self.steps.len() == before {
                 return;
@@ -109,7 +109,7 @@ impl<'a> Register<'a> {
     pub(crate) fn writers(&self) -> HashMap<State, Vec<usize>> {
         let mut writers: HashMap<State, Vec<usize>> = HashMap::from([(None, Vec::new())]);
         for (at, step) in self.steps.iter().enumerate() {
-            if let Some(state) = step.action.leaves() {
+            if let Some(state) = step.action.state_written() {
                 writers.entry(state).or_default().push(at);
             }
         }

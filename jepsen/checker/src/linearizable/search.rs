@@ -51,11 +51,11 @@ pub(super) enum Found {
 }
 
 /// Searches for a legal order.
-pub(super) fn judge(object: &impl Object, budget: Budget) -> Found {
-    match Search::new(object.clone(), Foresight::Used).run(budget) {
+pub(super) fn verify(object: &impl Object, budget: Budget) -> Found {
+    match Search::new(object.clone(), Lookahead::Used).run(budget) {
         // Search again without lookahead to get a better explanation, because lookahead fails long before the
         // impossible line. This search is slower, so it may run out of budget.
-        Found::Violation(early) => match Search::new(object.clone(), Foresight::None).run(budget) {
+        Found::Violation(early) => match Search::new(object.clone(), Lookahead::None).run(budget) {
             Found::Violation(exact) => Found::Violation(exact),
             Found::Order | Found::OutOfBudget => Found::Violation(early),
         },
@@ -65,20 +65,20 @@ pub(super) fn judge(object: &impl Object, budget: Budget) -> Found {
 
 /// Whether a search prunes by the results of later reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Foresight {
+enum Lookahead {
     Used,
     None,
 }
 
 /// The search's bookkeeping for one step.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct StepInfo {
     /// Whether every legal order contains the step.
     certain: bool,
     /// The step's index in the bitset of certain steps, or in that of indeterminate steps.
     bit: usize,
     /// For an indeterminate step: the previous indeterminate step with the same effect, in call order.
-    twin: Option<usize>,
+    previous_equal: Option<usize>,
 }
 
 /// A step that was taken, with the state to restore when it is undone.
@@ -100,8 +100,8 @@ struct Spent {
 #[derive(Debug)]
 struct Search<O: Object> {
     object: O,
-    places: Vec<Place>,
-    foresight: Foresight,
+    step_infos: Vec<StepInfo>,
+    lookahead: Lookahead,
     /// Two circular linked lists. The call of step i is node 2i + 1, and its return is node 2i + 2. Node 0 is
     /// the sentinel of the certain steps, and node [`Self::unknown_end`] is that of the indeterminate steps.
     next: Vec<usize>,
@@ -123,11 +123,11 @@ struct Search<O: Object> {
 const COMPARISONS_PER_CONFIGURATION: usize = 32;
 
 impl<O: Object> Search<O> {
-    fn new(object: O, foresight: Foresight) -> Self {
+    fn new(object: O, lookahead: Lookahead) -> Self {
         let steps = object.steps();
-        let places = places(steps);
-        let certain_count = places.iter().filter(|place| place.certain).count();
-        let unknown_count = places.len() - certain_count;
+        let step_infos = step_infos(steps);
+        let certain_count = step_infos.iter().filter(|place| place.certain).count();
+        let unknown_count = step_infos.len() - certain_count;
         let mut certain_nodes: Vec<(usize, usize)> = Vec::with_capacity(certain_count * 2);
         let mut unknown_nodes = Vec::with_capacity(unknown_count);
         for (at, step) in steps.iter().enumerate() {
@@ -153,8 +153,8 @@ impl<O: Object> Search<O> {
         Self {
             state: object.initial(),
             object,
-            places,
-            foresight,
+            step_infos,
+            lookahead,
             next,
             previous,
             returns_left: certain_count,
@@ -170,7 +170,7 @@ impl<O: Object> Search<O> {
 
     fn run(mut self, budget: Budget) -> Found {
         let comparisons = budget.configurations.saturating_mul(COMPARISONS_PER_CONFIGURATION);
-        self.take_looks();
+        self.take_reads();
         let mut node = self.next[0];
         while self.returns_left > 0 {
             if self.spent.configurations > budget.configurations
@@ -180,13 +180,13 @@ impl<O: Object> Search<O> {
             }
             if let Some((step, state)) = self.candidate(node) {
                 self.take(step, state, false);
-                self.take_looks();
+                self.take_reads();
                 if self.enter() {
                     node = self.next[0];
                     continue;
                 }
             }
-            match self.put_back() {
+            match self.undo() {
                 Some(step) => node = self.next[call_node(step)],
                 None => return Found::Violation(self.explain()),
             }
@@ -201,12 +201,12 @@ impl<O: Object> Search<O> {
         while node != self.unknown_end() {
             if !is_call(node) {
                 deadline = Some(self.object.steps()[step_of(node)].ret);
-                self.note_stop(step_of(node));
+                self.record_stop(step_of(node));
                 node = self.next[self.unknown_end()];
                 continue;
             }
             let step = step_of(node);
-            if !self.places[step].certain {
+            if !self.step_infos[step].certain {
                 let deadline = *deadline.get_or_insert_with(|| self.first_return());
                 if self.object.steps()[step].call > deadline {
                     return None;
@@ -236,24 +236,25 @@ impl<O: Object> Search<O> {
 
     /// The state after a step, or `None` if the step may not be taken in the current state.
     fn after(&self, step: usize) -> Option<O::State> {
-        let is_taken = |twin: usize| self.unknown_taken.has(self.places[twin].bit);
-        if !self.places[step].twin.is_none_or(is_taken) {
+        let is_taken =
+            |previous_equal: usize| self.unknown_taken.has(self.step_infos[previous_equal].bit);
+        if !self.step_infos[step].previous_equal.is_none_or(is_taken) {
             return None;
         }
         let after = self.object.after(step, self.state)?;
-        let promising = self.foresight == Foresight::None
-            || self.object.looks(step)
+        let promising = self.lookahead == Lookahead::None
+            || self.object.is_read_only(step)
             || self.object.is_promising(step, self.state, after);
         promising.then_some(after)
     }
 
     /// Takes every read-only step that may come next. One pass is enough, because each step only removes its
     /// own return and does not change the state.
-    fn take_looks(&mut self) {
+    fn take_reads(&mut self) {
         let mut node = self.next[0];
         while is_call(node) {
             let step = step_of(node);
-            if self.object.looks(step) && self.after(step).is_some() {
+            if self.object.is_read_only(step) && self.after(step).is_some() {
                 self.take(step, self.state, true);
             }
             node = self.next[node];
@@ -264,27 +265,27 @@ impl<O: Object> Search<O> {
         self.taken.push(Taken { step, state_before: self.state, forced });
         self.state = state;
         self.object.take(step);
-        let Place { certain, bit, .. } = self.places[step];
+        let StepInfo { certain, bit, .. } = self.step_infos[step];
         // Unlink the return first, so that the unlinked call still points to the node after both.
         if certain {
-            self.lift(return_node(step));
+            self.unlink(return_node(step));
             self.returns_left -= 1;
             self.certain_taken.set(bit);
         } else {
             self.unknown_taken.set(bit);
         }
-        self.lift(call_node(step));
+        self.unlink(call_node(step));
     }
 
     /// Undoes steps up to and including the last one that had alternatives, and returns that step.
-    fn put_back(&mut self) -> Option<usize> {
+    fn undo(&mut self) -> Option<usize> {
         while let Some(Taken { step, state_before, forced }) = self.taken.pop() {
             self.state = state_before;
-            self.object.put_back(step);
-            let Place { certain, bit, .. } = self.places[step];
-            self.unlift(call_node(step));
+            self.object.undo(step);
+            let StepInfo { certain, bit, .. } = self.step_infos[step];
+            self.relink(call_node(step));
             if certain {
-                self.unlift(return_node(step));
+                self.relink(return_node(step));
                 self.returns_left += 1;
                 self.certain_taken.clear(bit);
             } else {
@@ -297,14 +298,14 @@ impl<O: Object> Search<O> {
         None
     }
 
-    fn lift(&mut self, node: usize) {
+    fn unlink(&mut self, node: usize) {
         let (before, after) = (self.previous[node], self.next[node]);
         self.next[before] = after;
         self.previous[after] = before;
     }
 
-    /// Undoes [`Self::lift`]. Nodes must be relinked in the reverse order of their removal.
-    fn unlift(&mut self, node: usize) {
+    /// Undoes [`Self::unlink`]. Nodes must be relinked in the reverse order of their removal.
+    fn relink(&mut self, node: usize) {
         let (before, after) = (self.previous[node], self.next[node]);
         self.next[before] = node;
         self.previous[after] = node;
@@ -334,18 +335,18 @@ impl<O: Object> Search<O> {
 }
 
 /// Computes the bookkeeping for each step.
-fn places<A: Eq + Hash>(steps: &[Step<'_, A>]) -> Vec<Place> {
+fn step_infos<A: Eq + Hash>(steps: &[Step<'_, A>]) -> Vec<StepInfo> {
     let (mut certain_count, mut unknown_count) = (0, 0);
-    let mut alike: HashMap<&A, usize> = HashMap::new();
-    let mut places = Vec::with_capacity(steps.len());
+    let mut last_equal: HashMap<&A, usize> = HashMap::new();
+    let mut step_infos = Vec::with_capacity(steps.len());
     for (at, step) in steps.iter().enumerate() {
         let certain = step.is_certain();
         let count = if certain { &mut certain_count } else { &mut unknown_count };
-        let twin = if certain { None } else { alike.insert(&step.action, at) };
-        places.push(Place { certain, bit: *count, twin });
+        let previous_equal = if certain { None } else { last_equal.insert(&step.action, at) };
+        step_infos.push(StepInfo { certain, bit: *count, previous_equal });
         *count += 1;
     }
-    places
+    step_infos
 }
 
 fn call_node(step: usize) -> usize {

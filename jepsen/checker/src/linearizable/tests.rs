@@ -10,11 +10,11 @@ use super::register::State;
 use super::*;
 use crate::Recorder;
 use crate::history::{Extras, MicroOp, Outcome, Value};
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 
 /// The parameters of a simulated run.
 #[derive(Clone, Copy, Debug)]
-struct Shape {
+struct Workload {
     clients: usize,
     operations: usize,
     /// The micro-operations to choose from.
@@ -22,7 +22,7 @@ struct Shape {
     /// The number of distinct values. With `None`, each value is written once.
     values: Option<usize>,
     /// The percentage of operations that end indeterminate, or fail before they take effect.
-    trouble_percent: usize,
+    failure_percent: usize,
 }
 
 const PLAIN: &[&str] = &["r", "w"];
@@ -39,31 +39,31 @@ enum Client {
 
 /// Simulates a register with concurrent clients. Each operation takes effect atomically between its call and
 /// its return. An indeterminate one takes effect before or after its `info`, or never.
-fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+fn simulate(seed: u64, workload: Workload) -> Vec<Operation> {
+    let mut rng = Rng(seed);
     let recorder = Recorder::new(io::sink());
     let mut clients: Vec<_> =
-        (0..shape.clients).map(|_| (recorder.process(), Client::Idle)).collect();
+        (0..workload.clients).map(|_| (recorder.process(), Client::Idle)).collect();
     let (mut state, mut invoked, mut time, mut fresh) = (None, 0, 0, 0);
     let mut late: Vec<MicroOp> = Vec::new();
-    while invoked < shape.operations || clients.iter().any(|(_, c)| !matches!(c, Client::Idle)) {
+    while invoked < workload.operations || clients.iter().any(|(_, c)| !matches!(c, Client::Idle)) {
         time += 1;
-        if !late.is_empty() && numbers.percent(10) {
-            let op = late.swap_remove(numbers.below(late.len()));
+        if !late.is_empty() && rng.percent(10) {
+            let op = late.swap_remove(rng.below(late.len()));
             apply(&op, &mut state);
         }
-        let chosen = numbers.below(shape.clients);
+        let chosen = rng.below(workload.clients);
         let (process, client) = &mut clients[chosen];
         *client = match std::mem::replace(client, Client::Idle) {
-            Client::Idle if invoked == shape.operations => Client::Idle,
+            Client::Idle if invoked == workload.operations => Client::Idle,
             Client::Idle => {
                 invoked += 1;
-                let op = draw(&mut numbers, shape, state, &mut fresh);
+                let op = draw(&mut rng, workload, state, &mut fresh);
                 recorder.invoke(*process, time, vec![op.clone()], Extras::default()).unwrap();
                 Client::Called(op)
             }
-            Client::Called(op) if numbers.percent(shape.trouble_percent) => {
-                if numbers.percent(50) {
+            Client::Called(op) if rng.percent(workload.failure_percent) => {
+                if rng.percent(50) {
                     recorder.fail(*process, time, Extras::default()).unwrap();
                 } else {
                     *process = recorder.info(*process, time, Extras::default()).unwrap();
@@ -73,7 +73,7 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
             }
             Client::Called(op) => Client::Applied(apply(&op, &mut state)),
             Client::Applied(answer) => {
-                if numbers.percent(shape.trouble_percent / 2) {
+                if rng.percent(workload.failure_percent / 2) {
                     *process = recorder.info(*process, time, Extras::default()).unwrap();
                 } else if let Some(op) = answer {
                     recorder.ok(*process, time, vec![op], Extras::default()).unwrap();
@@ -87,22 +87,22 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
     recorder.history().operations()
 }
 
-fn draw(numbers: &mut Numbers, shape: Shape, state: State, fresh: &mut i64) -> MicroOp {
+fn draw(rng: &mut Rng, workload: Workload, state: State, fresh: &mut i64) -> MicroOp {
     let key = "k".to_owned();
-    let mut value = || match shape.values {
-        Some(count) => numbers.below(count) as i64 + 1,
+    let mut value = || match workload.values {
+        Some(count) => rng.below(count) as i64 + 1,
         None => {
             *fresh += 1;
             *fresh
         }
     };
-    let (value, other) = (value(), shape.values.map(|_| value()));
-    match shape.mix[numbers.below(shape.mix.len())] {
+    let (value, other) = (value(), workload.values.map(|_| value()));
+    match workload.mix[rng.below(workload.mix.len())] {
         "r" => MicroOp::Read { key, value: Value::Absent },
         "w" => MicroOp::Write { key, value },
         "pia" => MicroOp::PutIfAbsent { key, value },
         "d" => MicroOp::Delete { key },
-        _ if numbers.percent(80) => MicroOp::CompareAndSet { key, from: state, to: value },
+        _ if rng.percent(80) => MicroOp::CompareAndSet { key, from: state, to: value },
         _ => MicroOp::CompareAndSet { key, from: other, to: value },
     }
 }
@@ -148,9 +148,9 @@ fn some_order_is_legal(operations: &[Operation]) -> bool {
 }
 
 /// Changes an operation's result or outcome.
-fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
-    let other = operations[numbers.below(operations.len())].micro_ops[0].clone();
-    let operation = &mut operations[numbers.below(operations.len())];
+fn corrupt(operations: &mut [Operation], rng: &mut Rng) {
+    let other = operations[rng.below(operations.len())].micro_ops[0].clone();
+    let operation = &mut operations[rng.below(operations.len())];
     let (invoke_line, outcome) = (operation.invoke_line, operation.outcome);
     match (&mut operation.micro_ops[0], outcome) {
         (MicroOp::Read { value, .. }, Outcome::Ok) => {
@@ -162,7 +162,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
                 _ => Value::Absent,
             }
         }
-        (_, Outcome::Ok) if numbers.percent(50) => operation.outcome = Outcome::Fail,
+        (_, Outcome::Ok) if rng.percent(50) => operation.outcome = Outcome::Fail,
         (MicroOp::CompareAndSet { .. }, Outcome::Ok) => operation.outcome = Outcome::Mismatch,
         (_, Outcome::Ok) => operation.return_line = Some(invoke_line + 1),
         (_, Outcome::Fail | Outcome::Mismatch) => operation.outcome = Outcome::Ok,
@@ -180,9 +180,9 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let mut runner = TestRunner::new(config);
     let strategy = (any::<u64>(), 2..5usize, 2..9usize, 0..4usize);
     let outcome = runner.run(&strategy, |(seed, clients, count, corruptions)| {
-        let shape = Shape { clients, operations: count, mix, values, trouble_percent: 20 };
-        let mut operations = simulate(seed, shape);
-        let mut numbers = Numbers(!seed);
+        let workload = Workload { clients, operations: count, mix, values, failure_percent: 20 };
+        let mut operations = simulate(seed, workload);
+        let mut rng = Rng(!seed);
         prop_assert!(some_order_is_legal(&operations), "a simulated register is linearizable");
         for operation in &mut operations {
             // Leave every second line free, so that a corruption can move a return there.
@@ -190,7 +190,7 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
             operation.return_line = operation.return_line.map(|line| line * 2);
         }
         for _ in 0..corruptions {
-            corrupt(&mut operations, &mut numbers);
+            corrupt(&mut operations, &mut rng);
         }
         let expected = some_order_is_legal(&operations);
         let tally = if expected { &legal } else { &illegal };
@@ -198,9 +198,9 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
 
         let references: Vec<_> = operations.iter().collect();
         let register = Register::new("k", &references).unwrap();
-        let found = search::judge(&Numbered::new(&register), Budget::default());
+        let found = search::verify(&Numbered::new(&register), Budget::default());
         prop_assert_eq!(matches!(found, Found::Order), expected, "search: {:?}", found);
-        let quick = evident::judge(&register).or_else(|| zones::judge(&register));
+        let quick = thin_air::verify(&register).or_else(|| zones::verify(&register));
         if zones::is_complete(&register) {
             by_zones.set(by_zones.get() + 1);
             prop_assert_eq!(quick.is_none(), expected, "zones: {:?}", quick);
@@ -257,39 +257,39 @@ proptest! {
             (EVERYTHING, Some(20), 0),
             (SWAPS, None, 1),
         ];
-        for (mix, values, trouble_percent) in shapes {
-            let shape = Shape { clients: 8, operations: 3_000, mix, values, trouble_percent };
-            let report = check_operations(&simulate(seed, shape), Budget::default());
-            prop_assert_eq!(report.verdict, Verdict::Linearizable, "{:?}", shape);
+        for (mix, values, failure_percent) in shapes {
+            let workload = Workload { clients: 8, operations: 3_000, mix, values, failure_percent };
+            let report = check_operations(&simulate(seed, workload), Budget::default());
+            prop_assert_eq!(report.verdict, Verdict::Linearizable, "{:?}", workload);
         }
     }
 }
 
 #[test]
-fn a_hundred_thousand_operations_on_one_hot_key_are_judged() {
-    let shape =
-        Shape { clients: 50, operations: 100_000, mix: PLAIN, values: None, trouble_percent: 1 };
-    let report = check_operations(&simulate(1, shape), Budget::default());
+fn a_hundred_thousand_operations_on_one_hot_key_are_checked() {
+    let workload =
+        Workload { clients: 50, operations: 100_000, mix: PLAIN, values: None, failure_percent: 1 };
+    let report = check_operations(&simulate(1, workload), Budget::default());
     assert_eq!(report.verdict, Verdict::Linearizable);
     assert!(report.counts.ok > 97_000 && report.counts.unknown > 400, "{}", report.counts);
 }
 
 #[test]
-fn twenty_thousand_cas_at_concurrency_eight_are_judged() {
+fn twenty_thousand_cas_at_concurrency_eight_are_checked() {
     for values in [None, Some(8)] {
-        let shape =
-            Shape { clients: 8, operations: 20_000, mix: SWAPS, values, trouble_percent: 0 };
-        let report = check_operations(&simulate(2, shape), Budget::default());
-        assert_eq!(report.verdict, Verdict::Linearizable, "{shape:?}");
+        let workload =
+            Workload { clients: 8, operations: 20_000, mix: SWAPS, values, failure_percent: 0 };
+        let report = check_operations(&simulate(2, workload), Budget::default());
+        assert_eq!(report.verdict, Verdict::Linearizable, "{workload:?}");
         assert!(report.counts.ok > 2_000 && report.counts.failed > 2_000, "{}", report.counts);
     }
 }
 
 #[test]
-fn a_search_without_budget_says_that_it_does_not_know() {
-    let shape =
-        Shape { clients: 4, operations: 50, mix: SWAPS, values: Some(3), trouble_percent: 0 };
-    let report = check_operations(&simulate(3, shape), Budget { configurations: 5 });
+fn a_search_that_exceeds_its_budget_gives_the_verdict_unknown() {
+    let workload =
+        Workload { clients: 4, operations: 50, mix: SWAPS, values: Some(3), failure_percent: 0 };
+    let report = check_operations(&simulate(3, workload), Budget { configurations: 5 });
     assert_eq!(report.verdict, Verdict::Unknown { key: "k".to_owned(), doubt: Doubt::OutOfBudget });
 }
 
@@ -305,7 +305,7 @@ fn operation(lines: (usize, usize), key: &str, micro_op: impl Fn(String) -> Micr
 }
 
 #[test]
-fn what_is_no_object_is_unknown_and_does_not_hide_a_violation_elsewhere() {
+fn an_unsupported_type_is_unknown_and_does_not_hide_a_violation_elsewhere() {
     let enable = operation((1, 2), "a", |key| MicroOp::Enable { key });
     let thin_air = operation((3, 4), "b", |key| MicroOp::Read { key, value: Value::Integer(9) });
     let report = check_operations(std::slice::from_ref(&enable), Budget::default());

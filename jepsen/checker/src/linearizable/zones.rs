@@ -31,7 +31,7 @@ use super::register::{Action, Register, State, show};
 use crate::Violation;
 use crate::history::Operation;
 
-/// Whether [`judge`] finds every violation of this register except values from thin air.
+/// Whether [`verify`] finds every violation of this register except values from thin air.
 pub(super) fn is_complete(register: &Register<'_>) -> bool {
     let plain = |action| matches!(action, Action::Read(_) | Action::Write(Some(_)));
     register.steps.iter().all(|step| plain(step.action))
@@ -51,7 +51,7 @@ struct Cluster {
 }
 
 /// Finds values that cannot be ordered.
-pub(super) fn judge(register: &Register<'_>) -> Option<Violation> {
+pub(super) fn verify(register: &Register<'_>) -> Option<Violation> {
     let mut clusters = match clusters(register) {
         Ok(clusters) => clusters,
         Err(violation) => return Some(violation),
@@ -91,7 +91,7 @@ fn clusters(register: &Register<'_>) -> Result<Vec<Cluster>, Violation> {
     let mut swaps: HashMap<State, usize> = HashMap::new();
     for (at, step) in steps.iter().enumerate() {
         // An indeterminate swap may never have read anything.
-        let Some(state) = step.action.finds().filter(|_| step.is_certain()) else { continue };
+        let Some(state) = step.action.state_read().filter(|_| step.is_certain()) else { continue };
         let Some(cluster) = clusters.get_mut(&state) else { continue };
         if let Some(writer) = cluster.writer
             && step.ret < steps[writer].call
@@ -110,16 +110,16 @@ fn clusters(register: &Register<'_>) -> Result<Vec<Cluster>, Violation> {
     Ok(clusters.into_values().filter(|cluster| cluster.f.0 != NEVER).collect())
 }
 
-fn from_the_future(register: &Register<'_>, finder: usize, writer: usize) -> Violation {
-    let (finder, writer) = (&register.steps[finder], &register.steps[writer]);
+fn from_the_future(register: &Register<'_>, reader: usize, writer: usize) -> Violation {
+    let (reader, writer) = (&register.steps[reader], &register.steps[writer]);
     Violation {
         key: register.key.to_owned(),
         rule: "a value was seen before its write",
-        operations: register.cite(&[finder.source, writer.source]),
+        operations: register.cite(&[reader.source, writer.source]),
         why: format!(
             "line {} saw {}, but its only write was invoked later, on line {}",
-            finder.ret,
-            show(finder.action.finds().flatten()),
+            reader.ret,
+            show(reader.action.state_read().flatten()),
             writer.call
         ),
     }
@@ -128,7 +128,7 @@ fn from_the_future(register: &Register<'_>, finder: usize, writer: usize) -> Vio
 fn swapped_twice(register: &Register<'_>, state: State, first: usize, second: usize) -> Violation {
     let (first, second) = (&register.steps[first], &register.steps[second]);
     let mut sources = vec![first.source, second.source];
-    let writer = register.steps.iter().find(|step| step.action.leaves() == Some(state));
+    let writer = register.steps.iter().find(|step| step.action.state_written() == Some(state));
     sources.extend(writer.map(|step| step.source));
     let value = show(state);
     Violation {
@@ -167,7 +167,7 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
     let older = match old_first {
         Some(first) => format!(
             "{old_value} is older than {new_value}: {} before line {} was invoked",
-            shown(first, old.state),
+            describe_return(first, old.state),
             new.s.0
         ),
         None => format!("{old_value} is the initial value and older than {new_value}"),
@@ -175,7 +175,7 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
     let newer = new_first.expect("only the initial value has a virtual write, and it is the older");
     let why = format!(
         "{older}; but {} before line {} was invoked, which saw {old_value}",
-        shown(newer, new.state),
+        describe_return(newer, new.state),
         old.s.0
     );
     let cited = [old_first, old_last, new_first, new_last];
@@ -184,10 +184,10 @@ fn contradiction(register: &Register<'_>, one: &Cluster, other: &Cluster) -> Vio
 }
 
 /// Describes how the return of a step proves that its cluster's value was current.
-fn shown(step: &Step<'_, Action>, state: State) -> String {
+fn describe_return(step: &Step<'_, Action>, state: State) -> String {
     let verb = match step.action {
         Action::Read(_) => "returned",
-        action if action.leaves() == Some(state) => "acknowledged",
+        action if action.state_written() == Some(state) => "acknowledged",
         _ => "replaced",
     };
     format!("line {} {verb} {}", step.ret, show(state))

@@ -3,21 +3,21 @@
 
 use super::*;
 use crate::history::Extras;
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 use crate::{linearizable, sequential};
 
 type Cell = (Option<i64>, Option<Version>);
 
 /// A model of a log, its clients, and the local writes that are not folded yet.
 struct World {
-    random: Numbers,
+    random: Rng,
     line: usize,
     time: u64,
     /// The log entries of all keys in one order: position, key, new value and version.
     log: Vec<(Version, String, Option<i64>, Version)>,
     unfolded: Vec<(usize, String, Option<i64>, Version)>,
     /// The position of each session in the log.
-    stands: BTreeMap<u64, usize>,
+    positions: BTreeMap<u64, usize>,
     operations: Vec<Operation>,
     folded: Vec<Folded>,
     /// Whether a version is hidden, so that the versions do not determine the order of the writes.
@@ -29,12 +29,12 @@ const KEYS: [&str; 2] = ["x", "y"];
 impl World {
     fn new(seed: u64) -> Self {
         Self {
-            random: Numbers(seed),
+            random: Rng(seed),
             line: 0,
             time: 0,
             log: vec![],
             unfolded: vec![],
-            stands: BTreeMap::new(),
+            positions: BTreeMap::new(),
             operations: vec![],
             folded: vec![],
             by_values: false,
@@ -101,14 +101,14 @@ impl World {
                 {
                     self.fold(at);
                 }
-                let stands = self.stands.entry(process).or_default();
+                let positions = self.positions.entry(process).or_default();
                 if reads {
                     let own: Vec<_> = self.folded.iter().map(|f| f.place.clone()).collect();
                     let last_own = self.log.iter().rposition(|(place, ..)| own.contains(place));
-                    let least = if level == "strict" { self.log.len() } else { *stands };
+                    let least = if level == "strict" { self.log.len() } else { *positions };
                     let least = least.max(last_own.map_or(0, |at| at + 1));
                     let place = least + self.random.below(self.log.len() + 1 - least);
-                    *stands = place.max(*stands);
+                    *positions = place.max(*positions);
                     let (seen, version) = self.cell(&key, place);
                     let version = version.filter(|_| seen.is_some());
                     let value = seen.map_or(Value::Absent, Value::Integer);
@@ -117,7 +117,7 @@ impl World {
                     self.time += 1;
                     let place = Version(vec![self.time, 1]);
                     self.log.push((place.clone(), key, value, place.clone()));
-                    *stands = self.log.len();
+                    *positions = self.log.len();
                     (write, Some(place))
                 }
             }
@@ -181,12 +181,12 @@ impl World {
     /// local write anywhere after it was sent, or omitted. Otherwise it searches for an order that respects
     /// every session, and in which the positions of the writes increase if they are known.
     fn some_order_exists(&self, strict: bool) -> bool {
-        let judged = |op: &&Operation| match op.extras.level.as_deref() {
+        let checked = |op: &&Operation| match op.extras.level.as_deref() {
             Some("causal") => self.fold_of(op).is_some(),
             Some("strict") => true,
             _ => !strict || !matches!(op.micro_ops[0], MicroOp::Read { .. }),
         };
-        let left: Vec<_> = self.operations.iter().filter(judged).collect();
+        let left: Vec<_> = self.operations.iter().filter(checked).collect();
         self.extend(&left, &BTreeMap::new(), None, strict)
     }
 
@@ -244,7 +244,7 @@ impl World {
 }
 
 #[test]
-fn what_a_log_answers_fits_whenever_it_took_local_writes_in() {
+fn a_correct_log_is_accepted_regardless_of_when_it_folds() {
     for seed in 0..400 {
         let world = World::history(seed, 60);
         assert!(world.is_linearizable(), "seed {seed}: {:#?}", world.operations);
@@ -253,17 +253,17 @@ fn what_a_log_answers_fits_whenever_it_took_local_writes_in() {
 }
 
 #[test]
-fn both_projections_are_judged_as_their_definitions_say() {
+fn both_projections_agree_with_their_definitions() {
     let mut counts = [[0; 2]; 2];
     for seed in 0..6_000 {
         let mut world = World::history(seed, 10);
         if !world.change_a_read() {
             continue;
         }
-        for (strict, judged) in [(true, world.is_linearizable()), (false, world.is_sequential())] {
+        for (strict, checked) in [(true, world.is_linearizable()), (false, world.is_sequential())] {
             let expected = world.some_order_exists(strict);
             assert_eq!(
-                judged, expected,
+                checked, expected,
                 "seed {seed}, strict: {strict}: {:#?} {:#?}",
                 world.operations, world.folded
             );
@@ -276,15 +276,15 @@ fn both_projections_are_judged_as_their_definitions_say() {
 /// The search then looks for an order in which a local write is independent of its session's operations on
 /// other keys.
 #[test]
-fn where_versions_do_not_tell_the_values_are_judged_as_the_definition_says() {
+fn the_check_by_values_agrees_with_the_definition_if_a_version_is_missing() {
     let mut counts = [0; 2];
     for seed in 0..6_000 {
         let mut world = World::history(seed, 10);
         if !world.hide_a_version() || (seed % 2 == 0 && !world.change_a_read()) {
             continue;
         }
-        let (judged, expected) = (world.is_sequential(), world.some_order_exists(false));
-        assert_eq!(judged, expected, "seed {seed}: {:#?} {:#?}", world.operations, world.folded);
+        let (checked, expected) = (world.is_sequential(), world.some_order_exists(false));
+        assert_eq!(checked, expected, "seed {seed}: {:#?} {:#?}", world.operations, world.folded);
         counts[usize::from(expected)] += 1;
     }
     assert!(counts.iter().all(|count| *count > 200), "{counts:?}");
@@ -293,7 +293,7 @@ fn where_versions_do_not_tell_the_values_are_judged_as_the_definition_says() {
 /// The verdict from the replies alone equals that of the reference checker, which knows every fold. Deletes
 /// are excluded, because replies do not identify them.
 #[test]
-fn what_was_shown_is_enough_to_judge_the_strict_projection() {
+fn the_replies_suffice_to_check_the_strict_projection() {
     let mut counts = [0; 2];
     for seed in 0..20_000 {
         let mut world = World::history(seed, 10);
@@ -308,9 +308,9 @@ fn what_was_shown_is_enough_to_judge_the_strict_projection() {
         // time.
         let operations = strict(&world.operations, &shown(&world.operations));
         let report = linearizable::check_operations(&operations, linearizable::Budget::default());
-        let judged = report.verdict == linearizable::Verdict::Linearizable;
+        let checked = report.verdict == linearizable::Verdict::Linearizable;
         let expected = world.some_order_exists(true);
-        assert_eq!(judged, expected, "seed {seed}: {:#?} {:#?}", world.operations, world.folded);
+        assert_eq!(checked, expected, "seed {seed}: {:#?} {:#?}", world.operations, world.folded);
         counts[usize::from(expected)] += 1;
     }
     assert!(counts.iter().all(|count| *count > 200), "{counts:?}");
@@ -334,7 +334,7 @@ fn unacknowledged_writes_are_found_in_the_log() {
 }
 
 #[test]
-fn a_value_that_no_fold_brought_is_rejected() {
+fn a_value_that_was_never_folded_is_rejected() {
     let mut world = World::history(0, 60);
     let shows = |world: &World, folded: &Folded| {
         world.operations.iter().any(|op| {

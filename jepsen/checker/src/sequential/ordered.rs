@@ -64,27 +64,28 @@ pub(super) enum Found {
 /// Whether the replies have the versions that this method needs: those of certain writes, and of reads that
 /// returned a value.
 pub(super) fn is_possible(program: &Program<'_>) -> bool {
-    let silent = |step: &Step<'_>| {
+    let lacks_version = |step: &Step<'_>| {
         step.certain
-            && (step.leaves().is_some() || matches!(step.finds(), Some(Some(_))))
+            && (step.state_written().is_some() || matches!(step.state_read(), Some(Some(_))))
             && step.source.extras.version.is_none()
     };
-    !program.steps.iter().any(silent)
+    !program.steps.iter().any(lacks_version)
 }
 
 /// Checks a program for which [`is_possible`] is true.
-pub(super) fn judge(program: &Program<'_>) -> Found {
+pub(super) fn verify(program: &Program<'_>) -> Found {
     let order = match WriteOrder::new(program) {
         Ok(order) => order,
         Err(violation) => return Found::Violation(violation),
     };
-    let walk = |doubt| {
-        Walk { program, order: &order, doubt, stands: Vec::new(), hidden: Vec::new() }.run()
+    let walk = |assumption| {
+        Walk { program, order: &order, assumption, placements: Vec::new(), hidden: Vec::new() }
+            .run()
     };
-    match walk(Doubt::None) {
+    match walk(Assumption::Pessimistic) {
         Ok(()) => Found::Order,
         Err(violation) if order.is_certain() => Found::Violation(violation),
-        Err(_) => match walk(Doubt::Benefit) {
+        Err(_) => match walk(Assumption::Optimistic) {
             Ok(()) => Found::Unclear,
             Err(violation) => Found::Violation(violation),
         },
@@ -93,14 +94,14 @@ pub(super) fn judge(program: &Program<'_>) -> Found {
 
 /// Whether a walk assumes that loose writes and unknown values are as favourable as possible.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Doubt {
-    None,
-    Benefit,
+enum Assumption {
+    Pessimistic,
+    Optimistic,
 }
 
 /// The place of a step, and the step that caused it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Stand {
+struct Placement {
     place: usize,
     /// The step that requires this place: the step itself, or one in its past.
     by: Option<usize>,
@@ -109,9 +110,9 @@ struct Stand {
 struct Walk<'w, 'a> {
     program: &'w Program<'a>,
     order: &'w WriteOrder<'a>,
-    doubt: Doubt,
+    assumption: Assumption,
     /// The places of the steps visited so far. An indeterminate write has the place of its past.
-    stands: Vec<Stand>,
+    placements: Vec<Placement>,
     /// The certain cas steps whose expected value can only come from an indeterminate write just before them.
     hidden: Vec<usize>,
 }
@@ -126,14 +127,14 @@ struct Slot {
 impl Walk<'_, '_> {
     fn run(mut self) -> Result<(), Violation> {
         for (at, step) in self.program.steps.iter().enumerate() {
-            let past = step.after.iter().map(|&before| self.stands[before]);
-            let past = past.max_by_key(|stand| stand.place).unwrap_or_default();
+            let past = step.after.iter().map(|&before| self.placements[before]);
+            let past = past.max_by_key(|placement| placement.place).unwrap_or_default();
             let place = match step.action {
                 Some(action) if step.certain => self.place(at, step, action, past)?,
                 _ => past.place,
             };
             let by = if place > past.place { Some(at) } else { past.by };
-            self.stands.push(Stand { place, by });
+            self.placements.push(Placement { place, by });
         }
         self.match_unknown()
     }
@@ -144,7 +145,7 @@ impl Walk<'_, '_> {
         at: usize,
         step: &Step<'_>,
         action: Action,
-        past: Stand,
+        past: Placement,
     ) -> Result<usize, Violation> {
         let order = self.order;
         let version = step.source.extras.version.as_ref().map(|version| order.place(version));
@@ -155,7 +156,7 @@ impl Walk<'_, '_> {
                 let found = self.holds(step.key, write - 1, |found| found == from);
                 if !found && !self.may_be_left(step.key, |left| left == from) {
                     if self.blind_writers(step.key, from).next().is_none() {
-                        return Err(self.found_another(at, from, write));
+                        return Err(self.wrong_precondition(at, from, write));
                     }
                     self.hidden.push(at);
                 }
@@ -177,7 +178,7 @@ impl Walk<'_, '_> {
         }
     }
 
-    fn write(&self, at: usize, write: usize, past: Stand) -> Result<usize, Violation> {
+    fn write(&self, at: usize, write: usize, past: Placement) -> Result<usize, Violation> {
         if write > past.place { Ok(write) } else { Err(self.behind(at, write, past)) }
     }
 
@@ -185,7 +186,7 @@ impl Walk<'_, '_> {
     fn least(
         &self,
         at: usize,
-        past: Stand,
+        past: Placement,
         state: State,
         wanted: impl Fn(State) -> bool + Copy,
     ) -> Result<usize, Violation> {
@@ -193,18 +194,20 @@ impl Walk<'_, '_> {
         if self.may_be_left(key, wanted) {
             return Ok(past.place);
         }
-        let wanted = |found: Option<State>| found.map_or(self.doubt == Doubt::Benefit, wanted);
+        let wanted =
+            |found: Option<State>| found.map_or(self.assumption == Assumption::Optimistic, wanted);
         let place = self.order.first_with(key, past.place, wanted);
-        place.ok_or_else(|| self.never_again(at, state, past))
+        place.ok_or_else(|| self.no_valid_state(at, state, past))
     }
 
     /// Whether a key holds a wanted state just after a place.
     fn holds(&self, key: usize, place: usize, wanted: impl Fn(State) -> bool) -> bool {
-        self.order.state(key, place).map_or(self.doubt == Doubt::Benefit, wanted)
+        self.order.state(key, place).map_or(self.assumption == Assumption::Optimistic, wanted)
     }
 
     fn may_be_left(&self, key: usize, wanted: impl Fn(State) -> bool) -> bool {
-        self.doubt == Doubt::Benefit && self.order.may_be_left(self.program, key, wanted)
+        self.assumption == Assumption::Optimistic
+            && self.order.may_be_left(self.program, key, wanted)
     }
 
     /// The indeterminate writes that unconditionally set a key to a state.
@@ -228,9 +231,9 @@ impl Walk<'_, '_> {
         }
         for &cas in &self.hidden {
             let step = &self.program.steps[cas];
-            let place = self.stands[cas].place;
-            let fits = |&candidate: &usize| self.stands[candidate].place < place;
-            let from = step.finds().expect("it is a cas");
+            let place = self.placements[cas].place;
+            let fits = |&candidate: &usize| self.placements[candidate].place < place;
+            let from = step.state_read().expect("it is a cas");
             let candidates = self.blind_writers(step.key, from).filter(fits).collect();
             slots.push((Slot { place, candidates }, Some((cas, from))));
         }
@@ -240,7 +243,7 @@ impl Walk<'_, '_> {
             let mut tried = BTreeSet::new();
             if !augment(&slots, at, &mut taken, &mut tried) {
                 return Err(match cas[at] {
-                    Some((cas, from)) => self.found_another(cas, from, slot.place),
+                    Some((cas, from)) => self.wrong_precondition(cas, from, slot.place),
                     None => self.no_writer(slot.place),
                 });
             }
@@ -251,14 +254,14 @@ impl Walk<'_, '_> {
     /// Whether an indeterminate write can be at a place.
     fn fits(&self, candidate: usize, place: usize) -> bool {
         let step = &self.program.steps[candidate];
-        let finds = match step.finds() {
+        let state_read = match step.state_read() {
             Some(from) => {
                 self.holds(step.key, place - 1, |found| found == from)
                     || self.may_be_left(step.key, |left| left == from)
             }
             None => true,
         };
-        finds && self.stands[candidate].place < place
+        state_read && self.placements[candidate].place < place
     }
 }
 
@@ -300,7 +303,7 @@ impl Walk<'_, '_> {
     }
 
     /// Describes a session's progress, such as `its session had reached version 7.1 by line 4`.
-    fn stood(&self, at: usize, past: Stand) -> String {
+    fn describe_progress(&self, at: usize, past: Placement) -> String {
         let mut text = format!("its session had reached {}", self.version(past.place));
         if let Some(by) = past.by {
             text += &format!(" by line {}", self.line(by));
@@ -328,14 +331,14 @@ impl Walk<'_, '_> {
         self.order.write(place).map(|write| write.witness)
     }
 
-    fn overwritten(&self, at: usize, found: usize, next: usize, past: Stand) -> Violation {
+    fn overwritten(&self, at: usize, found: usize, next: usize, past: Placement) -> Violation {
         let why = format!(
             "line {} read {} of {}, but {}, and the write of {} at {} had overwritten it (line {})",
             self.line(at),
             self.version(found),
             self.key(at),
-            self.stood(at, past),
-            said(self.order.writes[next - 1].state),
+            self.describe_progress(at, past),
+            show_state(self.order.writes[next - 1].state),
             self.version(next),
             self.line(self.order.writes[next - 1].witness),
         );
@@ -343,17 +346,17 @@ impl Walk<'_, '_> {
         self.violation(at, "a session read an overwritten state", &others, why)
     }
 
-    fn behind(&self, at: usize, write: usize, past: Stand) -> Violation {
+    fn behind(&self, at: usize, write: usize, past: Placement) -> Violation {
         let why = format!(
             "line {} acknowledged the write as {}, but {}, which is not an earlier version",
             self.line(at),
             self.version(write),
-            self.stood(at, past),
+            self.describe_progress(at, past),
         );
         self.violation(at, "a write took effect before its session's past", &[past.by], why)
     }
 
-    fn found_another(&self, at: usize, from: State, write: usize) -> Violation {
+    fn wrong_precondition(&self, at: usize, from: State, write: usize) -> Violation {
         let key = self.program.steps[at].key;
         let last = self.order.last(key, write - 1);
         let why = format!(
@@ -361,7 +364,7 @@ impl Walk<'_, '_> {
             self.line(at),
             self.version(write),
             show(from),
-            said(self.order.state(key, last)),
+            show_state(self.order.state(key, last)),
             self.version(last),
         );
         self.violation(
@@ -374,23 +377,23 @@ impl Walk<'_, '_> {
 
     /// Reports a read of an absent key, or a mismatch, that no state of the key from the session's place on
     /// can explain.
-    fn never_again(&self, at: usize, state: State, past: Stand) -> Violation {
+    fn no_valid_state(&self, at: usize, state: State, past: Placement) -> Violation {
         let step = &self.program.steps[at];
         let last = self.order.last(step.key, past.place);
-        let held = said(self.order.state(step.key, last));
-        let (rule, said) = match step.action {
+        let held = show_state(self.order.state(step.key, last));
+        let (rule, result) = match step.action {
             Some(Action::Mismatch(_)) => {
-                let said = format!("saw a value other than {} in {}", show(state), self.key(at));
-                ("a conditional write failed although the key had the expected value", said)
+                let result = format!("saw a value other than {} in {}", show(state), self.key(at));
+                ("a conditional write failed although the key had the expected value", result)
             }
             _ => {
                 ("a session read an overwritten state", format!("read {} as absent", self.key(at)))
             }
         };
         let why = format!(
-            "line {} {said}, but {}; the key had held {held} since {}, and no later state explains the result",
+            "line {} {result}, but {}; the key had held {held} since {}, and no later state explains the result",
             self.line(at),
-            self.stood(at, past),
+            self.describe_progress(at, past),
             self.version(last),
         );
         self.violation(at, rule, &[self.witness(last), past.by], why)
@@ -400,7 +403,7 @@ impl Walk<'_, '_> {
         let write = &self.order.writes[place - 1];
         let mut others: Vec<_> = write.candidates.iter().copied().map(Some).collect();
         others.truncate(CANDIDATES_SHOWN_MAX);
-        let pasts = others.iter().flatten().map(|&candidate| self.stands[candidate].by);
+        let pasts = others.iter().flatten().map(|&candidate| self.placements[candidate].by);
         let pasts: Vec<_> = pasts.collect();
         others.extend(pasts);
         let lines: Vec<_> = write
@@ -408,9 +411,13 @@ impl Walk<'_, '_> {
             .iter()
             .map(|&candidate| {
                 let step = &self.program.steps[candidate];
-                let past = self.stands[candidate];
+                let past = self.placements[candidate];
                 if past.place >= place {
-                    format!("line {}: {}", step.source.invoke_line, self.stood(candidate, past))
+                    format!(
+                        "line {}: {}",
+                        step.source.invoke_line,
+                        self.describe_progress(candidate, past)
+                    )
                 } else if self.fits(candidate, place) {
                     format!("line {} wrote another version", step.source.invoke_line)
                 } else {
@@ -418,7 +425,7 @@ impl Walk<'_, '_> {
                     format!(
                         "line {}: the key held {} at that point",
                         step.source.invoke_line,
-                        said(held)
+                        show_state(held)
                     )
                 }
             })
@@ -427,7 +434,7 @@ impl Walk<'_, '_> {
             "line {} saw {} at {}, but no write was acknowledged with that version, and no indeterminate \
              write can have it ({})",
             self.line(write.witness),
-            said(write.state),
+            show_state(write.state),
             self.version(place),
             lines.join("; "),
         );
@@ -436,7 +443,7 @@ impl Walk<'_, '_> {
 }
 
 /// Formats a state that may be unknown.
-fn said(state: Option<State>) -> String {
+fn show_state(state: Option<State>) -> String {
     state.map_or_else(|| "some value".to_owned(), show)
 }
 

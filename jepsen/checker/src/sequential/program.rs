@@ -27,17 +27,17 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     /// The state that the step certainly read.
-    pub(super) fn finds(&self) -> Option<State> {
-        self.action.and_then(Action::finds)
+    pub(super) fn state_read(&self) -> Option<State> {
+        self.action.and_then(Action::state_read)
     }
 
     /// The state that the step writes, if any.
-    pub(super) fn leaves(&self) -> Option<State> {
-        self.action.and_then(Action::leaves)
+    pub(super) fn state_written(&self) -> Option<State> {
+        self.action.and_then(Action::state_written)
     }
 
     /// The state that the step certainly did not see.
-    pub(super) fn avoids(&self) -> Option<State> {
+    pub(super) fn state_excluded(&self) -> Option<State> {
         match self.action {
             Some(Action::Mismatch(state)) => Some(state),
             _ => None,
@@ -83,7 +83,7 @@ impl<'a> Program<'a> {
         let mut own: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for operation in operations {
             let is_local = program.local.get(&operation.invoke_line).copied();
-            let mut action = if is_local.is_some() || is_judged(operation)? {
+            let mut action = if is_local.is_some() || is_checked(operation)? {
                 Some(single(operation)?)
             } else {
                 None
@@ -148,9 +148,9 @@ impl<'a> Program<'a> {
     }
 
     /// The operations that are checked, including failed ones.
-    pub(super) fn judged(&self) -> impl Iterator<Item = &'a Operation> {
+    pub(super) fn checked(&self) -> impl Iterator<Item = &'a Operation> {
         // A write at a weaker level is included only if it has a position in the order.
-        self.operations.iter().filter(|operation| !matches!(is_judged(operation), Ok(false)))
+        self.operations.iter().filter(|operation| !matches!(is_checked(operation), Ok(false)))
     }
 
     /// The indeterminate writes of a key.
@@ -170,7 +170,7 @@ impl<'a> Program<'a> {
 }
 
 /// Whether the operation's level guarantees it a position in the order.
-fn is_judged(operation: &Operation) -> Result<bool, Doubt> {
+fn is_checked(operation: &Operation) -> Result<bool, Doubt> {
     match operation.extras.level.as_deref() {
         None | Some("strict" | "sequential") => return Ok(true),
         Some("causal" | "eventual") => {

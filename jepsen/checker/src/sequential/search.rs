@@ -41,22 +41,22 @@ pub(super) enum Found {
 }
 
 /// Searches for a legal order.
-pub(super) fn judge(program: &Program<'_>, budget: Budget) -> Found {
-    match Search::new(program, Foresight::Used).run(budget) {
-        Outcomes::Order => Found::Order,
-        Outcomes::OutOfBudget => Found::OutOfBudget,
-        Outcomes::None(_) => Found::Violation(explain(program, budget)),
+pub(super) fn verify(program: &Program<'_>, budget: Budget) -> Found {
+    match Search::new(program, Lookahead::Used).run(budget) {
+        SearchResult::Order => Found::Order,
+        SearchResult::OutOfBudget => Found::OutOfBudget,
+        SearchResult::None(_) => Found::Violation(explain(program, budget)),
     }
 }
 
 /// Whether a search prunes by the results of later reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Foresight {
+enum Lookahead {
     Used,
     None,
 }
 
-enum Outcomes {
+enum SearchResult {
     Order,
     /// There is no legal order. This is the configuration with the most progress.
     None(Node),
@@ -65,11 +65,11 @@ enum Outcomes {
 
 /// The precondition and effect of a step, with the states of all keys as small integers.
 #[derive(Clone, Copy, Debug, Default)]
-struct Demand {
+struct Requirement {
     key: usize,
-    finds: Option<usize>,
-    avoids: Option<usize>,
-    leaves: Option<usize>,
+    state_read: Option<usize>,
+    state_excluded: Option<usize>,
+    state_written: Option<usize>,
 }
 
 /// A configuration, and the steps to try from it.
@@ -82,21 +82,21 @@ struct Node {
     /// The indeterminate writes used, as a bitset.
     used: Vec<u64>,
     /// For each state, the number of certain readers that are not taken yet.
-    finders_left: Vec<u32>,
+    readers_left: Vec<u32>,
     /// The writes that remain to be tried, from the last to the first.
     choices: Vec<usize>,
 }
 
 struct Search<'p, 'a> {
     program: &'p Program<'a>,
-    foresight: Foresight,
+    lookahead: Lookahead,
     /// The certain steps of each process. Each local write is a separate session.
     sessions: Vec<Vec<usize>>,
     /// For a certain step, its session and its index there. For an indeterminate step, its word and bit in
     /// `used`.
     rank: Vec<(usize, usize)>,
     unknown: Vec<usize>,
-    demands: Vec<Demand>,
+    requirements: Vec<Requirement>,
     /// The key and state of each state number. The absent states of all keys come first.
     states: Vec<(usize, State)>,
     /// For each state, whether it can be current only once because it has a single writer.
@@ -118,7 +118,7 @@ struct Spent {
 const COMPARISONS_PER_CONFIGURATION: usize = 32;
 
 impl<'p, 'a> Search<'p, 'a> {
-    fn new(program: &'p Program<'a>, foresight: Foresight) -> Self {
+    fn new(program: &'p Program<'a>, lookahead: Lookahead) -> Self {
         let mut states: Vec<(usize, State)> =
             (0..program.keys.len()).map(|key| (key, None)).collect();
         let mut numbers: HashMap<(usize, State), usize> =
@@ -129,29 +129,29 @@ impl<'p, 'a> Search<'p, 'a> {
                 states.len() - 1
             })
         };
-        let mut demands = Vec::with_capacity(program.steps.len());
+        let mut requirements = Vec::with_capacity(program.steps.len());
         for step in &program.steps {
             let mut numbered = |state: Option<State>| state.map(|state| number((step.key, state)));
-            demands.push(Demand {
+            requirements.push(Requirement {
                 key: step.key,
-                finds: numbered(step.finds()),
-                avoids: numbered(step.avoids()),
-                leaves: numbered(step.leaves()),
+                state_read: numbered(step.state_read()),
+                state_excluded: numbered(step.state_excluded()),
+                state_written: numbered(step.state_written()),
             });
         }
         let mut writers = vec![0; states.len()];
-        for state in demands.iter().filter_map(|demand| demand.leaves) {
+        for state in requirements.iter().filter_map(|requirement| requirement.state_written) {
             writers[state] += 1;
         }
         let single = (0..states.len())
             .map(|at| {
-                foresight == Foresight::Used && writers[at] == usize::from(states[at].1.is_some())
+                lookahead == Lookahead::Used && writers[at] == usize::from(states[at].1.is_some())
             })
             .collect();
 
         let mut sessions: Vec<Vec<usize>> = Vec::new();
         let mut processes: BTreeMap<(u64, Option<usize>), usize> = BTreeMap::new();
-        let unknown = useful(program, &demands);
+        let unknown = useful(program, &requirements);
         let mut rank = vec![(0, 0); program.steps.len()];
         for (at, step) in program.steps.iter().enumerate().filter(|(_, step)| step.certain) {
             let session = (step.source.process, step.local.then_some(at));
@@ -167,11 +167,11 @@ impl<'p, 'a> Search<'p, 'a> {
         }
         Self {
             program,
-            foresight,
+            lookahead,
             sessions,
             rank,
             unknown,
-            demands,
+            requirements,
             states,
             single,
             visited: HashMap::new(),
@@ -179,26 +179,26 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    fn run(mut self, budget: Budget) -> Outcomes {
-        let mut finders_left = vec![0; self.states.len()];
-        for (step, demand) in self.program.steps.iter().zip(&self.demands) {
-            if let (true, Some(state)) = (step.certain, demand.finds) {
-                finders_left[state] += 1;
+    fn run(mut self, budget: Budget) -> SearchResult {
+        let mut readers_left = vec![0; self.states.len()];
+        for (step, requirement) in self.program.steps.iter().zip(&self.requirements) {
+            if let (true, Some(state)) = (step.certain, requirement.state_read) {
+                readers_left[state] += 1;
             }
         }
         let mut root = Node {
             taken: vec![0; self.sessions.len()],
             holds: (0..self.program.keys.len() as u32).collect(),
             used: vec![0; self.unknown.len().div_ceil(64)],
-            finders_left,
+            readers_left,
             choices: Vec::new(),
         };
-        self.take_looks(&mut root);
+        self.take_reads(&mut root);
         self.choose(&mut root);
         let progress = |node: &Node| node.taken.iter().map(|&taken| u64::from(taken)).sum::<u64>();
         let certain: u64 = self.sessions.iter().map(|steps| steps.len() as u64).sum();
         if progress(&root) == certain {
-            return Outcomes::Order;
+            return SearchResult::Order;
         }
         let comparisons = budget.configurations.saturating_mul(COMPARISONS_PER_CONFIGURATION);
         let mut nearest = root.clone();
@@ -210,9 +210,9 @@ impl<'p, 'a> Search<'p, 'a> {
             };
             let mut next = node.clone();
             self.take(&mut next, step);
-            self.take_looks(&mut next);
+            self.take_reads(&mut next);
             if progress(&next) == certain {
-                return Outcomes::Order;
+                return SearchResult::Order;
             }
             if !self.enter(&next) {
                 continue;
@@ -220,15 +220,15 @@ impl<'p, 'a> Search<'p, 'a> {
             if self.spent.configurations > budget.configurations
                 || self.spent.comparisons > comparisons
             {
-                return Outcomes::OutOfBudget;
+                return SearchResult::OutOfBudget;
             }
-            if self.foresight == Foresight::None && progress(&next) > progress(&nearest) {
+            if self.lookahead == Lookahead::None && progress(&next) > progress(&nearest) {
                 nearest.clone_from(&next);
             }
             self.choose(&mut next);
             stack.push(next);
         }
-        Outcomes::None(nearest)
+        SearchResult::None(nearest)
     }
 
     /// Whether all predecessors of a step are taken.
@@ -244,29 +244,31 @@ impl<'p, 'a> Search<'p, 'a> {
         if self.program.steps[step].action.is_none() {
             return true;
         }
-        let demand = &self.demands[step];
-        let holds = node.holds[demand.key] as usize;
-        if demand.finds.is_some_and(|state| state != holds) || demand.avoids == Some(holds) {
+        let requirement = &self.requirements[step];
+        let holds = node.holds[requirement.key] as usize;
+        if requirement.state_read.is_some_and(|state| state != holds)
+            || requirement.state_excluded == Some(holds)
+        {
             return false;
         }
-        let own = u32::from(self.program.steps[step].certain && demand.finds.is_some());
-        let wanted = self.single[holds] && node.finders_left[holds] > own;
-        demand.leaves.is_none() || !wanted
+        let own = u32::from(self.program.steps[step].certain && requirement.state_read.is_some());
+        let wanted = self.single[holds] && node.readers_left[holds] > own;
+        requirement.state_written.is_none() || !wanted
     }
 
     fn take(&self, node: &mut Node, step: usize) {
-        let demand = &self.demands[step];
+        let requirement = &self.requirements[step];
         let (at, place) = self.rank[step];
         if self.program.steps[step].certain {
             node.taken[at] += 1;
-            if let Some(state) = demand.finds {
-                node.finders_left[state] -= 1;
+            if let Some(state) = requirement.state_read {
+                node.readers_left[state] -= 1;
             }
         } else {
             node.used[at] |= 1 << place;
         }
-        if let Some(state) = demand.leaves {
-            node.holds[demand.key] = state as u32;
+        if let Some(state) = requirement.state_written {
+            node.holds[requirement.key] = state as u32;
         }
     }
 
@@ -276,13 +278,13 @@ impl<'p, 'a> Search<'p, 'a> {
     }
 
     /// Takes every read-only step that may come next.
-    fn take_looks(&self, node: &mut Node) {
+    fn take_reads(&self, node: &mut Node) {
         let mut moved = true;
         while moved {
             moved = false;
             for session in 0..self.sessions.len() {
                 while let Some(step) = self.next(node, session)
-                    && self.demands[step].leaves.is_none()
+                    && self.requirements[step].state_written.is_none()
                     && self.is_next(node, step)
                     && self.fits(node, step)
                 {
@@ -296,7 +298,7 @@ impl<'p, 'a> Search<'p, 'a> {
     /// Stores the writes that may come next in `node.choices`.
     fn choose(&self, node: &mut Node) {
         let may_come = |step: &usize| {
-            self.demands[*step].leaves.is_some()
+            self.requirements[*step].state_written.is_some()
                 && self.is_next(node, *step)
                 && self.fits(node, *step)
         };
@@ -334,7 +336,7 @@ fn is_subset(fewer: &[u64], more: &[u64]) -> bool {
 
 /// The indeterminate writes whose state some step reads, or that may explain a mismatch. A legal order stays
 /// legal without any of the others, because the next step on the key reads nothing or writes blindly.
-fn useful(program: &Program<'_>, demands: &[Demand]) -> Vec<usize> {
+fn useful(program: &Program<'_>, requirements: &[Requirement]) -> Vec<usize> {
     let unknown = |at: &usize| !program.steps[*at].certain;
     let mut left: Vec<usize> = (0..program.steps.len()).filter(unknown).collect();
     // Dropping an indeterminate cas may leave its expected value unread. Repeat until nothing changes.
@@ -343,18 +345,18 @@ fn useful(program: &Program<'_>, demands: &[Demand]) -> Vec<usize> {
         let mut avoided = vec![false; program.keys.len()];
         let certain = (0..program.steps.len()).filter(|at| program.steps[*at].certain);
         for at in certain.chain(left.iter().copied()) {
-            if let Some(state) = demands[at].finds {
+            if let Some(state) = requirements[at].state_read {
                 found.resize(found.len().max(state + 1), false);
                 found[state] = true;
             }
-            if demands[at].avoids.is_some() {
-                avoided[demands[at].key] = true;
+            if requirements[at].state_excluded.is_some() {
+                avoided[requirements[at].key] = true;
             }
         }
         let before = left.len();
         left.retain(|&at| {
             let seen = |state: usize| found.get(state) == Some(&true);
-            avoided[demands[at].key] || demands[at].leaves.is_some_and(seen)
+            avoided[requirements[at].key] || requirements[at].state_written.is_some_and(seen)
         });
         if left.len() == before {
             return left;
@@ -378,15 +380,15 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
     while low < high {
         let middle = low.midpoint(high);
         let operations = until(program.operations, returns[middle]);
-        let known = in_part(program, &operations);
-        match Search::new(&known, Foresight::Used).run(budget) {
-            Outcomes::Order => low = middle + 1,
-            Outcomes::None(_) => high = middle,
-            Outcomes::OutOfBudget => break,
+        let known = prefix_program(program, &operations);
+        match Search::new(&known, Lookahead::Used).run(budget) {
+            SearchResult::Order => low = middle + 1,
+            SearchResult::None(_) => high = middle,
+            SearchResult::OutOfBudget => break,
         }
     }
     let operations = until(program.operations, returns[high]);
-    let known = in_part(program, &operations);
+    let known = prefix_program(program, &operations);
     let (steps, why) = describe(&known, returns[high], budget);
     let lines: BTreeSet<usize> =
         steps.iter().map(|&at| known.steps[at].source.invoke_line).collect();
@@ -402,7 +404,7 @@ fn explain(program: &Program<'_>, budget: Budget) -> Violation {
 }
 
 /// Builds the program for a prefix of the operations of `whole`.
-fn in_part<'a>(whole: &Program<'_>, operations: &'a [Operation]) -> Program<'a> {
+fn prefix_program<'a>(whole: &Program<'_>, operations: &'a [Operation]) -> Program<'a> {
     Program::mixed(operations, &whole.local).expect("a prefix of a supported history is supported")
 }
 
@@ -423,22 +425,23 @@ fn until(operations: &[Operation], line: usize) -> Vec<Operation> {
 fn describe(program: &Program<'_>, line: usize, budget: Budget) -> (Vec<usize>, String) {
     let last = program.steps.iter().position(|step| step.source.return_line == Some(line));
     let last = last.expect("the line is a return of a step");
-    let search = Search::new(program, Foresight::None);
+    let search = Search::new(program, Lookahead::None);
     let sessions = search.sessions.clone();
     let states = search.states.clone();
     let mut why = format!("no order explains all replies up to line {line}");
     let mut cited = vec![last];
     // This search is slower than one with lookahead, so it may run out of budget.
-    if let Outcomes::None(nearest) = search.run(budget) {
+    if let SearchResult::None(nearest) = search.run(budget) {
         why += "; the longest legal order stops with";
         let mut stops = Vec::new();
         for (steps, &taken) in sessions.iter().zip(&nearest.taken) {
             let Some(&next) = steps.get(taken as usize) else { continue };
             let step = &program.steps[next];
             cited.push(next);
-            if let Some(state) = step.finds() {
+            if let Some(state) = step.state_read() {
                 let writes = |&at: &usize| {
-                    program.steps[at].key == step.key && program.steps[at].leaves() == Some(state)
+                    program.steps[at].key == step.key
+                        && program.steps[at].state_written() == Some(state)
                 };
                 cited.extend((0..program.steps.len()).filter(writes).take(WRITERS_SHOWN_MAX));
             }

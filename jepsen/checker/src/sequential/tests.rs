@@ -13,11 +13,11 @@ use super::*;
 use crate::Recorder;
 use crate::history::{Extras, MicroOp, Outcome, Value, Version};
 use crate::linearizable::register::State;
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 
 /// The parameters of a simulated run.
 #[derive(Clone, Copy, Debug)]
-struct Shape {
+struct Workload {
     clients: usize,
     operations: usize,
     keys: usize,
@@ -26,13 +26,13 @@ struct Shape {
     /// The number of distinct values. With `None`, each value is written once.
     values: Option<usize>,
     /// The percentage of operations that end indeterminate or fail.
-    trouble_percent: usize,
+    failure_percent: usize,
     /// The percentage of operations with another client's token.
     token_percent: usize,
     /// The percentage of operations that ignore their session's progress.
     weak_percent: usize,
     /// The percentage of mismatches that do not report the version that they saw.
-    silent_percent: usize,
+    versionless_percent: usize,
 }
 
 const PLAIN: &[&str] = &["r", "r", "w"];
@@ -51,7 +51,7 @@ impl Log {
     }
 
     /// Appends the write of an operation. Returns `None` if its condition does not hold.
-    fn append(&mut self, op: &MicroOp, numbers: &mut Numbers) -> Option<Version> {
+    fn append(&mut self, op: &MicroOp, rng: &mut Rng) -> Option<Version> {
         let (found, _) = self.at(op.key(), self.0.len());
         let state = match op {
             MicroOp::Write { value, .. } => Some(*value),
@@ -62,7 +62,7 @@ impl Log {
         };
         // A commit timestamp is a time and a node. Entries with the same time differ by node.
         let (time, node) = self.0.last().map_or((0, 0), |(.., last)| (last.0[0], last.0[1]));
-        let stamp = if numbers.percent(30) { vec![time, node + 1] } else { vec![time + 3, 1] };
+        let stamp = if rng.percent(30) { vec![time, node + 1] } else { vec![time + 3, 1] };
         self.0.push((op.key().to_owned(), state, Version(stamp.clone())));
         Some(Version(stamp))
     }
@@ -78,46 +78,46 @@ struct Client {
 /// Simulates a sequentially consistent store. Writes go through one log. A read is served from any prefix of
 /// the log that includes everything its session has seen. An indeterminate write takes effect later, or
 /// never. `weak_percent` makes the store violate the guarantee.
-fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+fn simulate(seed: u64, workload: Workload) -> Vec<Operation> {
+    let mut rng = Rng(seed);
     let recorder = Recorder::new(io::sink());
     let client = || Client { process: recorder.process(), place: 0, open: None };
-    let mut clients: Vec<_> = (0..shape.clients).map(|_| client()).collect();
+    let mut clients: Vec<_> = (0..workload.clients).map(|_| client()).collect();
     let (mut log, mut late) = (Log::default(), Vec::new());
     let (mut invoked, mut time, mut fresh) = (0, 0, 0);
-    while invoked < shape.operations || clients.iter().any(|client| client.open.is_some()) {
+    while invoked < workload.operations || clients.iter().any(|client| client.open.is_some()) {
         time += 1;
-        if !late.is_empty() && numbers.percent(15) {
-            let op: MicroOp = late.swap_remove(numbers.below(late.len()));
-            log.append(&op, &mut numbers);
+        if !late.is_empty() && rng.percent(15) {
+            let op: MicroOp = late.swap_remove(rng.below(late.len()));
+            log.append(&op, &mut rng);
         }
-        let chosen = numbers.below(shape.clients);
-        let other = &clients[numbers.below(shape.clients)];
+        let chosen = rng.below(workload.clients);
+        let other = &clients[rng.below(workload.clients)];
         let (token, place) = (other.process, other.place);
         let client = &mut clients[chosen];
         let process = client.process;
         let Some(op) = client.open.take() else {
-            if invoked < shape.operations {
+            if invoked < workload.operations {
                 invoked += 1;
                 let mut extras = Extras::default();
-                if numbers.percent(shape.token_percent) && token != process {
+                if rng.percent(workload.token_percent) && token != process {
                     extras.token_from = Some(token);
                     client.place = client.place.max(place);
                 }
-                let op = draw(&mut numbers, shape, &log, &mut fresh);
+                let op = draw(&mut rng, workload, &log, &mut fresh);
                 recorder.invoke(process, time, vec![op.clone()], extras).unwrap();
                 client.open = Some(op);
             }
             continue;
         };
         let read = matches!(op, MicroOp::Read { .. });
-        if numbers.percent(shape.trouble_percent) {
-            if numbers.percent(50) {
+        if rng.percent(workload.failure_percent) {
+            if rng.percent(50) {
                 recorder.fail(process, time, Extras::default()).unwrap();
                 continue;
             }
-            if !read && numbers.percent(50) {
-                log.append(&op, &mut numbers);
+            if !read && rng.percent(50) {
+                log.append(&op, &mut rng);
             } else if !read {
                 late.push(op);
             }
@@ -127,26 +127,26 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
             continue;
         }
         if let MicroOp::Read { key, .. } = op {
-            if numbers.percent(shape.weak_percent) {
+            if rng.percent(workload.weak_percent) {
                 client.place = 0;
             }
-            client.place += numbers.below(log.0.len() - client.place + 1);
+            client.place += rng.below(log.0.len() - client.place + 1);
             let (state, version) = log.at(&key, client.place);
             // Sometimes return the version of a delete, as a database might.
-            let version = version.filter(|_| state.is_some() || numbers.percent(20));
+            let version = version.filter(|_| state.is_some() || rng.percent(20));
             let value = state.map_or(Value::Absent, Value::Integer);
             let extras = Extras { version, ..Extras::default() };
             recorder.ok(process, time, vec![MicroOp::Read { key, value }], extras).unwrap();
             continue;
         }
         let (_, found) = log.at(op.key(), log.0.len());
-        let version = log.append(&op, &mut numbers);
+        let version = log.append(&op, &mut rng);
         client.place = log.0.len();
         if version.is_some() {
             let extras = Extras { version, ..Extras::default() };
             recorder.ok(process, time, vec![op], extras).unwrap();
         } else {
-            let version = found.filter(|_| !numbers.percent(shape.silent_percent));
+            let version = found.filter(|_| !rng.percent(workload.versionless_percent));
             let extras = Extras { version, ..Extras::default() };
             recorder.mismatch(process, time, extras).unwrap();
         }
@@ -154,23 +154,23 @@ fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
     recorder.history().operations()
 }
 
-fn draw(numbers: &mut Numbers, shape: Shape, log: &Log, fresh: &mut i64) -> MicroOp {
-    let key = format!("k{}", numbers.below(shape.keys));
-    let mut value = || match shape.values {
-        Some(count) => numbers.below(count) as i64 + 1,
+fn draw(rng: &mut Rng, workload: Workload, log: &Log, fresh: &mut i64) -> MicroOp {
+    let key = format!("k{}", rng.below(workload.keys));
+    let mut value = || match workload.values {
+        Some(count) => rng.below(count) as i64 + 1,
         None => {
             *fresh += 1;
             *fresh
         }
     };
     let value = value();
-    match shape.mix[numbers.below(shape.mix.len())] {
+    match workload.mix[rng.below(workload.mix.len())] {
         "r" => MicroOp::Read { key, value: Value::Absent },
         "w" => MicroOp::Write { key, value },
         "pia" => MicroOp::PutIfAbsent { key, value },
         "d" => MicroOp::Delete { key },
         _ => {
-            let place = log.0.len() - numbers.below(2).min(log.0.len());
+            let place = log.0.len() - rng.below(2).min(log.0.len());
             let from = log.at(&key, place).0;
             MicroOp::CompareAndSet { key, from, to: value }
         }
@@ -178,13 +178,13 @@ fn draw(numbers: &mut Numbers, shape: Shape, log: &Log, fresh: &mut i64) -> Micr
 }
 
 /// Changes an operation's result, position in the order, or outcome.
-fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
-    let other = operations[numbers.below(operations.len())].clone();
-    let at = numbers.below(operations.len());
+fn corrupt(operations: &mut [Operation], rng: &mut Rng) {
+    let other = operations[rng.below(operations.len())].clone();
+    let at = rng.below(operations.len());
     let process = operations[at].process;
     let is_last = !operations[at + 1..].iter().any(|later| later.process == process);
     let operation = &mut operations[at];
-    match (numbers.below(6), &mut operation.micro_ops[0], operation.outcome) {
+    match (rng.below(6), &mut operation.micro_ops[0], operation.outcome) {
         (0 | 1, MicroOp::Read { key, value }, Outcome::Ok) => {
             *value = match &other.micro_ops[0] {
                 MicroOp::Read { value, .. } => value.clone(),
@@ -194,7 +194,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
                 _ => Value::Absent,
             };
             let absent = *value == Value::Absent;
-            if other.micro_ops[0].key() == key && numbers.percent(90) {
+            if other.micro_ops[0].key() == key && rng.percent(90) {
                 operation.extras.version = other.extras.version.filter(|_| !absent);
             }
         }
@@ -210,7 +210,7 @@ fn corrupt(operations: &mut [Operation], numbers: &mut Numbers) {
         }
         (4, MicroOp::CompareAndSet { .. }, Outcome::Ok) => operation.outcome = Outcome::Mismatch,
         (4, _, Outcome::Mismatch) => operation.outcome = Outcome::Ok,
-        (_, _, Outcome::Ok) if numbers.percent(40) => operation.outcome = Outcome::Fail,
+        (_, _, Outcome::Ok) if rng.percent(40) => operation.outcome = Outcome::Fail,
         _ => operation.extras.token_from = Some(other.process),
     }
 }
@@ -233,7 +233,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
     let expected = some_order_exists(operations);
     count(if expected { &tally.legal } else { &tally.illegal });
     let program = Program::new(operations).unwrap();
-    let found = search::judge(&program, Budget::default());
+    let found = search::verify(&program, Budget::default());
     prop_assert_eq!(matches!(found, search::Found::Order), expected, "search: {:?}", found);
     let values = check_values(operations, Budget::default()).verdict;
     prop_assert_eq!(values == Verdict::Sequential, expected, "{:?}", values);
@@ -242,7 +242,7 @@ fn agree(operations: &[Operation], tally: &Tally) -> Result<(), TestCaseError> {
         return Ok(());
     }
     let with_versions = some_order_has_the_versions(operations);
-    let found = ordered::judge(&program);
+    let found = ordered::verify(&program);
     match &found {
         ordered::Found::Order => {
             count(&tally.ordered);
@@ -273,27 +273,27 @@ fn checkers_agree(mix: &'static [&'static str], values: Option<usize>) {
     let outcome =
         TestRunner::new(config).run(&strategy, |(seed, clients, keys, count, corruptions)| {
             let weak_percent = if seed % 3 == 0 { 0 } else { 50 };
-            let shape = Shape {
+            let workload = Workload {
                 clients,
                 operations: count,
                 keys,
                 mix,
                 values,
-                trouble_percent: 15,
+                failure_percent: 15,
                 token_percent: 20,
                 weak_percent,
-                silent_percent: 50,
+                versionless_percent: 50,
             };
-            let mut operations = simulate(seed, shape);
+            let mut operations = simulate(seed, workload);
             if weak_percent == 0 {
                 prop_assert!(
                     some_order_has_the_versions(&operations),
                     "the simulated store is correct"
                 );
             }
-            let mut numbers = Numbers(!seed);
+            let mut rng = Rng(!seed);
             for _ in 0..corruptions {
-                corrupt(&mut operations, &mut numbers);
+                corrupt(&mut operations, &mut rng);
             }
             agree(&operations, &tally)
         });
@@ -358,7 +358,7 @@ fn interleavings(litmus: &Litmus) -> Vec<Outcomes> {
 }
 
 #[test]
-fn every_outcome_of_every_litmus_program_is_judged_as_its_interleavings_say() {
+fn a_litmus_outcome_is_accepted_exactly_if_an_interleaving_produces_it() {
     for litmus in ALL {
         let possible = interleavings(litmus);
         let outcomes = litmus.outcomes();
@@ -388,7 +388,7 @@ fn every_outcome_of_every_litmus_program_is_judged_as_its_interleavings_say() {
 }
 
 #[test]
-fn an_outcome_of_another_program_is_not_judged() {
+fn an_outcome_of_another_program_gets_no_verdict() {
     assert_eq!(ALL[0].judge(&[vec![None]]), None);
     assert_eq!(ALL[0].judge(&[vec![None], vec![]]), None);
 }
@@ -397,7 +397,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 6, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_long_run_of_a_sequential_store_fits_by_versions(seed: u64) {
+    fn a_long_run_of_a_sequential_store_is_accepted_by_versions(seed: u64) {
         // Indeterminate deletes need the search, and so does an indeterminate cas that only another cas saw.
         let shapes = [
             (PLAIN, None, 4),
@@ -405,28 +405,28 @@ proptest! {
             (EVERYTHING, None, 0),
             (EVERYTHING, Some(20), 0),
         ];
-        for (mix, values, trouble_percent) in shapes {
-            let shape = Shape { mix, values, trouble_percent, ..LONG };
-            let report = check_operations(&simulate(seed, shape), SMALL);
-            prop_assert_eq!(&report.verdict, &Verdict::Sequential, "{:?}", shape);
-            prop_assert_eq!(report.method, Some(Method::Versions), "{:?}", shape);
+        for (mix, values, failure_percent) in shapes {
+            let workload = Workload { mix, values, failure_percent, ..LONG };
+            let report = check_operations(&simulate(seed, workload), SMALL);
+            prop_assert_eq!(&report.verdict, &Verdict::Sequential, "{:?}", workload);
+            prop_assert_eq!(report.method, Some(Method::Versions), "{:?}", workload);
         }
     }
 
     #[test]
     fn a_long_run_of_a_store_that_forgets_sessions_is_rejected(seed: u64) {
         for (mix, values) in [(PLAIN, None), (CONDITIONAL, None), (EVERYTHING, Some(20))] {
-            let shape = Shape { mix, values, weak_percent: 5, ..LONG };
-            let report = check_operations(&simulate(seed, shape), SMALL);
-            prop_assert!(matches!(report.verdict, Verdict::Violation(_)), "{:?}", shape);
-            prop_assert_eq!(report.method, Some(Method::Versions), "{:?}", shape);
+            let workload = Workload { mix, values, weak_percent: 5, ..LONG };
+            let report = check_operations(&simulate(seed, workload), SMALL);
+            prop_assert!(matches!(report.verdict, Verdict::Violation(_)), "{:?}", workload);
+            prop_assert_eq!(report.method, Some(Method::Versions), "{:?}", workload);
         }
     }
 
     #[test]
-    fn a_run_without_versions_is_judged_by_search(seed: u64) {
-        let shape = Shape { clients: 3, operations: 300, ..LONG };
-        let mut operations = simulate(seed, shape);
+    fn a_run_without_versions_is_checked_by_search(seed: u64) {
+        let workload = Workload { clients: 3, operations: 300, ..LONG };
+        let mut operations = simulate(seed, workload);
         for operation in &mut operations {
             operation.extras.version = None;
         }
@@ -439,29 +439,30 @@ proptest! {
 /// A small budget. A test that needs more is exercising the search instead of the check by versions.
 const SMALL: Budget = Budget { configurations: 20_000 };
 
-const LONG: Shape = Shape {
+const LONG: Workload = Workload {
     clients: 8,
     operations: 3_000,
     keys: 12,
     mix: PLAIN,
     values: None,
-    trouble_percent: 0,
+    failure_percent: 0,
     token_percent: 5,
     weak_percent: 0,
-    silent_percent: 0,
+    versionless_percent: 0,
 };
 
 #[test]
-fn a_hundred_thousand_operations_are_judged_by_versions() {
-    let shape = Shape { operations: 100_000, clients: 20, keys: 50, trouble_percent: 1, ..LONG };
-    let report = check_operations(&simulate(1, shape), SMALL);
+fn a_hundred_thousand_operations_are_checked_by_versions() {
+    let workload =
+        Workload { operations: 100_000, clients: 20, keys: 50, failure_percent: 1, ..LONG };
+    let report = check_operations(&simulate(1, workload), SMALL);
     assert_eq!(report.verdict, Verdict::Sequential);
     assert_eq!(report.method, Some(Method::Versions));
     assert!(report.counts.ok > 95_000 && report.counts.unknown > 300, "{}", report.counts);
 }
 
 #[test]
-fn an_unknown_write_may_be_found_by_a_cas_alone_and_by_one_only() {
+fn an_indeterminate_write_explains_at_most_one_cas() {
     let on = |line: usize, version: Option<u64>, micro_op: MicroOp| {
         let mut operation = operation(line, None, &[micro_op]);
         operation.extras.version = version.map(Version::from);
@@ -492,8 +493,8 @@ fn an_unknown_write_may_be_found_by_a_cas_alone_and_by_one_only() {
 }
 
 #[test]
-fn a_search_without_budget_says_that_it_does_not_know() {
-    let operations = simulate(1, Shape { operations: 60, ..LONG });
+fn a_search_that_exceeds_its_budget_gives_the_verdict_unknown() {
+    let operations = simulate(1, Workload { operations: 60, ..LONG });
     let report = check_values(&operations, Budget { configurations: 5 });
     assert_eq!(report.verdict, Verdict::Unknown(Doubt::OutOfBudget));
     assert_eq!(report.method, Some(Method::Search));
@@ -512,7 +513,7 @@ fn operation(line: usize, level: Option<&str>, micro_ops: &[MicroOp]) -> Operati
 }
 
 #[test]
-fn what_no_order_of_registers_holds_is_unknown() {
+fn unsupported_operations_and_levels_give_the_verdict_unknown() {
     let write = |key: &str| MicroOp::Write { key: key.to_owned(), value: 1 };
     let verdict = |operation: Operation| check_operations(&[operation], Budget::default());
     let both = verdict(operation(3, None, &[write("x"), write("y")]));

@@ -46,7 +46,7 @@ pub(super) struct WriteOrder<'a> {
 }
 
 /// The information that the replies give about one version.
-struct Known {
+struct VersionInfo {
     key: usize,
     state: Option<State>,
     owner: Option<usize>,
@@ -58,10 +58,10 @@ struct Known {
 impl<'a> WriteOrder<'a> {
     /// Collects the versions, and checks that all replies agree on each.
     pub(super) fn new(program: &Program<'a>) -> Result<Self, Violation> {
-        let mut known: BTreeMap<&Version, Known> = BTreeMap::new();
+        let mut known: BTreeMap<&Version, VersionInfo> = BTreeMap::new();
         let versioned = |writes: bool| {
             let of = move |(_, step): &(usize, &Step<'a>)| {
-                step.certain && step.action.is_some() && step.leaves().is_some() == writes
+                step.certain && step.action.is_some() && step.state_written().is_some() == writes
             };
             let steps = program.steps.iter().enumerate().filter(of);
             steps.filter_map(|(at, step)| Some((at, step.source.extras.version.as_ref()?)))
@@ -71,27 +71,30 @@ impl<'a> WriteOrder<'a> {
             if let Some(other) = known.get(version) {
                 return Err(twice(program, version, other.witness, at));
             }
-            let (key, state) = (step.key, step.leaves());
+            let (key, state) = (step.key, step.state_written());
             let owner = Some(at);
-            known.insert(version, Known { key, state, owner, witness: at, avoided: Vec::new() });
+            known.insert(
+                version,
+                VersionInfo { key, state, owner, witness: at, avoided: Vec::new() },
+            );
         }
         for (at, version) in versioned(false) {
             let step = &program.steps[at];
-            let write = known.entry(version).or_insert_with(|| Known {
+            let write = known.entry(version).or_insert_with(|| VersionInfo {
                 key: step.key,
                 state: None,
                 owner: None,
                 witness: at,
                 avoided: Vec::new(),
             });
-            let found = step.finds();
+            let found = step.state_read();
             if write.key != step.key
                 || (write.state.is_some() && found.is_some_and(|found| Some(found) != write.state))
             {
                 return Err(differs(program, version, write, at));
             }
             write.state = write.state.or(found);
-            write.avoided.extend(step.avoids().map(|_| at));
+            write.avoided.extend(step.state_excluded().map(|_| at));
         }
         let mut order = Self {
             writes: Vec::with_capacity(known.len()),
@@ -106,13 +109,13 @@ impl<'a> WriteOrder<'a> {
             let place = order.writes.len();
             order.of_key[order.writes[place - 1].key].push(place);
         }
-        let mut spoken_for = vec![false; program.steps.len()];
+        let mut assigned = vec![false; program.steps.len()];
         for write in &order.writes {
             if let [only] = write.candidates[..] {
-                spoken_for[only] = true;
+                assigned[only] = true;
             }
         }
-        let loose = |&at: &usize| !program.steps[at].certain && !spoken_for[at];
+        let loose = |&at: &usize| !program.steps[at].certain && !assigned[at];
         order.loose = (0..program.steps.len()).filter(loose).collect();
         Ok(order)
     }
@@ -174,21 +177,21 @@ impl<'a> WriteOrder<'a> {
         wanted: impl Fn(State) -> bool,
     ) -> bool {
         let steps = self.loose.iter().map(|&at| &program.steps[at]);
-        steps.filter(|step| step.key == key).filter_map(Step::leaves).any(wanted)
+        steps.filter(|step| step.key == key).filter_map(Step::state_written).any(wanted)
     }
 }
 
-impl Known {
+impl VersionInfo {
     fn into_write(self, program: &Program<'_>, version: &Version) -> Result<Write, Violation> {
         let Self { key, state, owner, witness, avoided } = self;
         let allowed = |left: State| {
-            avoided.iter().all(|&at| program.steps[at].avoids() != Some(left))
+            avoided.iter().all(|&at| program.steps[at].state_excluded() != Some(left))
                 && state.is_none_or(|state| state == left)
         };
         if let Some(owned) = state
             && !allowed(owned)
         {
-            let found = |&at: &usize| program.steps[at].avoids() == Some(owned);
+            let found = |&at: &usize| program.steps[at].state_excluded() == Some(owned);
             let at = avoided
                 .iter()
                 .copied()
@@ -199,14 +202,14 @@ impl Known {
         }
         let mut candidates = Vec::new();
         if owner.is_none() {
-            let leaves = |&at: &usize| program.steps[at].leaves().is_some_and(allowed);
+            let leaves = |&at: &usize| program.steps[at].state_written().is_some_and(allowed);
             candidates = program.unknown_writes(key).filter(leaves).collect();
             if candidates.is_empty() {
                 return Err(never_written(program, version, key, state, witness));
             }
         }
         // If all candidates write the same state, the state is known.
-        let left = |at: usize| program.steps[at].leaves();
+        let left = |at: usize| program.steps[at].state_written();
         let first = candidates.first().and_then(|&first| left(first));
         let state = state.or(first.filter(|_| candidates.iter().all(|&at| left(at) == first)));
         Ok(Write { key, state, owner, witness, candidates })
@@ -227,12 +230,12 @@ fn twice(program: &Program<'_>, version: &Version, one: usize, other: usize) -> 
 }
 
 /// Reports a reply that contradicts an earlier one about a version.
-fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -> Violation {
+fn differs(program: &Program<'_>, version: &Version, known: &VersionInfo, at: usize) -> Violation {
     let step = &program.steps[at];
-    let said = |state: Option<State>| state.map_or("some value".to_owned(), show);
-    let found = match (step.finds(), step.avoids()) {
+    let show_state = |state: Option<State>| state.map_or("some value".to_owned(), show);
+    let found = match (step.state_read(), step.state_excluded()) {
         (Some(state), _) => show(state),
-        (None, avoided) => format!("a value other than {}", said(avoided)),
+        (None, avoided) => format!("a value other than {}", show_state(avoided)),
     };
     Violation {
         key: program.keys[step.key].to_owned(),
@@ -242,7 +245,7 @@ fn differs(program: &Program<'_>, version: &Version, known: &Known, at: usize) -
             "line {} reports {} = {} at version {version}, but line {} reports {} = {found} at the same version",
             program.steps[known.witness].line(),
             program.keys[known.key],
-            said(known.state),
+            show_state(known.state),
             step.line(),
             program.keys[step.key],
         ),
@@ -260,7 +263,7 @@ fn never_written(
 ) -> Violation {
     let line = program.steps[witness].line();
     let writes = |step: &Step<'_>| {
-        step.certain && step.key == key && step.leaves() == state && state.is_some()
+        step.certain && step.key == key && step.state_written() == state && state.is_some()
     };
     let written: Vec<usize> =
         (0..program.steps.len()).filter(|&at| writes(&program.steps[at])).collect();

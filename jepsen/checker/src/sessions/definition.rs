@@ -54,13 +54,13 @@ impl<'a> Pairs<'a> {
 
     /// The state that a read with guarantees saw.
     fn found(&self, at: usize) -> Option<State> {
-        self.action(at).finds().filter(|_| self.ok(at) && self.level(at) != Level::Eventual)
+        self.action(at).state_read().filter(|_| self.ok(at) && self.level(at) != Level::Eventual)
     }
 
     /// The state that an operation wrote, if it may have happened.
     fn left(&self, at: usize) -> Option<State> {
         let happened = self.ok(at) || self.operations[at].outcome.is_unknown();
-        self.action(at).leaves().filter(|_| happened)
+        self.action(at).state_written().filter(|_| happened)
     }
 
     /// The write whose value a read saw, if that write carries its session's past.
@@ -98,34 +98,34 @@ impl<'a> Pairs<'a> {
 /// Whether all guarantees hold for every session.
 pub(super) fn all_are_kept(operations: &[Operation]) -> bool {
     let pairs = Pairs::new(operations);
-    pairs.all().all(|at| read_is_right(&pairs, at) && write_is_right(&pairs, at))
+    pairs.all().all(|at| read_is_valid(&pairs, at) && write_is_valid(&pairs, at))
 }
 
-fn read_is_right(pairs: &Pairs<'_>, at: usize) -> bool {
+fn read_is_valid(pairs: &Pairs<'_>, at: usize) -> bool {
     let Some(found) = pairs.found(at) else { return true };
     let log = pairs.level(at).is_log();
     pairs.before(at).into_iter().enumerate().all(|(guarantee, writes)| {
-        let demanded: Vec<usize> = writes
+        let required: Vec<usize> = writes
             .into_iter()
             .filter(|&write| pairs.same_key(write, at))
             .filter(|&write| !log || guarantee == 0 || pairs.level(write).is_log())
             .collect();
-        let older = |write: usize| demanded.iter().any(|&newer| pairs.session[write][newer]);
+        let older = |write: usize| required.iter().any(|&newer| pairs.session[write][newer]);
         let mut candidates = pairs
             .all()
             .filter(|&write| pairs.same_key(write, at) && pairs.left(write) == Some(found));
         let explained = match found {
             Some(_) => candidates.all(|write| !older(write)),
-            None => demanded.is_empty() || candidates.any(|write| !older(write)),
+            None => required.is_empty() || candidates.any(|write| !older(write)),
         };
         let reads = matches!(pairs.action(at), Action::Read(_));
         let version = pairs.version(at).filter(|_| reads);
-        let newest = demanded.iter().filter_map(|&write| pairs.version(write)).max();
+        let newest = required.iter().filter_map(|&write| pairs.version(write)).max();
         explained && (version.is_none() || newest <= version)
     })
 }
 
-fn write_is_right(pairs: &Pairs<'_>, at: usize) -> bool {
+fn write_is_valid(pairs: &Pairs<'_>, at: usize) -> bool {
     if pairs.left(at).is_none() || !pairs.ok(at) {
         return true;
     }

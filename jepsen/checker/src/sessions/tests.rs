@@ -1,18 +1,18 @@
 use super::definition::all_are_kept;
 use super::*;
 use crate::history::{Extras, MicroOp, Value};
-use crate::numbers::Numbers;
 use crate::promise::Verdict;
-use crate::replicas::{CAUSAL, MIXED, Shape, simulate};
+use crate::rng::Rng;
+use crate::simulated_store::{CAUSAL, MIXED, Workload, simulate};
 
-const SMALL: Shape = Shape {
+const SMALL: Workload = Workload {
     clients: 3,
     operations: 12,
     keys: 2,
     replicas: 2,
     mix: &["r", "r", "r", "w", "w", "d", "cas"],
     levels: CAUSAL,
-    trouble_percent: 10,
+    failure_percent: 10,
     token_percent: 20,
     weak_percent: 0,
     version_percent: 0,
@@ -25,10 +25,10 @@ fn the_checker_agrees_with_the_definition() {
     for (levels, version_percent) in [(CAUSAL, 0), (CAUSAL, 70), (MIXED, 0), (MIXED, 70)] {
         let (mut kept, mut broken) = (0, 0);
         for seed in 0..3_000 {
-            let mut numbers = Numbers(!seed);
+            let mut rng = Rng(!seed);
             let weak_percent = [0, 50, 0, 90][seed as usize % 4];
             let mut operations =
-                simulate(seed, Shape { levels, version_percent, weak_percent, ..SMALL });
+                simulate(seed, Workload { levels, version_percent, weak_percent, ..SMALL });
             if weak_percent == 0 {
                 assert!(
                     all_are_kept(&operations),
@@ -36,8 +36,8 @@ fn the_checker_agrees_with_the_definition() {
                 );
             }
             for _ in 0..seed % 7 {
-                let other = operations[numbers.below(operations.len())].clone();
-                let at = numbers.below(operations.len());
+                let other = operations[rng.below(operations.len())].clone();
+                let at = rng.below(operations.len());
                 let operation = &mut operations[at];
                 match &mut operation.micro_ops[0] {
                     MicroOp::Read { value, .. } if operation.outcome == Outcome::Ok => {
@@ -45,8 +45,7 @@ fn the_checker_agrees_with_the_definition() {
                             MicroOp::Write { value, .. } => Value::Integer(value),
                             _ => Value::Absent,
                         };
-                        operation.extras.version =
-                            other.extras.version.filter(|_| numbers.percent(50));
+                        operation.extras.version = other.extras.version.filter(|_| rng.percent(50));
                     }
                     _ => operation.extras.level = other.extras.level,
                 }
@@ -67,12 +66,18 @@ fn the_checker_agrees_with_the_definition() {
 #[test]
 fn a_long_run_of_a_causal_store_keeps_all_guarantees() {
     for levels in [CAUSAL, MIXED] {
-        let shape =
-            Shape { clients: 12, operations: 3_000, keys: 6, version_percent: 80, levels, ..SMALL };
+        let workload = Workload {
+            clients: 12,
+            operations: 3_000,
+            keys: 6,
+            version_percent: 80,
+            levels,
+            ..SMALL
+        };
         for seed in 0..4 {
-            let verdict = check_operations(&simulate(seed, shape), Level::Causal).verdict;
+            let verdict = check_operations(&simulate(seed, workload), Level::Causal).verdict;
             assert_eq!(verdict, Verdict::Kept);
-            let forgets = Shape { weak_percent: 25, ..shape };
+            let forgets = Workload { weak_percent: 25, ..workload };
             let verdict = check_operations(&simulate(seed, forgets), Level::Causal).verdict;
             assert!(matches!(verdict, Verdict::Violation(_)));
         }
@@ -110,7 +115,7 @@ fn rule(operations: &[Operation]) -> Option<&'static str> {
 }
 
 #[test]
-fn each_guarantee_is_told_by_its_name() {
+fn each_violated_guarantee_is_reported_by_name() {
     let own = [(0, write("x", 1)), (0, write("x", 2)), (0, read("x", Some(1)))];
     assert_eq!(rule(&run(&own)), Some(Guarantee::ReadYourWrites.broken()));
     let absent = [(0, write("x", 1)), (0, read("x", None))];
@@ -147,7 +152,7 @@ fn each_guarantee_is_told_by_its_name() {
 }
 
 #[test]
-fn versions_tell_what_values_do_not() {
+fn versions_reveal_violations_that_values_do_not() {
     let with = |steps: &[(u64, MicroOp)], versions: &[u64]| {
         let mut operations = run(steps);
         for (operation, &version) in operations.iter_mut().zip(versions) {
@@ -179,11 +184,11 @@ key x: read your writes is broken
 #[ignore = "a measurement without assertions"]
 fn sessions_are_measured() {
     for levels in [CAUSAL, MIXED] {
-        let shape = Shape {
+        let workload = Workload {
             clients: 50,
             operations: 100_000,
             keys: 200,
-            trouble_percent: 2,
+            failure_percent: 2,
             version_percent: 100,
             replicas: 3,
             levels,
@@ -191,7 +196,7 @@ fn sessions_are_measured() {
         };
         crate::measure::report(
             &format!("sessions, {} levels", levels.len()),
-            &simulate(1, shape),
+            &simulate(1, workload),
             |operations| check_operations(operations, Level::Causal).verdict.to_string(),
         );
     }

@@ -1,12 +1,12 @@
 use super::*;
 use crate::history::Extras;
-use crate::numbers::Numbers;
 use crate::promise::Verdict;
-use crate::steps::run;
+use crate::rng::Rng;
+use crate::test_history::run;
 
 /// The parameters of a simulated run.
 #[derive(Clone, Copy)]
-struct Shape {
+struct Workload {
     operations: usize,
     keys: usize,
     clients: usize,
@@ -17,31 +17,31 @@ struct Shape {
 }
 
 /// Simulates unreplicated sets. Each read is correct, or has an extra or a missing element.
-fn history(seed: u64, shape: Shape) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+fn history(seed: u64, workload: Workload) -> Vec<Operation> {
+    let mut rng = Rng(seed);
     let mut operations: Vec<Operation> = Vec::new();
-    let mut processes: Vec<u64> = (0..shape.clients as u64).collect();
-    let mut open: Vec<Option<usize>> = vec![None; shape.clients];
+    let mut processes: Vec<u64> = (0..workload.clients as u64).collect();
+    let mut open: Vec<Option<usize>> = vec![None; workload.clients];
     let mut sets: BTreeMap<String, BTreeSet<i64>> = BTreeMap::new();
-    let (mut line, mut process, mut fresh) = (0, shape.clients as u64, 0);
+    let (mut line, mut process, mut fresh) = (0, workload.clients as u64, 0);
     let levels = ["strict", "sequential", "causal", "eventual"];
-    while operations.len() < shape.operations || open.iter().any(Option::is_some) {
-        let client = numbers.below(shape.clients);
+    while operations.len() < workload.operations || open.iter().any(Option::is_some) {
+        let client = rng.below(workload.clients);
         if let Some(at) = open[client].take() {
             line += 1;
             let operation = &mut operations[at];
-            let outcome = numbers.below(12);
+            let outcome = rng.below(12);
             let set = sets.entry(operation.micro_ops[0].key().to_owned()).or_default();
-            if outcome > 1 || (outcome == 0 && numbers.percent(50)) {
+            if outcome > 1 || (outcome == 0 && rng.percent(50)) {
                 match &mut operation.micro_ops[0] {
                     MicroOp::Add { amount, .. } => drop(set.insert(*amount)),
                     MicroOp::Remove { element, .. } => drop(set.remove(element)),
                     MicroOp::Delete { .. } => set.clear(),
                     MicroOp::Read { value, .. } => {
                         let mut list: Vec<i64> = set.iter().copied().collect();
-                        if numbers.percent(shape.wrong_percent) {
-                            match numbers.below(3) {
-                                0 => list.push(numbers.below(6) as i64),
+                        if rng.percent(workload.wrong_percent) {
+                            match rng.below(3) {
+                                0 => list.push(rng.below(6) as i64),
                                 1 => drop(list.pop()),
                                 _ => list.truncate(0),
                             }
@@ -60,24 +60,24 @@ fn history(seed: u64, shape: Shape) -> Vec<Operation> {
                 processes[client] = process;
                 process += 1;
             }
-        } else if operations.len() < shape.operations {
+        } else if operations.len() < workload.operations {
             line += 1;
-            let key = format!("s{}", numbers.below(shape.keys));
+            let key = format!("s{}", rng.below(workload.keys));
             fresh += 1;
-            let element = match shape.elements {
-                Some(count) => numbers.below(count) as i64,
+            let element = match workload.elements {
+                Some(count) => rng.below(count) as i64,
                 None => fresh,
             };
-            let there = sets.get(&key).and_then(|set| set.iter().nth(numbers.below(set.len() + 1)));
-            let micro_op = match numbers.below(13) {
+            let there = sets.get(&key).and_then(|set| set.iter().nth(rng.below(set.len() + 1)));
+            let micro_op = match rng.below(13) {
                 0..=5 => MicroOp::Read { key, value: Value::Absent },
                 6..=9 => MicroOp::Add { key, amount: element },
                 10 => MicroOp::Delete { key },
                 _ => MicroOp::Remove { element: there.copied().unwrap_or(element), key },
             };
-            let token = numbers.percent(10).then(|| processes[numbers.below(shape.clients)]);
-            let is_final = matches!(micro_op, MicroOp::Read { .. }) && numbers.percent(20);
-            let level = Some(levels[numbers.below(4)].to_owned());
+            let token = rng.percent(10).then(|| processes[rng.below(workload.clients)]);
+            let is_final = matches!(micro_op, MicroOp::Read { .. }) && rng.percent(20);
+            let level = Some(levels[rng.below(4)].to_owned());
             open[client] = Some(operations.len());
             operations.push(Operation {
                 process: processes[client],
@@ -95,9 +95,9 @@ fn history(seed: u64, shape: Shape) -> Vec<Operation> {
 /// The reference checker. For each element of each read, some choice of visible operations, and of the
 /// additions that the removals observed, must explain the result.
 fn every_read_has_a_choice(operations: &[Operation]) -> bool {
-    let known = Known::new(operations, Level::Strict).unwrap();
+    let visibility = Visibility::new(operations, Level::Strict).unwrap();
     let mut clocks = Vec::new();
-    known.order.walk(|_, own| clocks.push(own.clone()));
+    visibility.order.walk(|_, own| clocks.push(own.clone()));
     let happened =
         |at: usize| operations[at].outcome == Outcome::Ok || operations[at].outcome.is_unknown();
     (0..operations.len()).all(|read| {
@@ -123,22 +123,22 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
             };
             let all: Vec<usize> = of_key.clone().filter(adds).filter(|&at| happened(at)).collect();
             let shown: Vec<usize> = of_key
-                .filter(|at| (adds(at) || removes(at)) && known.may_show(read, *at))
+                .filter(|at| (adds(at) || removes(at)) && visibility.may_see(read, *at))
                 .collect();
             let observed = |removal: usize, addition: usize| {
                 let (r, a) = (&operations[removal], &operations[addition]);
                 let before = a.return_line.is_some_and(|line| line < r.invoke_line);
-                let mine = known.order.places[addition].is_some_and(|at| clocks[removal].holds(at));
-                let log = known.levels[removal].is_log() && known.levels[addition].is_log();
-                let by = known.levels[removal];
+                let mine = visibility.order.places[addition].is_some_and(|at| clocks[removal].holds(at));
+                let log = visibility.levels[removal].is_log() && visibility.levels[addition].is_log();
+                let by = visibility.levels[removal];
                 let saw = by != Level::Eventual && all.len() == 1;
                 let seen = |at: usize| {
                     let reads = &operations[at].micro_ops[0];
                     operations[at].outcome == Outcome::Ok
-                        && known.levels[at] != Level::Eventual
-                        && (known.levels[at].is_log() || !by.is_log())
+                        && visibility.levels[at] != Level::Eventual
+                        && (visibility.levels[at].is_log() || !by.is_log())
                         && reads.key() == key
-                        && known.order.places[at].is_some_and(|at| clocks[removal].holds(at))
+                        && visibility.order.places[at].is_some_and(|at| clocks[removal].holds(at))
                         && matches!(reads, MicroOp::Read { value: Value::List(list), .. } if list.contains(&element))
                 };
                 (a.outcome == Outcome::Ok && (mine || (log && before)))
@@ -150,7 +150,7 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
                 let chosen: Vec<usize> =
                     (0..shown.len()).filter(|bit| choice >> bit & 1 == 1).map(|bit| shown[bit]).collect();
                 let missing = |at: &&usize| {
-                    known.shows(read, &clocks[read], **at).is_some() && !chosen.contains(at)
+                    visibility.must_see(read, &clocks[read], **at).is_some() && !chosen.contains(at)
                 };
                 if shown.iter().any(|at| missing(&at)) {
                     return false;
@@ -171,13 +171,14 @@ fn every_read_has_a_choice(operations: &[Operation]) -> bool {
 }
 
 #[test]
-fn the_checker_agrees_with_every_choice_of_what_is_possible() {
+fn the_checker_agrees_with_a_brute_force_search() {
     for elements in [None, Some(3)] {
         let (mut kept, mut broken) = (0, 0);
         for seed in 0..2_500 {
             let wrong_percent = if seed % 2 == 0 { 0 } else { 40 };
-            let shape = Shape { operations: 10, keys: 2, clients: 3, elements, wrong_percent };
-            let operations = history(seed, shape);
+            let workload =
+                Workload { operations: 10, keys: 2, clients: 3, elements, wrong_percent };
+            let operations = history(seed, workload);
             let verdict = check_operations(&operations, Level::Strict).verdict;
             let expected = every_read_has_a_choice(&operations);
             assert!(expected || wrong_percent > 0, "{seed}: {verdict}\n{operations:#?}");
@@ -299,7 +300,7 @@ fn a_flag_stays_on_unless_every_enable_was_observed() {
 }
 
 #[test]
-fn a_sibling_is_there_until_one_that_had_read_it_takes_its_place() {
+fn a_sibling_stays_until_a_write_that_read_it_replaces_it() {
     let replace =
         |read: &[i64], value| MicroOp::Replace { key: "s".to_owned(), read: read.to_vec(), value };
     let end = |list: &[i64]| {
@@ -321,9 +322,14 @@ fn a_sibling_is_there_until_one_that_had_read_it_takes_its_place() {
 #[test]
 #[ignore = "a measurement without assertions"]
 fn sets_are_measured() {
-    let shape =
-        Shape { operations: 100_000, keys: 1_000, clients: 50, elements: None, wrong_percent: 0 };
-    let operations = history(1, shape);
+    let workload = Workload {
+        operations: 100_000,
+        keys: 1_000,
+        clients: 50,
+        elements: None,
+        wrong_percent: 0,
+    };
+    let operations = history(1, workload);
     crate::measure::report("set", &operations, |operations| {
         check_operations(operations, Level::Strict).verdict.to_string()
     });

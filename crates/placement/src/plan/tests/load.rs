@@ -24,13 +24,13 @@ impl Cluster {
             self.apply(proposal);
             self.finish_changes();
         }
-        told(&plan)
+        describe_plan(&plan)
     }
 }
 
 /// Pitfall M39: a hot range makes its node hot, moves, and makes the next node hot.
 #[test]
-fn a_hot_range_is_not_passed_around_and_drives_no_idle_ones_away() {
+fn a_hot_range_does_not_move_back_and_forth_or_displace_idle_ranges() {
     let mut cluster = nodes(&[(1, "eu"), (2, "eu")]).with_policy("eu=1", "");
     cluster = cluster.with_ranges(20, &[1]).with_ranges(20, &[2]);
     cluster.send(1, Kind::StrictRead, &[("eu", 9000.0)]);

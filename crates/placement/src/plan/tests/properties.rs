@@ -95,13 +95,13 @@ pub(super) fn clusters() -> impl Strategy<Value = Cluster> {
 
 /// Whether the healthy replicas are enough to satisfy the keyspace's policy.
 pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
-    let is_sound = |replica: &&ReplicaId| {
+    let is_healthy = |replica: &&ReplicaId| {
         let node = &cluster.nodes[&replica.node];
         node.health != Health::Dead && !node.is_leaving && !range.damaged.contains(*replica)
     };
     let in_region = |replicas: &[ReplicaId], region: &str| {
         let there = replicas.iter().filter(|replica| cluster.nodes[&replica.node].region == region);
-        there.filter(is_sound).count()
+        there.filter(is_healthy).count()
     };
     let Replicas { voters, learners } = &range.record.at_rest;
     let keyspace = &cluster.keyspaces[&range.keyspace];
@@ -109,7 +109,7 @@ pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
         Policy::Spread => {
             let nodes = cluster.nodes.values().filter(|node| !node.is_leaving).count();
             let wanted = if nodes < REPLICAS_DEFAULT { 1 } else { REPLICAS_DEFAULT };
-            voters.iter().filter(is_sound).count() >= wanted
+            voters.iter().filter(is_healthy).count() >= wanted
         }
         Policy::PerRegion(regions) => {
             regions.iter().all(|(region, count)| in_region(voters, region) >= count as usize)
@@ -121,7 +121,7 @@ pub(super) fn meets_policy(cluster: &Cluster, range: &Range) -> bool {
 
 proptest! {
     #[test]
-    fn every_cluster_comes_to_rest_and_no_range_falls_below_its_policy(mut cluster in clusters()) {
+    fn every_cluster_converges_and_no_range_falls_below_its_policy(mut cluster in clusters()) {
         let limits = Limits::default();
         for round in 0.. {
             prop_assert!(round < 300, "still moving");
@@ -158,7 +158,7 @@ proptest! {
 
     /// Each range has one replica in each region, and nodes join and leave the regions.
     #[test]
-    fn a_cluster_that_grows_and_shrinks_moves_hardly_more_than_it_must(
+    fn resizing_a_cluster_needs_nearly_the_minimum_number_of_copies(
         regions in prop::collection::vec((3u32..6, 0u32..4, 0u32..3), 1..=3), ranges in 0u64..30
     ) {
         let mut cluster = Cluster::default();
@@ -188,7 +188,7 @@ proptest! {
             add(&mut cluster, region, *joining);
             (first..first + leaving).for_each(|id| cluster.node(id).is_leaving = true);
             first += nodes;
-            least += fewest(&cluster, region);
+            least += min_copies(&cluster, region);
         }
         let plan = preview(cluster, &Limits::default());
         prop_assert!(plan.blocked.is_empty());
@@ -198,7 +198,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_cluster_comes_to_rest_too() {
+fn a_large_cluster_converges() {
     let node = |id: u32| (id, REGIONS[id as usize % 3]);
     let mut cluster = nodes(&(0..297).map(node).collect::<Vec<_>>());
     for id in 0..10_000 {
@@ -208,7 +208,7 @@ fn a_large_cluster_comes_to_rest_too() {
     }
     cluster.nodes.extend(nodes(&(297..300).map(node).collect::<Vec<_>>()).nodes);
     cluster.node(5).is_leaving = true;
-    let least: usize = REGIONS.iter().map(|region| fewest(&cluster, region)).sum();
+    let least: usize = REGIONS.iter().map(|region| min_copies(&cluster, region)).sum();
     let plan = preview(cluster, &Limits { changes: 100, per_node: 50 });
     let copies = plan.next.iter().filter(|proposal| proposal.reason != Reason::Lead).count();
     assert!(
@@ -219,7 +219,7 @@ fn a_large_cluster_comes_to_rest_too() {
 
 /// The minimum number of copies that empties the region's leaving nodes and leaves no other node with two
 /// more replicas than another.
-fn fewest(cluster: &Cluster, region: &str) -> usize {
+fn min_copies(cluster: &Cluster, region: &str) -> usize {
     let held = |id: &NodeId| {
         let ranges = cluster.ranges.values();
         ranges

@@ -11,7 +11,7 @@ fn in_one_region(count: u32) -> Cluster {
 }
 
 fn previewed(cluster: Cluster) -> Vec<String> {
-    told(&preview(cluster, &Limits::default()))
+    describe_plan(&preview(cluster, &Limits::default()))
 }
 
 #[test]
@@ -31,7 +31,10 @@ fn ranges_with_a_lost_voter_come_before_those_with_a_leaving_one() {
     let mut cluster = in_one_region(5).with_ranges(1, &[1, 2, 4]).with_ranges(1, &[2, 3, 4]);
     cluster.node(1).is_leaving = true;
     cluster.node(3).health = Health::Dead;
-    assert_eq!(told(&plan(&cluster, &Limits { changes: 1, per_node: 2 })), ["r2 repair 2 4 5"]);
+    assert_eq!(
+        describe_plan(&plan(&cluster, &Limits { changes: 1, per_node: 2 })),
+        ["r2 repair 2 4 5"]
+    );
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn nothing_is_planned_while_the_meta_range_has_no_quorum() {
 }
 
 fn has_quorum(cluster: &Cluster, range: &Range) -> bool {
-    quorum::why_lost(cluster, range).is_none()
+    quorum::explain_lost_quorum(cluster, range).is_none()
 }
 
 /// Adds failures that [`clusters`] rarely has, and enough spare nodes for every policy.

@@ -16,7 +16,7 @@ use crate::history::Operation;
 use crate::linearizable::object::{Step, cite};
 
 /// Finds a step that requires a sum below or above all possible sums.
-pub(in crate::linearizable) fn judge(counter: &Counter<'_>) -> Option<Violation> {
+pub(in crate::linearizable) fn verify(counter: &Counter<'_>) -> Option<Violation> {
     let (mut begun, mut returned) = (Sums::default(), Sums::default());
     for step in &counter.steps {
         begun.push(step.call as u64, step.action.amount);

@@ -10,10 +10,10 @@ use crate::linearizable::object::{Object, Step};
 
 /// The precondition and effect of a step, with states as numbers.
 #[derive(Clone, Copy, Debug)]
-struct Demand {
-    finds: Option<usize>,
-    avoids: Option<usize>,
-    leaves: Option<usize>,
+struct Requirement {
+    state_read: Option<usize>,
+    state_excluded: Option<usize>,
+    state_written: Option<usize>,
     certain: bool,
 }
 
@@ -23,21 +23,21 @@ pub(crate) struct Numbered<'r, 'a> {
     register: &'r Register<'a>,
     /// The states, sorted, so that the initial state comes first.
     states: Vec<State>,
-    demands: Vec<Demand>,
+    requirements: Vec<Requirement>,
     /// For each state, whether it can be current only once because it has a single writer.
     single: Vec<bool>,
     /// For each state, the number of certain readers that are not taken yet.
-    finders_left: Vec<usize>,
+    readers_left: Vec<usize>,
 }
 
 impl<'r, 'a> Numbered<'r, 'a> {
     pub(crate) fn new(register: &'r Register<'a>) -> Self {
-        let avoids = |action| match action {
+        let state_excluded = |action| match action {
             Action::Mismatch(state) => Some(state),
             _ => None,
         };
         let named = |step: &Step<'_, Action>| {
-            [step.action.finds(), step.action.leaves(), avoids(step.action)]
+            [step.action.state_read(), step.action.state_written(), state_excluded(step.action)]
         };
         let named = register.steps.iter().flat_map(named).flatten();
         let states: BTreeSet<State> = named.chain([None]).collect();
@@ -45,25 +45,25 @@ impl<'r, 'a> Numbered<'r, 'a> {
         let numbers: HashMap<State, usize> =
             states.iter().enumerate().map(|(number, &state)| (state, number)).collect();
         let number = |state: Option<State>| state.map(|state| numbers[&state]);
-        let demand = |step: &Step<'_, Action>| Demand {
-            finds: number(step.action.finds()),
-            avoids: number(avoids(step.action)),
-            leaves: number(step.action.leaves()),
+        let requirement = |step: &Step<'_, Action>| Requirement {
+            state_read: number(step.action.state_read()),
+            state_excluded: number(state_excluded(step.action)),
+            state_written: number(step.action.state_written()),
             certain: step.is_certain(),
         };
-        let demands: Vec<Demand> = register.steps.iter().map(demand).collect();
+        let requirements: Vec<Requirement> = register.steps.iter().map(requirement).collect();
 
-        let mut finders_left = vec![0; states.len()];
-        for demand in demands.iter().filter(|demand| demand.certain) {
-            if let Some(state) = demand.finds {
-                finders_left[state] += 1;
+        let mut readers_left = vec![0; states.len()];
+        for requirement in requirements.iter().filter(|requirement| requirement.certain) {
+            if let Some(state) = requirement.state_read {
+                readers_left[state] += 1;
             }
         }
         let writers = register.writers();
         let single =
             |state: &State| writers.get(state).map_or(0, Vec::len) == usize::from(state.is_some());
         let single = states.iter().map(single).collect();
-        Self { register, states, demands, single, finders_left }
+        Self { register, states, requirements, single, readers_left }
     }
 }
 
@@ -84,13 +84,14 @@ impl Object for Numbered<'_, '_> {
     }
 
     fn after(&self, step: usize, state: usize) -> Option<usize> {
-        let demand = &self.demands[step];
-        let found = demand.finds.is_none_or(|wanted| wanted == state);
-        (found && demand.avoids != Some(state)).then(|| demand.leaves.unwrap_or(state))
+        let requirement = &self.requirements[step];
+        let found = requirement.state_read.is_none_or(|wanted| wanted == state);
+        (found && requirement.state_excluded != Some(state))
+            .then(|| requirement.state_written.unwrap_or(state))
     }
 
-    fn looks(&self, step: usize) -> bool {
-        self.demands[step].leaves.is_none()
+    fn is_read_only(&self, step: usize) -> bool {
+        self.requirements[step].state_written.is_none()
     }
 
     fn number(state: usize) -> u128 {
@@ -98,20 +99,22 @@ impl Object for Numbered<'_, '_> {
     }
 
     fn is_promising(&self, step: usize, state: usize, _after: usize) -> bool {
-        let demand = &self.demands[step];
-        let own = usize::from(demand.certain && demand.finds.is_some());
-        !self.single[state] || self.finders_left[state] <= own
+        let requirement = &self.requirements[step];
+        let own = usize::from(requirement.certain && requirement.state_read.is_some());
+        !self.single[state] || self.readers_left[state] <= own
     }
 
     fn take(&mut self, step: usize) {
-        if let Demand { finds: Some(found), certain: true, .. } = self.demands[step] {
-            self.finders_left[found] -= 1;
+        if let Requirement { state_read: Some(found), certain: true, .. } = self.requirements[step]
+        {
+            self.readers_left[found] -= 1;
         }
     }
 
-    fn put_back(&mut self, step: usize) {
-        if let Demand { finds: Some(found), certain: true, .. } = self.demands[step] {
-            self.finders_left[found] += 1;
+    fn undo(&mut self, step: usize) {
+        if let Requirement { state_read: Some(found), certain: true, .. } = self.requirements[step]
+        {
+            self.readers_left[found] += 1;
         }
     }
 
@@ -119,7 +122,7 @@ impl Object for Numbered<'_, '_> {
         show(self.states[state])
     }
 
-    fn demand(&self, step: usize) -> String {
+    fn describe(&self, step: usize) -> String {
         match self.register.steps[step].action {
             Action::Read(state) | Action::Swap(state, _) => format!("saw {}", show(state)),
             Action::Mismatch(state) => format!("saw a value other than {}", show(state)),
@@ -127,8 +130,8 @@ impl Object for Numbered<'_, '_> {
         }
     }
 
-    fn made(&self, writer: usize, finder: usize) -> bool {
-        let found = self.demands[finder].finds;
-        found.is_some() && self.demands[writer].leaves == found
+    fn wrote_state_of(&self, writer: usize, reader: usize) -> bool {
+        let found = self.requirements[reader].state_read;
+        found.is_some() && self.requirements[writer].state_written == found
     }
 }

@@ -1,6 +1,6 @@
 //! Explains a failed search by the return that no legal order gets past.
 
-use super::{Foresight, Object, Search, Taken, is_call, step_of};
+use super::{Lookahead, Object, Search, Taken, is_call, step_of};
 use crate::Violation;
 use crate::history::Operation;
 use crate::linearizable::object::cite;
@@ -26,7 +26,7 @@ const WAITING_SHOWN_MAX: usize = 3;
 
 impl<O: Object> Search<O> {
     /// Records that an order got stuck at the return of a step.
-    pub(super) fn note_stop(&mut self, step: usize) {
+    pub(super) fn record_stop(&mut self, step: usize) {
         let line = |step: usize| self.object.steps()[step].ret;
         match &mut self.stop {
             Some(stop) if stop.step == step => {
@@ -46,7 +46,7 @@ impl<O: Object> Search<O> {
             }
             node = self.next[node];
         }
-        let writes = |taken: &&Taken<O::State>| !self.object.looks(taken.step);
+        let writes = |taken: &&Taken<O::State>| !self.object.is_read_only(taken.step);
         let last_write = self.taken.iter().rev().find(writes).map(|taken| taken.step);
         self.stop = Some(Stop { step, states: vec![self.state], last_write, waiting });
     }
@@ -55,9 +55,9 @@ impl<O: Object> Search<O> {
         let stop = self.stop.as_ref().expect("an order fails at a return");
         let steps = self.object.steps();
         let stopped = &steps[stop.step];
-        let wrote = (0..steps.len())
-            .rev()
-            .filter(|&at| steps[at].call < stopped.ret && self.object.made(at, stop.step));
+        let wrote = (0..steps.len()).rev().filter(|&at| {
+            steps[at].call < stopped.ret && self.object.wrote_state_of(at, stop.step)
+        });
         let others = stop.last_write.iter().chain(&stop.waiting).copied();
         let cited = others.chain(wrote.take(WRITERS_SHOWN_MAX)).chain([stop.step]);
         let sources: Vec<&Operation> = cited.map(|at| steps[at].source).collect();
@@ -69,16 +69,16 @@ impl<O: Object> Search<O> {
             states.push("others".to_owned());
         }
         let states = states.join(" or ");
-        let demand = self.object.demand(stop.step);
+        let requirement = self.object.describe(stop.step);
         let (call, ret) = (stopped.call, stopped.ret);
-        let why = match self.foresight {
-            Foresight::None => format!(
+        let why = match self.lookahead {
+            Lookahead::None => format!(
                 "every legal order has the state {states} before line {ret}; but the operation of lines \
-                 {call}-{ret} {demand}"
+                 {call}-{ret} {requirement}"
             ),
-            Foresight::Used => format!(
+            Lookahead::Used => format!(
                 "no legal order gets past line {ret}, where the operation of line {call} returned: it \
-                 {demand}, the state there is {states}, and the order must also explain later reads"
+                 {requirement}, the state there is {states}, and the order must also explain later reads"
             ),
         };
         Violation {

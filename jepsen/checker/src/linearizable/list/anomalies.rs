@@ -12,13 +12,13 @@ use crate::linearizable::object::Step;
 /// A step on a list.
 type ListStep<'a> = Step<'a, Action<'a>>;
 /// A step, and the list that it read.
-type Finder<'l, 'a> = (&'l ListStep<'a>, &'a [i64]);
+type Reader<'l, 'a> = (&'l ListStep<'a>, &'a [i64]);
 
 /// Finds elements that were never appended or occur too often, pairs of lists where neither is a prefix of
 /// the other, lost elements, and elements in the wrong order.
-pub(in crate::linearizable) fn judge(list: &List<'_>) -> Option<Violation> {
-    let mut finders: Vec<_> = list.finders().collect();
-    finders.sort_by_key(|(_, found)| found.len());
+pub(in crate::linearizable) fn verify(list: &List<'_>) -> Option<Violation> {
+    let mut readers: Vec<_> = list.readers().collect();
+    readers.sort_by_key(|(_, found)| found.len());
     let mut appended: HashMap<i64, Vec<&ListStep<'_>>> = HashMap::new();
     for step in &list.steps {
         for &element in &step.action.appends {
@@ -26,11 +26,11 @@ pub(in crate::linearizable) fn judge(list: &List<'_>) -> Option<Violation> {
         }
     }
     contradiction(list)
-        .or_else(|| from_nowhere(list, &finders, &appended))
-        .or_else(|| forked(list, &finders))
-        .or_else(|| too_often(list, &finders, &appended))
+        .or_else(|| never_appended(list, &readers, &appended))
+        .or_else(|| forked(list, &readers))
+        .or_else(|| duplicated(list, &readers, &appended))
         .or_else(|| missing(list))
-        .or_else(|| misplaced(list, &finders, &appended))
+        .or_else(|| misplaced(list, &readers, &appended))
 }
 
 fn contradiction(list: &List<'_>) -> Option<Violation> {
@@ -47,23 +47,23 @@ fn contradiction(list: &List<'_>) -> Option<Violation> {
     })
 }
 
-/// Finds an element that was never appended. `finders` must be sorted by list length.
-fn from_nowhere(
+/// Finds an element that was never appended. `readers` must be sorted by list length.
+fn never_appended(
     list: &List<'_>,
-    finders: &[Finder<'_, '_>],
+    readers: &[Reader<'_, '_>],
     appended: &HashMap<i64, Vec<&ListStep<'_>>>,
 ) -> Option<Violation> {
     let mut known: &[i64] = &[];
-    for &(finder, found) in finders {
+    for &(reader, found) in readers {
         let more = found.strip_prefix(known).unwrap_or(found);
         known = found;
         let Some(&element) = more.iter().find(|&element| !appended.contains_key(element)) else {
             continue;
         };
-        let line = finder.ret;
+        let line = reader.ret;
         let Some(failed) = list.failed.get(&element) else {
             let why = format!("line {line} saw {element}, but no client ever appended it");
-            return Some(list.violation("an element from thin air", &[finder.source], why));
+            return Some(list.violation("an element from thin air", &[reader.source], why));
         };
         let why = format!(
             "line {line} saw {element}, but its only append (line {}) failed, and a failed append must never \
@@ -71,14 +71,14 @@ fn from_nowhere(
             failed.invoke_line
         );
         let rule = "an element of a failed append was seen";
-        return Some(list.violation(rule, &[failed, finder.source], why));
+        return Some(list.violation(rule, &[failed, reader.source], why));
     }
     None
 }
 
 /// Finds two lists where neither is a prefix of the other.
-fn forked(list: &List<'_>, finders: &[Finder<'_, '_>]) -> Option<Violation> {
-    let pair = finders.windows(2).find(|pair| !pair[1].1.starts_with(pair[0].1))?;
+fn forked(list: &List<'_>, readers: &[Reader<'_, '_>]) -> Option<Violation> {
+    let pair = readers.windows(2).find(|pair| !pair[1].1.starts_with(pair[0].1))?;
     let ((one, shorter), (other, longer)) = (pair[0], pair[1]);
     let why = format!(
         "a list only grows at its end, but line {} read {} and line {} read {}",
@@ -93,12 +93,12 @@ fn forked(list: &List<'_>, finders: &[Finder<'_, '_>]) -> Option<Violation> {
 
 /// Finds an element that occurs more often than appends of it had begun. Checks only the longest list,
 /// because the others are its prefixes.
-fn too_often(
+fn duplicated(
     list: &List<'_>,
-    finders: &[Finder<'_, '_>],
+    readers: &[Reader<'_, '_>],
     appended: &HashMap<i64, Vec<&ListStep<'_>>>,
 ) -> Option<Violation> {
-    let (_, longest) = finders.last()?;
+    let (_, longest) = readers.last()?;
     let mut counts: HashMap<i64, usize> = HashMap::new();
     let mut count = |&element: &i64| {
         let count = counts.entry(element).or_default();
@@ -107,32 +107,32 @@ fn too_often(
     };
     let counted: Vec<(i64, usize)> = longest.iter().map(&mut count).collect();
     // Go backwards from the last element, and track the earliest return of a step that read the element.
-    let mut finders = finders.iter().rev().peekable();
+    let mut readers = readers.iter().rev().peekable();
     let mut earliest: Option<&ListStep<'_>> = None;
     for (at, &(element, count)) in counted.iter().enumerate().rev() {
-        while let Some((finder, _)) = finders.next_if(|(_, found)| found.len() > at) {
-            earliest = earliest.filter(|other| other.ret < finder.ret).or(Some(finder));
+        while let Some((reader, _)) = readers.next_if(|(_, found)| found.len() > at) {
+            earliest = earliest.filter(|other| other.ret < reader.ret).or(Some(reader));
         }
-        let finder = earliest?;
+        let reader = earliest?;
         let others = appended.get(&element).map_or(&[][..], Vec::as_slice);
-        let begun = others.partition_point(|other| other.call < finder.ret);
-        let own = others[..begun].iter().filter(|other| other.call == finder.call).count();
+        let begun = others.partition_point(|other| other.call < reader.ret);
+        let own = others[..begun].iter().filter(|other| other.call == reader.call).count();
         if count > begun - own {
-            return Some(appended_less(list, finder, element, others, begun - own));
+            return Some(appended_less(list, reader, element, others, begun - own));
         }
     }
     None
 }
 
-/// Reports that `finder` saw an element more often than it was appended.
+/// Reports that `reader` saw an element more often than it was appended.
 fn appended_less(
     list: &List<'_>,
-    finder: &ListStep<'_>,
+    reader: &ListStep<'_>,
     element: i64,
     appends: &[&ListStep<'_>],
     begun: usize,
 ) -> Violation {
-    let line = finder.ret;
+    let line = reader.ret;
     let (rule, why) = if let (0, Some(first)) = (begun, appends.first()) {
         let later = first.call;
         let why =
@@ -145,21 +145,21 @@ fn appended_less(
         ("an append took effect twice", why)
     };
     let appends = appends.iter().take(APPENDS_SHOWN_MAX).map(|step| step.source);
-    let sources: Vec<&Operation> = appends.chain([finder.source]).collect();
+    let sources: Vec<&Operation> = appends.chain([reader.source]).collect();
     list.violation(rule, &sources, why)
 }
 
 /// Finds an element that a read missed, although it was certainly in the list when the read began. The lists
 /// must have passed [`forked`].
 fn missing(list: &List<'_>) -> Option<Violation> {
-    let finders: Vec<_> = list.finders().collect();
-    let longest = finders.iter().map(|(_, found)| found).max_by_key(|found| found.len())?;
+    let readers: Vec<_> = list.readers().collect();
+    let longest = readers.iter().map(|(_, found)| found).max_by_key(|found| found.len())?;
     let mut lengths: HashMap<i64, usize> = HashMap::new();
     for (at, &element) in longest.iter().enumerate() {
         lengths.entry(element).or_insert(at + 1);
     }
     // For each reader, the shortest list read by it or by a reader that began later.
-    let mut shortest = finders.clone();
+    let mut shortest = readers.clone();
     for at in (1..shortest.len()).rev() {
         if shortest[at].1.len() < shortest[at - 1].1.len() {
             shortest[at - 1] = shortest[at];
@@ -172,9 +172,9 @@ fn missing(list: &List<'_>) -> Option<Violation> {
             (None, [.., last]) => lengths.get(last).copied().unwrap_or(usize::MAX),
             (None, []) => 0,
         };
-        let later = finders.partition_point(|(finder, _)| finder.call <= step.ret);
-        let &(finder, found) = shortest.get(later)?;
-        (found.len() < length).then(|| lost(list, step, finder, found))
+        let later = readers.partition_point(|(reader, _)| reader.call <= step.ret);
+        let &(reader, found) = shortest.get(later)?;
+        (found.len() < length).then(|| lost(list, step, reader, found))
     })
 }
 
@@ -182,10 +182,10 @@ fn missing(list: &List<'_>) -> Option<Violation> {
 /// Considers only elements that were appended once.
 fn misplaced(
     list: &List<'_>,
-    finders: &[Finder<'_, '_>],
+    readers: &[Reader<'_, '_>],
     appended: &HashMap<i64, Vec<&ListStep<'_>>>,
 ) -> Option<Violation> {
-    let &(finder, longest) = finders.last()?;
+    let &(reader, longest) = readers.last()?;
     let mut earliest: Option<(i64, &ListStep<'_>)> = None;
     for &element in longest.iter().rev() {
         let Some(&[append]) = appended.get(&element).map(Vec::as_slice) else { continue };
@@ -193,9 +193,9 @@ fn misplaced(
             let why = format!(
                 "line {} acknowledged the append of {later} before that of {element} was invoked on line {}; but \
                  line {} read {element} before {later}",
-                other.ret, append.call, finder.ret
+                other.ret, append.call, reader.ret
             );
-            let sources = [other.source, append.source, finder.source];
+            let sources = [other.source, append.source, reader.source];
             return Some(list.violation("two elements are in the wrong order", &sources, why));
         }
         earliest = earliest.filter(|(_, other)| other.ret < append.ret).or(Some((element, append)));
@@ -203,15 +203,15 @@ fn misplaced(
     None
 }
 
-/// Reports that `finder` missed an element that was in the list when `step` returned.
-fn lost(list: &List<'_>, step: &ListStep<'_>, finder: &ListStep<'_>, found: &[i64]) -> Violation {
+/// Reports that `reader` missed an element that was in the list when `step` returned.
+fn lost(list: &List<'_>, step: &ListStep<'_>, reader: &ListStep<'_>, found: &[i64]) -> Violation {
     let (rule, was) = match step.action.before() {
         None => ("an acknowledged append is missing", "acknowledged an append".to_owned()),
         Some(before) => ("a list became shorter", format!("read {}", show(before))),
     };
-    let (ret, call, found) = (step.ret, finder.call, show(found));
+    let (ret, call, found) = (step.ret, reader.call, show(found));
     let why = format!("line {ret} {was} before line {call} was invoked, which read {found}");
-    list.violation(rule, &[step.source, finder.source], why)
+    list.violation(rule, &[step.source, reader.source], why)
 }
 
 /// The maximum number of appends of one element that an explanation cites.

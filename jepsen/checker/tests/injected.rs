@@ -21,12 +21,12 @@ use latitude_checker::{
 };
 
 use anomalies::End::{Final, Ok, Unknown};
-use anomalies::{End, Planted, Step, Type, absent, anomalies, append, remove, write};
+use anomalies::{Anomaly, End, Step, Type, absent, anomalies, append, remove, write};
 
 /// A stream of numbers from a seed (splitmix64).
-struct Numbers(u64);
+struct Rng(u64);
 
-impl Numbers {
+impl Rng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -82,38 +82,38 @@ impl Store {
 const VALID: &str = "consecutive operations form a valid history";
 
 /// Generates a valid run, and injects an anomaly into it.
-fn plant(seed: u64, anomaly: &Planted) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+fn inject(seed: u64, anomaly: &Anomaly) -> Vec<Operation> {
+    let mut rng = Rng(seed);
     let recorder = Recorder::new(io::sink());
     let record = |process: u64, op: MicroOp, end: End| {
-        let asked = match &op {
+        let invoked = match &op {
             MicroOp::Read { key, .. } => absent(key),
             other => other.clone(),
         };
         let node = if let Final(node) = end { Some(node.to_owned()) } else { None };
         let extras = Extras { is_final: node.is_some(), node, ..Extras::default() };
-        recorder.invoke(process, 0, vec![asked], Extras::default()).expect(VALID);
+        recorder.invoke(process, 0, vec![invoked], Extras::default()).expect(VALID);
         match end {
             Unknown => drop(recorder.info(process, 0, extras).expect(VALID)),
             Ok | Final(_) => drop(recorder.ok(process, 0, vec![op], extras).expect(VALID)),
         }
     };
     let mut store = Store::default();
-    let (sessions, noise) = (1 + numbers.below(3), 4 + numbers.below(14));
+    let (sessions, noise) = (1 + rng.below(3), 4 + rng.below(14));
     let is_final = |step: &&Step| matches!(step.2, Final(_));
     let (mut ends, mut steps): (Vec<&Step>, Vec<&Step>) = anomaly.steps.iter().partition(is_final);
     steps.reverse();
     let mut value = 0;
     for left in (0..noise).rev() {
-        while numbers.below(left + 1) < 1 + steps.len() / 2
+        while rng.below(left + 1) < 1 + steps.len() / 2
             && let Some((process, op, end)) = steps.pop()
         {
             record(*process, op.clone(), *end);
         }
-        let process = 100 + numbers.below(sessions) as u64;
-        let key = ["a", "b"][numbers.below(2)].to_owned();
+        let process = 100 + rng.below(sessions) as u64;
+        let key = ["a", "b"][rng.below(2)].to_owned();
         value += 1;
-        let done = match (numbers.below(3), anomaly.of) {
+        let done = match (rng.below(3), anomaly.of) {
             (0, _) => store.perform(absent(&key)),
             (_, Type::Register) => store.perform(write(&key, value)),
             (_, Type::List) => store.perform(append(&key, value)),
@@ -170,7 +170,7 @@ fn is_broken(report: &promise::Report) -> bool {
 /// The checkers that reject a history.
 fn rejecting(operations: &[Operation], of: Type) -> Vec<&'static str> {
     let mut rejecting = Vec::new();
-    let mut note = |name, rejects: bool| {
+    let mut record = |name, rejects: bool| {
         if rejects {
             rejecting.push(name);
         }
@@ -180,34 +180,37 @@ fn rejecting(operations: &[Operation], of: Type) -> Vec<&'static str> {
         let budget = linearizable::Budget::default();
         let verdict = linearizable::check_operations(operations, budget).verdict;
         assert!(!matches!(verdict, linearizable::Verdict::Unknown { .. }), "{verdict}");
-        note("strict", verdict != linearizable::Verdict::Linearizable);
+        record("strict", verdict != linearizable::Verdict::Linearizable);
     }
     match of {
         Type::Register => {
             let order = sequential::check_operations(operations, sequential::Budget::default());
-            note("sequential", order.verdict != sequential::Verdict::Sequential);
+            record("sequential", order.verdict != sequential::Verdict::Sequential);
             let causes = causal::check_operations(operations, causal::Budget::default());
-            note("causal", causes.verdict != causal::Verdict::Causal);
-            note("sessions", is_broken(&sessions::check_operations(operations, Level::Causal)));
-            note("durability", is_broken(&durability::check_operations(operations, Level::Strict)));
-            note("convergence", is_broken(&convergence::check_operations(operations)));
+            record("causal", causes.verdict != causal::Verdict::Causal);
+            record("sessions", is_broken(&sessions::check_operations(operations, Level::Causal)));
+            record(
+                "durability",
+                is_broken(&durability::check_operations(operations, Level::Strict)),
+            );
+            record("convergence", is_broken(&convergence::check_operations(operations)));
         }
         // Operations without a level are checked as causal.
         Type::Counter => {
-            note("counter", is_broken(&counter::check_operations(operations, Level::Causal)))
+            record("counter", is_broken(&counter::check_operations(operations, Level::Causal)))
         }
-        Type::Set => note("set", is_broken(&set::check_operations(operations, Level::Causal))),
+        Type::Set => record("set", is_broken(&set::check_operations(operations, Level::Causal))),
         Type::List => {}
     }
     rejecting
 }
 
 #[test]
-fn each_anomaly_is_rejected_by_the_judges_whose_level_forbids_it_and_by_no_other() {
+fn each_anomaly_is_rejected_by_exactly_the_checkers_that_forbid_it() {
     let mut wrong = Vec::new();
     for anomaly in anomalies() {
         for seed in 0..100 {
-            let rejected_by = rejecting(&plant(seed, &anomaly), anomaly.of);
+            let rejected_by = rejecting(&inject(seed, &anomaly), anomaly.of);
             if rejected_by != anomaly.rejected_by {
                 wrong.push(format!("{}, seed {seed}: {rejected_by:?}", anomaly.name));
                 break;
@@ -218,9 +221,9 @@ fn each_anomaly_is_rejected_by_the_judges_whose_level_forbids_it_and_by_no_other
 }
 
 #[test]
-fn every_judge_rejects_something_and_the_runs_are_different() {
+fn every_checker_rejects_some_anomaly_and_the_runs_vary() {
     let anomalies = anomalies();
-    for judge in [
+    for checker in [
         "strict",
         "sequential",
         "causal",
@@ -230,11 +233,14 @@ fn every_judge_rejects_something_and_the_runs_are_different() {
         "counter",
         "set",
     ] {
-        assert!(anomalies.iter().any(|anomaly| anomaly.rejected_by.contains(&judge)), "{judge}");
+        assert!(
+            anomalies.iter().any(|anomaly| anomaly.rejected_by.contains(&checker)),
+            "{checker}"
+        );
     }
     let one = &anomalies[1];
-    let lengths: Vec<usize> = (0..20).map(|seed| plant(seed, one).len()).collect();
+    let lengths: Vec<usize> = (0..20).map(|seed| inject(seed, one).len()).collect();
     assert!(lengths.iter().min() < lengths.iter().max(), "{lengths:?}");
     let ok = |op: &Operation| op.outcome == Outcome::Ok;
-    assert!(plant(0, one).iter().all(ok));
+    assert!(inject(0, one).iter().all(ok));
 }

@@ -54,7 +54,7 @@ pub(crate) enum Type {
 }
 
 /// An anomaly.
-pub(crate) struct Planted {
+pub(crate) struct Anomaly {
     pub(crate) name: &'static str,
     pub(crate) of: Type,
     pub(crate) steps: Vec<Step>,
@@ -62,13 +62,13 @@ pub(crate) struct Planted {
 }
 
 /// All anomalies. Register values from 1,000 on are reserved for them.
-pub(crate) fn anomalies() -> Vec<Planted> {
+pub(crate) fn anomalies() -> Vec<Anomaly> {
     let register =
-        |name, steps, rejected_by| Planted { name, of: Type::Register, steps, rejected_by };
+        |name, steps, rejected_by| Anomaly { name, of: Type::Register, steps, rejected_by };
     let counter =
-        |name, steps, rejected_by| Planted { name, of: Type::Counter, steps, rejected_by };
-    let set = |name, steps, rejected_by| Planted { name, of: Type::Set, steps, rejected_by };
-    let of_list = |name, steps, rejected_by| Planted { name, of: Type::List, steps, rejected_by };
+        |name, steps, rejected_by| Anomaly { name, of: Type::Counter, steps, rejected_by };
+    let set = |name, steps, rejected_by| Anomaly { name, of: Type::Set, steps, rejected_by };
+    let of_list = |name, steps, rejected_by| Anomaly { name, of: Type::List, steps, rejected_by };
     vec![
         register("none", vec![(0, write("x", 1_000), Ok), (1, read("x", 1_000), Ok)], &[]),
         register(

@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::history::{Extras, MicroOp, Operation, Value, Version};
-use crate::numbers::Numbers;
+use crate::rng::Rng;
 use crate::{Level, Recorder};
 
 /// The parameters of a simulated run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct Workload {
     pub(crate) clients: usize,
     pub(crate) operations: usize,
     pub(crate) keys: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Shape {
     /// The levels to choose from.
     pub(crate) levels: &'static [Level],
     /// The percentage of operations that end indeterminate or fail.
-    pub(crate) trouble_percent: usize,
+    pub(crate) failure_percent: usize,
     /// The percentage of operations with another client's token.
     pub(crate) token_percent: usize,
     /// The percentage of operations that ignore their guarantees.
@@ -98,11 +98,11 @@ struct Store {
 }
 
 impl Store {
-    fn new(shape: Shape) -> Self {
-        let origins = shape.replicas + 1;
+    fn new(workload: Workload) -> Self {
+        let origins = workload.replicas + 1;
         Self {
             streams: vec![Vec::new(); origins],
-            replicas: vec![(vec![0; origins], Cells::new()); shape.replicas],
+            replicas: vec![(vec![0; origins], Cells::new()); workload.replicas],
             base: Cells::new(),
             folded: vec![0; origins],
         }
@@ -165,72 +165,72 @@ impl Store {
 }
 
 /// Runs clients against the store.
-pub(crate) fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
-    let mut numbers = Numbers(seed);
+pub(crate) fn simulate(seed: u64, workload: Workload) -> Vec<Operation> {
+    let mut rng = Rng(seed);
     let recorder = Recorder::new(io::sink());
-    let mut store = Store::new(shape);
-    let origins = shape.replicas + 1;
+    let mut store = Store::new(workload);
+    let origins = workload.replicas + 1;
     let fresh = || Session { seen: vec![0; origins], own: vec![0; origins], time: 0 };
-    let mut clients: Vec<Client> = (0..shape.clients)
+    let mut clients: Vec<Client> = (0..workload.clients)
         .map(|at| Client {
             process: recorder.process(),
             session: fresh(),
-            replica: at % shape.replicas,
+            replica: at % workload.replicas,
             open: None,
         })
         .collect();
     let mut late: Vec<(MicroOp, Level, Session, usize)> = Vec::new();
     let (mut invoked, mut time, mut value) = (0, 0, 0);
-    while invoked < shape.operations || clients.iter().any(|client| client.open.is_some()) {
+    while invoked < workload.operations || clients.iter().any(|client| client.open.is_some()) {
         time += 1;
-        let (replica, origin) = (numbers.below(shape.replicas), numbers.below(origins));
-        let blind = numbers.percent(shape.weak_percent / 2);
+        let (replica, origin) = (rng.below(workload.replicas), rng.below(origins));
+        let blind = rng.percent(workload.weak_percent / 2);
         store.deliver(replica, origin, blind);
-        if numbers.percent(20) && origin < shape.replicas && !store.streams[origin].is_empty() {
-            let at = numbers.below(store.streams[origin].len());
+        if rng.percent(20) && origin < workload.replicas && !store.streams[origin].is_empty() {
+            let at = rng.below(store.streams[origin].len());
             store.fold(origin, at);
         }
-        if !late.is_empty() && numbers.percent(15) {
-            let (op, level, mut session, replica) = late.swap_remove(numbers.below(late.len()));
+        if !late.is_empty() && rng.percent(15) {
+            let (op, level, mut session, replica) = late.swap_remove(rng.below(late.len()));
             perform(&mut store, &op, level, &mut session, replica);
         }
-        let chosen = numbers.below(shape.clients);
-        let other = &clients[numbers.below(shape.clients)];
+        let chosen = rng.below(workload.clients);
+        let other = &clients[rng.below(workload.clients)];
         let (token, handed) = (other.process, other.session.clone());
         let client = &mut clients[chosen];
         let process = client.process;
         let Some((op, level)) = client.open.take() else {
-            if invoked < shape.operations {
+            if invoked < workload.operations {
                 invoked += 1;
-                let level = shape.levels[numbers.below(shape.levels.len())];
+                let level = workload.levels[rng.below(workload.levels.len())];
                 let mut extras = Extras { level: Some(level.to_string()), ..Extras::default() };
-                if token != process && numbers.percent(shape.token_percent) {
+                if token != process && rng.percent(workload.token_percent) {
                     extras.token_from = Some(token);
                     client.session.join(&handed);
                 }
-                if numbers.percent(10) {
-                    client.replica = numbers.below(shape.replicas);
+                if rng.percent(10) {
+                    client.replica = rng.below(workload.replicas);
                 }
                 value += 1;
-                let op = draw(&mut numbers, shape, &store, value);
+                let op = draw(&mut rng, workload, &store, value);
                 recorder.invoke(process, time, vec![op.clone()], extras).unwrap();
                 client.open = Some((op, level));
             }
             continue;
         };
-        if numbers.percent(shape.weak_percent) {
+        if rng.percent(workload.weak_percent) {
             client.session = fresh();
-            client.replica = numbers.below(shape.replicas);
+            client.replica = rng.below(workload.replicas);
         }
-        if numbers.percent(shape.trouble_percent) {
-            if numbers.percent(50) {
+        if rng.percent(workload.failure_percent) {
+            if rng.percent(50) {
                 recorder.fail(process, time, Extras::default()).unwrap();
                 continue;
             }
             let (session, replica) = (client.session.clone(), client.replica);
             match op {
                 MicroOp::Read { .. } => {}
-                op if numbers.percent(50) => {
+                op if rng.percent(50) => {
                     drop(perform(&mut store, &op, level, &mut session.clone(), replica));
                 }
                 op => late.push((op, level, session, replica)),
@@ -240,7 +240,7 @@ pub(crate) fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
             continue;
         }
         let (answer, stamp) = perform(&mut store, &op, level, &mut client.session, client.replica);
-        let shown = stamp.filter(|_| numbers.percent(shape.version_percent));
+        let shown = stamp.filter(|_| rng.percent(workload.version_percent));
         let version = shown.map(|stamp| Version(stamp.to_vec()));
         let extras = Extras { version, ..Extras::default() };
         match answer {
@@ -248,12 +248,12 @@ pub(crate) fn simulate(seed: u64, shape: Shape) -> Vec<Operation> {
             None => recorder.mismatch(process, time, extras).unwrap(),
         };
     }
-    if shape.final_reads {
+    if workload.final_reads {
         let everything: Vec<usize> = store.streams.iter().map(Vec::len).collect();
-        for replica in 0..shape.replicas {
+        for replica in 0..workload.replicas {
             store.catch_up(replica, &everything);
             let process = recorder.process();
-            for key in 0..shape.keys {
+            for key in 0..workload.keys {
                 let op = MicroOp::Read { key: name(key), value: Value::Absent };
                 let extras = Extras {
                     level: Some(Level::Eventual.to_string()),
@@ -347,10 +347,10 @@ fn perform(
     (Some(op.clone()), Some(stamp))
 }
 
-fn draw(numbers: &mut Numbers, shape: Shape, store: &Store, value: i64) -> MicroOp {
-    let at = numbers.below(shape.keys);
+fn draw(rng: &mut Rng, workload: Workload, store: &Store, value: i64) -> MicroOp {
+    let at = rng.below(workload.keys);
     let key = name(at);
-    match shape.mix[numbers.below(shape.mix.len())] {
+    match workload.mix[rng.below(workload.mix.len())] {
         "r" => MicroOp::Read { key, value: Value::Absent },
         "w" => MicroOp::Write { key, value },
         "pia" => MicroOp::PutIfAbsent { key, value },

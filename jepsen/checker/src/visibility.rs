@@ -10,12 +10,12 @@
 
 use crate::Level;
 use crate::history::{Operation, Outcome};
-use crate::promise::{Broken, Doubt};
+use crate::promise::{Doubt, Failure};
 use crate::session_order::{Clock, SessionOrder};
 
 /// The operations of a history, with their levels and their session order.
 #[derive(Clone, Debug)]
-pub(crate) struct Known<'a> {
+pub(crate) struct Visibility<'a> {
     pub(crate) operations: &'a [Operation],
     pub(crate) levels: Vec<Level>,
     pub(crate) order: SessionOrder,
@@ -23,17 +23,17 @@ pub(crate) struct Known<'a> {
 
 /// The reason why a write must be visible to a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum By {
+pub(crate) enum VisibleBy {
     Own,
     Log,
     Final,
 }
 
-impl<'a> Known<'a> {
-    /// Takes the operations of a history in invocation order. Operations without a level use `unnamed`.
-    pub(crate) fn new(operations: &'a [Operation], unnamed: Level) -> Result<Self, Broken> {
+impl<'a> Visibility<'a> {
+    /// Takes the operations of a history in invocation order. Operations without a level use `default_level`.
+    pub(crate) fn new(operations: &'a [Operation], default_level: Level) -> Result<Self, Failure> {
         let level = |operation: &'a Operation| {
-            Level::of(operation, unnamed).map_err(|level| Doubt::level(operation, level))
+            Level::of(operation, default_level).map_err(|level| Doubt::level(operation, level))
         };
         let levels = operations.iter().map(level).collect::<Result<_, _>>()?;
         Ok(Self { operations, levels, order: SessionOrder::new(operations) })
@@ -41,7 +41,7 @@ impl<'a> Known<'a> {
 
     /// Returns why a read must see an acknowledged write, if it must. `own` is the read's past within its
     /// session.
-    pub(crate) fn shows(&self, read: usize, own: &Clock, write: usize) -> Option<By> {
+    pub(crate) fn must_see(&self, read: usize, own: &Clock, write: usize) -> Option<VisibleBy> {
         let returned = self.operations[write].return_line;
         let before = returned.is_some_and(|line| line < self.operations[read].invoke_line);
         if !before || self.operations[write].outcome != Outcome::Ok {
@@ -49,18 +49,18 @@ impl<'a> Known<'a> {
         }
         let place = self.order.places[write];
         if self.operations[read].extras.is_final {
-            Some(By::Final)
+            Some(VisibleBy::Final)
         } else if self.levels[read] == Level::Strict && self.levels[write].is_log() {
-            Some(By::Log)
+            Some(VisibleBy::Log)
         } else if self.levels[read] != Level::Eventual && place.is_some_and(|at| own.holds(at)) {
-            Some(By::Own)
+            Some(VisibleBy::Own)
         } else {
             None
         }
     }
 
     /// Whether a write may have happened, and may be visible to a read.
-    pub(crate) fn may_show(&self, read: usize, write: usize) -> bool {
+    pub(crate) fn may_see(&self, read: usize, write: usize) -> bool {
         let write = &self.operations[write];
         let happened = write.outcome == Outcome::Ok || write.outcome.is_unknown();
         let returned = self.operations[read].return_line;
@@ -68,7 +68,7 @@ impl<'a> Known<'a> {
     }
 }
 
-impl By {
+impl VisibleBy {
     /// Explains why the write that returned on `line` must be visible.
     pub(crate) fn why(self, line: usize) -> String {
         match self {

@@ -13,12 +13,12 @@ pub(super) const DISK_FULL: u64 = 85;
 const DISK_TARGET: u64 = 75;
 /// The lower limit for the mean range size. Smaller sizes are unreliable: recent writes may not be counted
 /// yet, and replicas would move back and forth as the numbers change.
-const BYTES_LITTLE: f64 = (64 << 20) as f64;
+const MEAN_BYTES_MIN: f64 = (64 << 20) as f64;
 
-pub(super) struct Board<'a> {
+pub(super) struct Planner<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) limits: &'a Limits,
-    pub(super) nodes: BTreeMap<NodeId, Tally<'a>>,
+    pub(super) nodes: BTreeMap<NodeId, NodeStats<'a>>,
     /// The number of nodes that are not leaving.
     pub(super) staying: usize,
     bytes_mean: f64,
@@ -26,12 +26,12 @@ pub(super) struct Board<'a> {
     busy: BTreeSet<RangeId>,
     changes: usize,
     /// Whether a required change is waiting for capacity.
-    pub(super) waits: bool,
+    pub(super) has_waiting_change: bool,
     plan: Plan,
 }
 
 /// The contents of a node once all decisions so far are executed.
-pub(super) struct Tally<'a> {
+pub(super) struct NodeStats<'a> {
     pub(super) node: &'a Node,
     /// A number that identifies the region.
     pub(super) region: usize,
@@ -51,21 +51,21 @@ pub(super) struct Tally<'a> {
 
 /// Why a node cannot take a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     Leaving,
-    Silent,
-    HasOne,
+    Unreachable,
+    HasReplica,
     Full,
     /// The node is at its limit of concurrent moves, and can take the replica soon.
     Busy,
 }
 
-impl<'a> Board<'a> {
+impl<'a> Planner<'a> {
     pub(super) fn new(cluster: &'a Cluster, limits: &'a Limits) -> Self {
         let regions: BTreeSet<_> = cluster.nodes.values().map(|node| &node.region).collect();
         let zones: BTreeSet<_> =
             cluster.nodes.values().map(|node| (&node.region, &node.zone)).collect();
-        let tally = |node: &'a Node| Tally {
+        let stats = |node: &'a Node| NodeStats {
             node,
             region: regions.iter().position(|region| **region == node.region).unwrap_or(0),
             zone: zones.iter().position(|zone| *zone == (&node.region, &node.zone)).unwrap_or(0),
@@ -78,31 +78,31 @@ impl<'a> Board<'a> {
         };
         let ranges = cluster.ranges.len().max(1) as f64;
         let bytes: f64 = cluster.ranges.values().map(|range| range.bytes as f64).sum();
-        let mut board = Self {
+        let mut planner = Self {
             cluster,
             limits,
-            nodes: cluster.nodes.iter().map(|(id, node)| (*id, tally(node))).collect(),
+            nodes: cluster.nodes.iter().map(|(id, node)| (*id, stats(node))).collect(),
             staying: cluster.nodes.values().filter(|node| !node.is_leaving).count(),
-            bytes_mean: (bytes / ranges).max(BYTES_LITTLE),
+            bytes_mean: (bytes / ranges).max(MEAN_BYTES_MIN),
             busy: BTreeSet::new(),
             changes: 0,
-            waits: false,
+            has_waiting_change: false,
             plan: Plan::default(),
         };
         for (id, range) in &cluster.ranges {
-            let load = board.load(range);
+            let load = planner.load(range);
             for replica in range.record.at_rest.iter() {
-                if let Some(node) = board.nodes.get_mut(&replica.node) {
+                if let Some(node) = planner.nodes.get_mut(&replica.node) {
                     node.load += load;
                     node.ranges.insert(*id);
                 }
             }
-            board.count(range, &range.record.at_rest, 1);
+            planner.count(range, &range.record.at_rest, 1);
             if let Some(next) = &range.record.next {
-                board.shift(*id, &range.record.at_rest, next);
+                planner.shift(*id, &range.record.at_rest, next);
             }
         }
-        board
+        planner
     }
 
     pub(super) fn into_plan(self) -> Plan {
@@ -131,7 +131,7 @@ impl<'a> Board<'a> {
     }
 
     /// Whether the limits allow another change to start.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.changes < self.limits.changes
     }
 
@@ -141,7 +141,7 @@ impl<'a> Board<'a> {
 
     /// Leaves the range unchanged until there is capacity for its change.
     pub(super) fn wait(&mut self, id: RangeId) {
-        self.waits = true;
+        self.has_waiting_change = true;
         self.busy.insert(id);
     }
 
@@ -230,7 +230,7 @@ impl<'a> Board<'a> {
 
     /// The nodes of a region.
     pub(super) fn nodes_in(&self, region: &str) -> Vec<NodeId> {
-        let there = self.nodes.iter().filter(|(_, tally)| tally.node.region == region);
+        let there = self.nodes.iter().filter(|(_, stats)| stats.node.region == region);
         there.map(|(id, _)| *id).collect()
     }
 
@@ -245,28 +245,28 @@ impl<'a> Board<'a> {
 
     /// Checks that a node can take a replica of the range now. The new replica may replace a damaged one on
     /// that node.
-    pub(super) fn can_take(&self, id: NodeId, range: &Range) -> Result<(), Refusal> {
-        let tally = &self.nodes[&id];
+    pub(super) fn can_take(&self, id: NodeId, range: &Range) -> Result<(), Rejection> {
+        let stats = &self.nodes[&id];
         let is_there = |replica: &ReplicaId| replica.node == id;
         let at_rest = range.record.at_rest.iter().find(is_there);
-        let size = tally.node.disk_size;
+        let size = stats.node.disk_size;
         let is_full = match at_rest {
             // A rebuild needs room only for the snapshot, which is stored twice while it is installed.
-            Some(_) => tally.disk_used + 2 * range.bytes > size,
-            None => tally.disk_used + range.bytes > size / 100 * DISK_TARGET,
+            Some(_) => stats.disk_used + 2 * range.bytes > size,
+            None => stats.disk_used + range.bytes > size / 100 * DISK_TARGET,
         };
-        if tally.node.is_leaving {
-            Err(Refusal::Leaving)
-        } else if !tally.node.health.answers() {
-            Err(Refusal::Silent)
+        if stats.node.is_leaving {
+            Err(Rejection::Leaving)
+        } else if !stats.node.health.answers() {
+            Err(Rejection::Unreachable)
         } else if at_rest.is_some_and(|replica| !range.damaged.contains(&replica))
             || range.record.leaving.iter().any(is_there)
         {
-            Err(Refusal::HasOne)
+            Err(Rejection::HasReplica)
         } else if size > 0 && is_full {
-            Err(Refusal::Full)
-        } else if tally.moves >= self.limits.per_node {
-            Err(Refusal::Busy)
+            Err(Rejection::Full)
+        } else if stats.moves >= self.limits.per_node {
+            Err(Rejection::Busy)
         } else {
             Ok(())
         }
@@ -280,12 +280,12 @@ impl<'a> Board<'a> {
         !range.rests
             && !self.is_busy(id)
             && record.leaving.iter().all(|replica| self.answers(*replica))
-            && record.at_rest.iter().all(|replica| self.is_sound(range, replica))
+            && record.at_rest.iter().all(|replica| self.is_healthy(range, replica))
             && record.at_rest.iter().all(|replica| self.answers(replica))
     }
 
     /// Whether a replica is healthy, meaning that it needs no replacement.
-    pub(super) fn is_sound(&self, range: &Range, replica: ReplicaId) -> bool {
+    pub(super) fn is_healthy(&self, range: &Range, replica: ReplicaId) -> bool {
         let node = self.cluster.nodes.get(&replica.node);
         node.is_some_and(|node| !node.is_leaving && node.health != Health::Dead)
             && !range.damaged.contains(&replica)

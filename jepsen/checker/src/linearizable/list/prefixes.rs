@@ -15,66 +15,65 @@ use super::{Action, Found, List, show};
 use crate::linearizable::object::{Object, Step};
 
 /// The state of every list that is not a prefix of a list that was read.
-const NEVER_FOUND: usize = usize::MAX;
+const NEVER_READ: usize = usize::MAX;
 
 /// A list whose search states are numbered prefixes. The empty list is number 0.
 #[derive(Clone, Debug)]
-pub(in crate::linearizable) struct Beginnings<'r, 'a> {
+pub(in crate::linearizable) struct Prefixes<'r, 'a> {
     list: &'r List<'a>,
     /// Maps a prefix and an element to the extended prefix.
     longer: HashMap<(usize, i64), usize>,
     /// The prefix that each step read.
     found: Vec<Option<usize>>,
     /// The number of certain readers not taken yet, for each prefix and in total.
-    finders_left: Vec<usize>,
-    all_finders_left: usize,
+    readers_left: Vec<usize>,
+    all_readers_left: usize,
 }
 
-impl<'r, 'a> Beginnings<'r, 'a> {
+impl<'r, 'a> Prefixes<'r, 'a> {
     pub(in crate::linearizable) fn new(list: &'r List<'a>) -> Self {
-        let mut beginnings = Self {
+        let mut prefixes = Self {
             list,
             longer: HashMap::new(),
             found: vec![None; list.steps.len()],
-            finders_left: vec![0],
-            all_finders_left: 0,
+            readers_left: vec![0],
+            all_readers_left: 0,
         };
-        let mut finders: Vec<(usize, &[i64])> = list
+        let mut readers: Vec<(usize, &[i64])> = list
             .steps
             .iter()
             .enumerate()
             .filter_map(|(at, step)| Some((at, step.action.before()?)))
             .collect();
-        finders.sort_by_key(|(_, before)| before.len());
+        readers.sort_by_key(|(_, before)| before.len());
         let mut last: (&[i64], usize) = (&[], 0);
-        for (at, before) in finders {
+        for (at, before) in readers {
             // In a valid history, each list is a prefix of the next.
             let (from, more) = match before.strip_prefix(last.0) {
                 Some(more) => (last.1, more),
                 None => (0, before),
             };
-            let number =
-                more.iter().fold(from, |number, &element| beginnings.enter(number, element));
+            let number = more.iter().fold(from, |number, &element| prefixes.enter(number, element));
             last = (before, number);
-            beginnings.found[at] = Some(number);
-            beginnings.finders_left[number] += 1;
-            beginnings.all_finders_left += 1;
+            prefixes.found[at] = Some(number);
+            prefixes.readers_left[number] += 1;
+            prefixes.all_readers_left += 1;
         }
-        beginnings
+        prefixes
     }
 
     /// Returns the number of a prefix extended by one element, and assigns one if it is new.
     fn enter(&mut self, number: usize, element: i64) -> usize {
-        let fresh = self.finders_left.len();
+        let fresh = self.readers_left.len();
         let longer = *self.longer.entry((number, element)).or_insert(fresh);
         if longer == fresh {
-            self.finders_left.push(0);
+            self.readers_left.push(0);
         }
         longer
     }
 }
 
-impl<'a> Object for Beginnings<'_, 'a> {
+impl<'a> Object for Prefixes<'_, 'a> {
     type Action = Action<'a>;
     type State = usize;
 
@@ -98,10 +97,10 @@ impl<'a> Object for Beginnings<'_, 'a> {
             Found::Contradiction(_) => false,
         };
         let longer = |state, &element| self.longer.get(&(state, element)).copied();
-        legal.then(|| appends.iter().try_fold(state, longer).unwrap_or(NEVER_FOUND))
+        legal.then(|| appends.iter().try_fold(state, longer).unwrap_or(NEVER_READ))
     }
 
-    fn looks(&self, step: usize) -> bool {
+    fn is_read_only(&self, step: usize) -> bool {
         self.list.steps[step].action.appends.is_empty()
     }
 
@@ -111,26 +110,26 @@ impl<'a> Object for Beginnings<'_, 'a> {
 
     fn is_promising(&self, step: usize, state: usize, after: usize) -> bool {
         let own = usize::from(self.found[step].is_some());
-        let found_here = self.finders_left.get(state).is_some_and(|&left| left > own);
-        !found_here && (after != NEVER_FOUND || self.all_finders_left == own)
+        let found_here = self.readers_left.get(state).is_some_and(|&left| left > own);
+        !found_here && (after != NEVER_READ || self.all_readers_left == own)
     }
 
     fn take(&mut self, step: usize) {
         if let Some(found) = self.found[step] {
-            self.finders_left[found] -= 1;
-            self.all_finders_left -= 1;
+            self.readers_left[found] -= 1;
+            self.all_readers_left -= 1;
         }
     }
 
-    fn put_back(&mut self, step: usize) {
+    fn undo(&mut self, step: usize) {
         if let Some(found) = self.found[step] {
-            self.finders_left[found] += 1;
-            self.all_finders_left += 1;
+            self.readers_left[found] += 1;
+            self.all_readers_left += 1;
         }
     }
 
     fn show(&self, state: usize) -> String {
-        if state == NEVER_FOUND {
+        if state == NEVER_READ {
             return "a list that no client read".to_owned();
         }
         let back: HashMap<usize, (usize, i64)> = self
@@ -148,7 +147,7 @@ impl<'a> Object for Beginnings<'_, 'a> {
         show(&list)
     }
 
-    fn demand(&self, step: usize) -> String {
+    fn describe(&self, step: usize) -> String {
         let Action { found, appends } = &self.list.steps[step].action;
         let found = match found {
             Found::Anything => "any list".to_owned(),
@@ -163,8 +162,8 @@ impl<'a> Object for Beginnings<'_, 'a> {
         format!("saw {found}{appended}")
     }
 
-    fn made(&self, writer: usize, finder: usize) -> bool {
-        let before = self.list.steps[finder].action.before();
+    fn wrote_state_of(&self, writer: usize, reader: usize) -> bool {
+        let before = self.list.steps[reader].action.before();
         let last = before.and_then(<[i64]>::last);
         last.is_some_and(|last| self.list.steps[writer].action.appends.contains(last))
     }
