@@ -1,94 +1,159 @@
-//! The binary `latitude`: flags, configuration file, telemetry, and the commands of users and operators.
+//! The binary `latitude`. This crate runs a node (`latitude start`); `latitude-cli` has every other command.
 //!
 //! ```text
-//!   main ─▶ args (what may be written) ─▶ commands (what is done)
-//!             start:  config ─▶ settings ─▶ start ─▶ a node, in latitude-node
-//!             others: latitude-client ─▶ render ─▶ output        exit, failure: how it ended
-//!             import, export: latitude-client ◀─▶ rows (lines of a file), progress
-//!             shell:  line after line ─▶ commands, with a state that stays
+//!   main ─┬─ start:   settings (flags, variables, file) ─▶ start ─▶ a node, in latitude-node
+//!         └─ others:  latitude-cli
 //! ```
 //!
-//! This crate does not know how anything works: it turns what a person wrote into a node's options or a
-//! client's calls, and the answers into what a person or a script reads. The library part exists for
-//! its tests; only the binary uses it.
+//! The library exists for its tests; only the binary uses it.
 
-pub mod address;
-pub mod args;
-pub mod authority;
-pub mod commands;
-pub mod config;
-pub mod exit;
-pub mod failure;
-#[cfg(test)]
-mod fuzz;
-pub mod input;
-pub mod log_writer;
-pub mod message;
-pub mod open_files;
-pub mod output;
-mod password;
-pub mod progress;
-pub mod render;
-pub mod rows;
-pub mod session_file;
-pub mod settings;
-pub mod shell;
-pub mod start;
-pub mod telemetry;
-pub mod text;
-pub mod units;
+mod settings;
+mod start;
+mod telemetry;
 
-use std::io::{BufWriter, Write, stderr, stdout};
+use std::io::{BufWriter, stderr, stdout};
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
+use clap::{CommandFactory, Subcommand};
+use latitude_cli::{Cli, Exit, Failure, Format, Output};
 
-use args::{Cli, Command, join_receipt, parse_with_url, with_tip};
-use exit::Exit;
-use failure::Failure;
-use output::Output;
+use settings::{ConfigFile, StartFlags};
 use telemetry::{LogFilter, LogFormat};
+
+#[derive(Subcommand, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a process has one")]
+enum Command {
+    /// Run a node of a cluster, until Ctrl-C or SIGTERM
+    #[command(after_help = START_EXAMPLES, mut_args(settings::with_variable))]
+    Start(Box<StartFlags>),
+    #[command(flatten)]
+    Client(latitude_cli::Command),
+}
+
+const START_EXAMPLES: &str = "\
+A flag overrides its environment variable, and the variable overrides the file of --config.
+
+Examples:
+  A cluster of one node, to try things out:
+    latitude start
+
+  One of three nodes in three regions; `latitude init` then makes the cluster:
+    latitude start --region eu --listen 10.0.0.1:7400 \\
+        --join 10.0.0.1:7400,10.1.0.1:7400,10.2.0.1:7400 --round-trip-max 250ms
+
+  From a file, with one setting changed:
+    latitude start --config /etc/latitude.toml --log-level debug
+
+  A file to begin with:
+    latitude start --region eu --print-config > latitude.toml";
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    let words = join_receipt(std::env::args_os());
-    let matches = parse_with_url(Cli::command(), &words);
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
-        Err(error) => {
-            let error = with_tip(error, &Cli::command(), words.get(1..).unwrap_or_default());
-            // Help goes to stdout and is a success; whether it can be printed changes neither.
-            let _ = print_parser_error(&error);
-            return if error.use_stderr() { Exit::Refused } else { Exit::Success }.into();
-        }
+    let command = match latitude_cli::parse() {
+        Ok(command) => command,
+        Err(exit) => return exit.into(),
+    };
+    let format = match &command {
+        Command::Start(_) => Format::Text,
+        Command::Client(command) => command.format(),
     };
     // Neither is locked: a node logs to stderr from every thread.
     let (mut out, mut err) = (BufWriter::new(stdout()), stderr());
-    let mut output = Output::new(cli.command.format(), &mut out, &mut err);
-    let done = log_if_asked(&cli.command).and_then(|()| commands::run(cli.command, &mut output));
+    let mut output = Output::new(format, &mut out, &mut err);
+    let done = match command {
+        Command::Start(flags) => run_start(*flags, &mut output),
+        Command::Client(command) => run_client(command, &mut output),
+    };
     telemetry::flush();
     let flushed = output.flush().map_err(Failure::from);
     let exit = done.and_then(|exit| flushed.map(|()| exit));
     exit.unwrap_or_else(|failure| failure.report(&mut output)).into()
 }
 
-/// Prints an error or help of the parser. It keeps its colours unless it quotes a password.
-fn print_parser_error(error: &clap::Error) -> std::io::Result<()> {
-    match message::of_parser(error) {
-        text if text == error.render().to_string() => error.print(),
-        text if error.use_stderr() => stderr().write_all(text.as_bytes()),
-        text => stdout().write_all(text.as_bytes()),
+fn run_start(flags: StartFlags, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let print = flags.print_config;
+    let file = flags.config.as_deref().map(ConfigFile::read).transpose();
+    let options = file.and_then(|file| settings::settle(flags, file));
+    let options = options.map_err(|error| Failure::Config(error.to_string()))?;
+    if print {
+        output.raw(settings::to_toml(&options).as_bytes())?;
+    } else {
+        start::run(options).map_err(|error| Failure::Node { hint: start::hint(&error), error })?;
     }
+    Ok(Exit::Success)
 }
 
-/// Commands that talk to a cluster say nothing of themselves unless `LATITUDE_LOG` asks for it; a node
-/// sets up its own log.
-fn log_if_asked(command: &Command) -> Result<(), Failure> {
+/// Runs any command but `start`. It logs only if `LATITUDE_LOG` is set.
+fn run_client(command: latitude_cli::Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let filter = std::env::var("LATITUDE_LOG").unwrap_or_default();
-    if filter.is_empty() || matches!(command, Command::Start(_)) {
-        return Ok(());
+    if !filter.is_empty() {
+        let filter: LogFilter =
+            filter.parse().map_err(|error| Failure::Usage(format!("LATITUDE_LOG: {error}")))?;
+        telemetry::init(LogFormat::Text, &filter)?;
     }
-    let filter: LogFilter =
-        filter.parse().map_err(|error| Failure::Usage(format!("LATITUDE_LOG: {error}")))?;
-    Ok(telemetry::init(LogFormat::Text, &filter)?)
+    latitude_cli::run(command, grammar, output)
+}
+
+/// The whole command line: `start`, and the commands of `latitude-cli`.
+fn grammar() -> clap::Command {
+    Cli::<Command>::command()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn the_command_line_holds_together() {
+        grammar().debug_assert();
+    }
+
+    #[test]
+    fn every_command_and_every_argument_has_help() {
+        fn check(command: &clap::Command) {
+            assert!(command.get_about().is_some(), "{}", command.get_name());
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{} {argument}", command.get_name());
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&grammar());
+    }
+
+    #[test]
+    fn every_command_line_shown_as_an_example_parses() {
+        fn examples(command: &clap::Command, into: &mut Vec<String>) {
+            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let joined = text.replace("\\\n", " ");
+            for line in joined.lines().map(str::trim).filter(|line| line.starts_with("latitude ")) {
+                // What a shell would take away: comments after two spaces, redirections, pipes.
+                let end = ["  ", " > ", " | ", " < "].iter().filter_map(|s| line.find(s)).min();
+                into.push(line[..end.unwrap_or(line.len())].to_string());
+            }
+            command.get_subcommands().for_each(|command| examples(command, into));
+        }
+        let mut lines = Vec::new();
+        examples(&grammar(), &mut lines);
+        assert!(lines.len() > 20, "{lines:?}");
+        for line in lines {
+            if let Err(error) =
+                Cli::<Command>::try_parse_from(line.replace('\'', "").split_whitespace())
+            {
+                panic!("{line}\n{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn every_flag_of_start_has_a_variable() {
+        let grammar = grammar();
+        let flags: Vec<_> = grammar.find_subcommand("start").unwrap().get_arguments().collect();
+        let variable = |long| flags.iter().find(|flag| flag.get_long() == Some(long))?.get_env();
+        assert_eq!(variable("cache-size").unwrap(), "LATITUDE_CACHE_SIZE");
+        assert_eq!(variable("first-region").unwrap(), "LATITUDE_REGION");
+        let without = flags.iter().filter(|flag| flag.get_env().is_none());
+        assert_eq!(without.map(|flag| flag.get_id().as_str()).collect::<Vec<_>>(), ["region"]);
+    }
 }

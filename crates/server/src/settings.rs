@@ -16,28 +16,33 @@
 //! With a smaller heartbeat no heartbeat would be answered in time: an idle leader would hold no lease.
 //! So 2 × and 4 × are not advice: less is refused.
 
+mod file;
+#[cfg(test)]
+mod fuzz;
 mod memory;
 mod paths;
 mod print;
 
 use std::collections::BTreeSet;
+use std::env;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
 use clap::builder::BoolishValueParser;
+use clap::{Arg, Args};
 
+pub(crate) use self::file::ConfigFile;
+use self::file::{ConfigError, Entry, Raft, Sections};
 pub(crate) use self::memory::Shares;
-pub use self::print::to_toml;
-use crate::address::{Address, PlaceName, by_region};
-use crate::config::{ConfigError, ConfigFile, Entry, Raft, Sections};
+pub(crate) use self::print::to_toml;
 use crate::start::{ReadMode, StartOptions};
 use crate::telemetry::{LogFilter, LogFormat};
-use crate::units::{ByteCount, Millis};
+use latitude_cli::address::{Address, PlaceName, by_region};
+use latitude_cli::units::{ByteCount, Millis};
 
 /// The flags of `latitude start`. Absent: the file's value, or the default.
 #[derive(Args, Clone, Default, Debug)]
-pub struct StartFlags {
+pub(crate) struct StartFlags {
     /// Read settings from this TOML file; paths in it are relative to the file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -219,6 +224,21 @@ pub struct StartFlags {
     pub clock_skew_ms: Option<i64>,
 }
 
+/// Gives a flag of `start` its variable: `--cache-size` has `LATITUDE_CACHE_SIZE`.
+pub(crate) fn with_variable(arg: Arg) -> Arg {
+    let Some(long) = arg.get_long() else { return arg };
+    let name = format!("LATITUDE_{}", long.to_uppercase().replace('-', "_"));
+    match long {
+        // `LATITUDE_REGION` ranks below the file and the store, so it has an argument of its own.
+        "region" => arg,
+        // A flag that already names a variable keeps it as the fallback.
+        _ if arg.get_env().is_some() && env::var_os(&name).is_none_or(|value| value.is_empty()) => {
+            arg
+        }
+        _ => arg.env(name),
+    }
+}
+
 /// Where a setting's value comes from.
 enum Source {
     Flag,
@@ -307,7 +327,7 @@ impl<T> Setting<T> {
 }
 
 /// What a node is told: flags over the file over defaults, refused if it makes no sense together.
-pub fn settle(
+pub(crate) fn settle(
     flags: StartFlags,
     mut file: Option<ConfigFile>,
 ) -> Result<StartOptions, ConfigError> {

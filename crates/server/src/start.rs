@@ -2,6 +2,7 @@
 //! the last.
 
 mod network;
+mod open_files;
 mod signals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +28,10 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use self::signals::Signals;
-use crate::address::{Address, PlaceName};
-use crate::open_files;
 use crate::settings::Shares;
 use crate::telemetry::{LogFilter, LogFormat};
-use crate::units::{ByteCount, Millis};
+use latitude_cli::address::{Address, PlaceName};
+use latitude_cli::units::{ByteCount, Millis};
 
 /// Everything a node is told when it starts: complete, and found to make sense together.
 ///
@@ -39,7 +39,7 @@ use crate::units::{ByteCount, Millis};
 /// `2 × round_trip_max ≤ heartbeat_interval`,
 /// `4 × heartbeat_interval ≤ election_timeout_min < election_timeout_max`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StartOptions {
+pub(crate) struct StartOptions {
     /// The region the node is in.
     pub region: PlaceName,
     /// Whether a node that is already in a cluster keeps its region instead.
@@ -121,7 +121,7 @@ pub struct StartOptions {
 /// How a leader proves a strict read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum ReadMode {
+pub(crate) enum ReadMode {
     /// By asking a quorum
     ReadIndex,
     /// By its lease
@@ -138,7 +138,7 @@ impl From<ReadMode> for latitude_node::ReadMode {
 }
 
 /// Runs the node until it is told to stop, by SIGTERM, by SIGINT, or by a fault it cannot go on with.
-pub fn run(options: StartOptions) -> anyhow::Result<()> {
+pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.log_format, &options.log_level)?;
     crate::telemetry::abort_on_panic();
     for warning in &options.warnings {
@@ -155,7 +155,7 @@ pub fn run(options: StartOptions) -> anyhow::Result<()> {
 }
 
 /// What to do about a node that did not start, if that is known.
-pub fn hint(error: &anyhow::Error) -> Option<&'static str> {
+pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     match error.downcast_ref::<latitude_storage::Error>().map(|error| error.kind) {
         Some(latitude_storage::Kind::InUse) => {
             return Some(

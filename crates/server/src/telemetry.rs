@@ -1,6 +1,8 @@
 //! What the process says of itself while it runs: log lines on stderr, as text for people or as JSON
 //! for machines.
 
+mod log_writer;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::io::{self, IsTerminal};
@@ -11,7 +13,7 @@ use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-use crate::log_writer::LogWriter;
+use self::log_writer::LogWriter;
 
 /// Where this process's log lines go.
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
@@ -19,7 +21,7 @@ static WRITER: OnceLock<LogWriter> = OnceLock::new();
 /// How log lines look.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     /// For people; in color on a terminal.
     Text,
     /// One JSON object per line.
@@ -42,7 +44,7 @@ impl fmt::Display for LogFormat {
 /// peer did not get.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct LogFilter(String);
+pub(crate) struct LogFilter(String);
 
 impl LogFilter {
     const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -74,7 +76,7 @@ impl fmt::Display for LogFilter {
 #[error(
     "{0:?} is not a log level: use off, error, warn, info, debug or trace, or levels by part, like info,latitude_node=debug"
 )]
-pub struct ParseLogFilterError(String);
+pub(crate) struct ParseLogFilterError(String);
 
 impl FromStr for LogFilter {
     type Err = ParseLogFilterError;
@@ -111,7 +113,7 @@ impl From<LogFilter> for String {
 }
 
 /// Sends everything the process logs to stderr from here on. Fails if that was done before.
-pub fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> {
+pub(crate) fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> {
     let writer = WRITER.get_or_init(|| LogWriter::start(io::stderr()));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter.env_filter()?)
@@ -125,7 +127,7 @@ pub fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> {
 }
 
 /// Waits until what was logged so far is written; not for long, if it cannot be.
-pub fn flush() {
+pub(crate) fn flush() {
     if let Some(writer) = WRITER.get() {
         writer.flush_lines();
     }
@@ -133,7 +135,7 @@ pub fn flush() {
 
 /// From here on, a panic on any thread is logged and kills the process. Otherwise tokio would end only the task, and
 /// the node would run on without it. The store recovers as after any crash.
-pub fn abort_on_panic() {
+pub(crate) fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let reason = panic.payload_as_str().unwrap_or("no message");
         let at = panic.location().map(ToString::to_string);

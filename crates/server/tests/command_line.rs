@@ -34,6 +34,16 @@ fn help_about_exit_codes_lists_them() {
 }
 
 #[test]
+fn start_is_in_the_help_in_completions_and_in_tips() {
+    let (_, help, _) = latitude(&["--help"]);
+    assert!(help.contains("Commands:\n  start "), "{help}");
+    let (_, script, _) = latitude(&["completions", "bash"]);
+    assert!(script.contains("--round-trip-max") && script.contains("--max-staleness"));
+    let (_, _, err) = latitude(&["strat"]);
+    assert!(err.contains("exists: 'start'"), "{err}");
+}
+
+#[test]
 fn a_command_line_that_makes_no_sense_exits_with_2_and_prints_no_answer() {
     for arguments in [
         &["put", "k"][..],

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::units::ByteCount;
+use latitude_cli::units::ByteCount;
 
 /// The smallest budget.
 pub(super) const MIN: ByteCount = ByteCount::mib(128);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use toml::{Spanned, Table};
 
-use crate::config::{Entry, Limits, Log, Node, Raft, Sections, Security};
+use super::file::{Entry, Limits, Log, Node, Raft, Sections, Security};
 use crate::start::StartOptions;
 
 const HEADER: &str = "# A commented setting shows its default. Some defaults depend on other settings or on the machine.\n";
@@ -12,7 +12,7 @@ const HEADER: &str = "# A commented setting shows its default. Some defaults dep
 /// The options as a configuration file that gives the same options.
 ///
 /// Defaults are comments, so they still follow a later edit: adding `join` raises `round_trip_max`.
-pub fn to_toml(options: &StartOptions) -> String {
+pub(crate) fn to_toml(options: &StartOptions) -> String {
     let sections = Table::try_from(sections(options)).expect("every setting has a TOML form");
     let mut text = HEADER.to_string();
     for section in Sections::NAMES {

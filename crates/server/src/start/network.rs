@@ -6,7 +6,7 @@ use latitude_directory as directory;
 use latitude_tls::Tls;
 
 use super::StartOptions;
-use crate::address::Address;
+use latitude_cli::address::Address;
 
 /// Loads the certificates, if the node has any.
 pub(super) fn tls(options: &StartOptions) -> anyhow::Result<Option<Tls>> {

@@ -5,11 +5,9 @@ use std::io;
 use latitude_types::{Error, Kind, Outcome, Reason};
 use serde_json::json;
 
-use crate::config::ConfigError;
 use crate::exit::Exit;
 use crate::message::hide_passwords;
 use crate::output::{Format, Output};
-use crate::start;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -29,8 +27,16 @@ pub enum Failure {
         hint: String,
     },
     /// The configuration cannot be used.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
+    #[error("{0}")]
+    Config(String),
+    /// The node of `latitude start` did not start, or stopped with an error.
+    #[error("{}", with_causes(.error))]
+    Node {
+        /// The cause.
+        error: anyhow::Error,
+        /// The remedy, if one is known.
+        hint: Option<&'static str>,
+    },
     /// The output cannot be written.
     #[error("the output cannot be written: {0}")]
     Output(#[from] io::Error),
@@ -47,7 +53,7 @@ impl Failure {
             Self::Usage(_) | Self::Advised { .. } | Self::Config(_) => Exit::Refused,
             // The reader of our output wanted no more of it (`latitude scan | head`).
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
-            Self::Output(_) | Self::Other(_) => Exit::Fault,
+            Self::Output(_) | Self::Node { .. } | Self::Other(_) => Exit::Fault,
         }
     }
 
@@ -112,8 +118,8 @@ impl Failure {
             Self::Usage(message) | Self::Advised { message, .. } => {
                 json!({ "reason": "USAGE", "message": message })
             }
-            Self::Config(error) => json!({ "reason": "CONFIG", "message": error.to_string() }),
-            Self::Output(_) | Self::Other(_) => {
+            Self::Config(message) => json!({ "reason": "CONFIG", "message": message }),
+            Self::Output(_) | Self::Node { .. } | Self::Other(_) => {
                 json!({ "reason": "LOCAL", "message": self.to_string() })
             }
         };
@@ -134,7 +140,7 @@ impl Failure {
         let error = match self {
             Self::Request(error) => error,
             Self::Advised { hint, .. } => return Some(hint.clone()),
-            Self::Other(error) => return start::hint(error).map(ToString::to_string),
+            Self::Node { hint, .. } => return hint.map(ToString::to_string),
             _ => return None,
         };
         if error.may_have_applied() {

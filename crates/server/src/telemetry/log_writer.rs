@@ -21,7 +21,7 @@ const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Takes log lines. Never fails and never waits. Clones write to the same place.
 #[derive(Clone, Debug)]
-pub struct LogWriter {
+pub(crate) struct LogWriter {
     queue: SyncSender<Item>,
     lost: Arc<AtomicU64>,
 }
@@ -36,7 +36,7 @@ enum Item {
 impl LogWriter {
     /// Starts the thread that writes; it ends when the last clone is dropped.
     #[expect(clippy::disallowed_methods, reason = "what it writes to may block")]
-    pub fn start(out: impl Write + Send + 'static) -> Self {
+    pub(crate) fn start(out: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
         std::thread::spawn({
@@ -47,7 +47,7 @@ impl LogWriter {
     }
 
     /// Waits until what was logged so far is written; not for long, if it cannot be.
-    pub fn flush_lines(&self) {
+    pub(crate) fn flush_lines(&self) {
         let (written, is_written) = sync_channel(0);
         if self.queue.try_send(Item::Flush(written)).is_ok() {
             // An error in both cases: it was dropped, or time is up.

@@ -32,21 +32,21 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
-use crate::address::{Address, PlaceName};
 use crate::start::ReadMode;
 use crate::telemetry::{LogFilter, LogFormat};
-use crate::units::{ByteCount, Millis};
+use latitude_cli::address::{Address, PlaceName};
+use latitude_cli::units::{ByteCount, Millis};
 
 /// The size limit of a configuration file.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// A value that may be in the file, with its place there.
-pub type Entry<T> = Option<Spanned<T>>;
+pub(crate) type Entry<T> = Option<Spanned<T>>;
 
 /// What a file may say. Everything may be left out.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Sections {
+pub(crate) struct Sections {
     /// What the node is and how it is reached.
     pub node: Node,
     /// Who may connect, and how.
@@ -67,8 +67,7 @@ impl Sections {
 /// What the node is and how it is reached.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(missing_docs, reason = "each field is the flag of its name, documented there")]
-pub struct Node {
+pub(crate) struct Node {
     pub region: Entry<PlaceName>,
     pub zone: Entry<PlaceName>,
     pub store: Entry<PathBuf>,
@@ -89,8 +88,7 @@ pub struct Node {
 /// Who may connect to the node, and how.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(missing_docs, reason = "each field is the flag of its name, documented there")]
-pub struct Security {
+pub(crate) struct Security {
     pub certs: Entry<PathBuf>,
     pub allow_plaintext: Entry<bool>,
     pub node_cert_name: Entry<String>,
@@ -100,8 +98,7 @@ pub struct Security {
 /// How much the node takes.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(missing_docs, reason = "each field is the flag of its name, documented there")]
-pub struct Limits {
+pub(crate) struct Limits {
     pub memory: Entry<ByteCount>,
     pub cache_size: Entry<ByteCount>,
     pub free_space_floor: Entry<ByteCount>,
@@ -115,8 +112,7 @@ pub struct Limits {
 /// How the node keeps time with the others.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(missing_docs, reason = "each field is the flag of its name, documented there")]
-pub struct Raft {
+pub(crate) struct Raft {
     pub round_trip_max: Entry<Millis>,
     pub heartbeat_interval: Entry<Millis>,
     pub election_timeout_min: Entry<Millis>,
@@ -127,7 +123,7 @@ pub struct Raft {
 /// What the node says of itself.
 #[derive(Default, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Log {
+pub(crate) struct Log {
     /// The flag `--log-format`.
     pub format: Entry<LogFormat>,
     /// The flag `--log-level`.
@@ -136,7 +132,7 @@ pub struct Log {
 
 /// A configuration file, read and parsed.
 #[derive(Debug)]
-pub struct ConfigFile {
+pub(crate) struct ConfigFile {
     path: PathBuf,
     text: String,
     /// What it says.
@@ -145,17 +141,18 @@ pub struct ConfigFile {
 
 impl ConfigFile {
     /// Reads and parses the file.
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = crate::input::text_file(path, FILE_BYTES_MAX).map_err(|error| ConfigError {
-            place: Some(path.display().to_string()),
-            excerpt: None,
-            message: format!("the file cannot be read: {error}"),
-        })?;
+    pub(crate) fn read(path: &Path) -> Result<Self, ConfigError> {
+        let text =
+            latitude_cli::input::text_file(path, FILE_BYTES_MAX).map_err(|error| ConfigError {
+                place: Some(path.display().to_string()),
+                excerpt: None,
+                message: format!("the file cannot be read: {error}"),
+            })?;
         Self::parse(path, text)
     }
 
     /// Parses the text of the file; the path is for errors and for relative paths in the text.
-    pub fn parse(path: &Path, text: String) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(path: &Path, text: String) -> Result<Self, ConfigError> {
         match toml::from_str(&text) {
             Ok(sections) => Ok(Self { path: path.to_path_buf(), text, sections }),
             Err(error) => {
@@ -169,12 +166,12 @@ impl ConfigFile {
     }
 
     /// Where the file is.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// An error about what stands at `span`.
-    pub fn error_at(&self, span: Range<usize>, message: String) -> ConfigError {
+    pub(crate) fn error_at(&self, span: Range<usize>, message: String) -> ConfigError {
         ConfigError::in_file(&self.path, &self.text, Some(span), message)
     }
 }
@@ -193,7 +190,7 @@ fn section_of_unknown(message: &str) -> Option<&'static str> {
 
 /// Why a node cannot be started as configured.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConfigError {
+pub(crate) struct ConfigError {
     /// `file, line n`; `None` for a flag, which the message names.
     place: Option<String>,
     /// The line as it stands in the file.
@@ -204,7 +201,7 @@ pub struct ConfigError {
 
 impl ConfigError {
     /// An error about a flag, which the message names.
-    pub fn in_flag(message: String) -> Self {
+    pub(crate) fn in_flag(message: String) -> Self {
         Self { place: None, excerpt: None, message }
     }
 

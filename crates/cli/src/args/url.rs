@@ -75,7 +75,8 @@ mod tests {
     fn parse(line: &str) -> Ask {
         let line = format!("latitude {line} --url latitude://ada@a,b:2/orders?level=causal");
         let words: Vec<_> = line.split(' ').map(Into::into).collect();
-        let cli = Cli::from_arg_matches(&parse_with_url(Cli::command(), &words).unwrap()).unwrap();
+        let cli =
+            <Cli>::from_arg_matches(&parse_with_url(<Cli>::command(), &words).unwrap()).unwrap();
         let args::Command::Ask(ask) = cli.command else { panic!("{line}") };
         ask
     }

@@ -107,15 +107,14 @@ mod tests {
 
     fn told(line: &str) -> String {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let error = Cli::try_parse_from(&words).unwrap_err();
-        with_tip(error, &Cli::command(), &words).to_string()
+        let error = <Cli>::try_parse_from(&words).unwrap_err();
+        with_tip(error, &<Cli>::command(), &words).to_string()
     }
 
     #[test]
     fn a_word_that_is_no_command_is_answered_with_the_one_that_was_meant() {
         for (line, meant) in [
             ("gte greeting", "'get'"),
-            ("strat", "'start'"),
             ("del greeting", "'delete'"),
             ("ls", "'scan'"),
             ("status", "'admin status'"),

@@ -19,23 +19,23 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::CommandFactory;
 use latitude_client::{Keyspace, Level, Reason};
 
 pub use context::Context;
 
-use crate::args::{Ask, Cli, Command, InitArgs};
-use crate::config::ConfigFile;
+use crate::args::{Ask, Command, InitArgs};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
-use crate::settings::{self, StartFlags};
-use crate::{render, shell, start};
+use crate::{render, shell};
 
-/// Does what the command says.
-pub fn run(command: Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
+/// Runs a command. `grammar` builds the whole command line of the binary, for `completions`.
+pub fn run(
+    command: Command,
+    grammar: fn() -> clap::Command,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
     match command {
-        Command::Start(flags) => run_start(*flags, output),
         Command::Init(args) => wait_for(init(args, output)),
         Command::Ask(command) => wait_for(ask(command, &Context::of_command_line(), output)),
         Command::Shell(args) => shell::run(args, output),
@@ -45,7 +45,7 @@ pub fn run(command: Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
         Command::Session(args) => session::run(&args, output),
         Command::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "latitude", &mut script);
+            clap_complete::generate(shell, &mut grammar(), "latitude", &mut script);
             output.raw(&script)?;
             Ok(Exit::Success)
         }
@@ -58,18 +58,6 @@ pub fn run(command: Command, output: &mut Output<'_>) -> Result<Exit, Failure> {
             Ok(Exit::Success)
         }
     }
-}
-
-fn run_start(flags: StartFlags, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    let print = flags.print_config;
-    let file = flags.config.as_deref().map(ConfigFile::read).transpose()?;
-    let options = settings::settle(flags, file)?;
-    if print {
-        output.raw(settings::to_toml(&options).as_bytes())?;
-    } else {
-        start::run(options)?;
-    }
-    Ok(Exit::Success)
 }
 
 /// Runs a command that asks a running cluster. If it has to wait, a person is told what for.

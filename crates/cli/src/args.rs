@@ -49,17 +49,16 @@ pub use users::{CreateRoleArgs, GrantArgs, RightArg, RoleCommand, UserCommand, U
 use crate::address::{Address, PlaceName};
 use crate::exit::Exit;
 use crate::output::Format;
-use crate::settings::StartFlags;
 use crate::units::duration;
 
 /// A geo-replicated key-value database whose every request names its consistency.
 #[derive(Parser, Debug)]
 #[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
 #[command(mut_subcommands(environment::without_empty_variables))]
-pub struct Cli {
-    /// What to do.
+pub struct Cli<C: Subcommand = Command> {
+    /// The command. The binary adds `start` to those of this crate.
     #[command(subcommand)]
-    pub command: Command,
+    pub command: C,
 }
 
 const EXAMPLES: &str = "\
@@ -75,9 +74,6 @@ Try it:
 /// The commands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Run a node of a cluster, until Ctrl-C or SIGTERM
-    #[command(after_help = START_EXAMPLES, mut_args(environment::with_variable))]
-    Start(Box<StartFlags>),
     /// Form a cluster from a node and the nodes in its --join list
     ///
     /// Run it once, against any of the nodes, when all are started. Safe to repeat: a repetition
@@ -174,11 +170,9 @@ impl Command {
             Self::Top(args) => args.output.output,
             Self::Bench(args) => args.output.output,
             Self::Session(args) => args.output.output,
-            Self::Start(_)
-            | Self::Certs(_)
-            | Self::Completions { .. }
-            | Self::Version
-            | Self::ExitCodes => Format::Text,
+            Self::Certs(_) | Self::Completions { .. } | Self::Version | Self::ExitCodes => {
+                Format::Text
+            }
         }
     }
 }
@@ -209,23 +203,6 @@ impl Ask {
         }
     }
 }
-
-const START_EXAMPLES: &str = "\
-A flag overrides its environment variable, and the variable overrides the file of --config.
-
-Examples:
-  A cluster of one node, to try things out:
-    latitude start
-
-  One of three nodes in three regions; `latitude init` then makes the cluster:
-    latitude start --region eu --listen 10.0.0.1:7400 \\
-        --join 10.0.0.1:7400,10.1.0.1:7400,10.2.0.1:7400 --round-trip-max 250ms
-
-  From a file, with one setting changed:
-    latitude start --config /etc/latitude.toml --log-level debug
-
-  A file to begin with:
-    latitude start --region eu --print-config > latitude.toml";
 
 const INIT_EXAMPLES: &str = "\
 Examples:
@@ -315,51 +292,10 @@ fn level() -> impl TypedValueParser<Value = Level> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     fn parse(line: &str) -> Result<Command, clap::Error> {
         Cli::try_parse_from(line.split_whitespace()).map(|cli| cli.command)
-    }
-
-    #[test]
-    fn the_command_line_holds_together() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn every_command_and_every_argument_has_help() {
-        fn check(command: &clap::Command) {
-            assert!(command.get_about().is_some(), "{}", command.get_name());
-            for argument in command.get_arguments() {
-                assert!(argument.get_help().is_some(), "{} {argument}", command.get_name());
-            }
-            command.get_subcommands().for_each(check);
-        }
-        check(&Cli::command());
-    }
-
-    #[test]
-    fn every_command_line_shown_as_an_example_parses() {
-        fn examples(command: &clap::Command, into: &mut Vec<String>) {
-            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            let joined = text.replace("\\\n", " ");
-            for line in joined.lines().map(str::trim).filter(|line| line.starts_with("latitude ")) {
-                // What a shell would take away: comments after two spaces, redirections, pipes.
-                let end = ["  ", " > ", " | ", " < "].iter().filter_map(|s| line.find(s)).min();
-                into.push(line[..end.unwrap_or(line.len())].to_string());
-            }
-            command.get_subcommands().for_each(|command| examples(command, into));
-        }
-        let mut lines = Vec::new();
-        examples(&Cli::command(), &mut lines);
-        assert!(lines.len() > 20, "{lines:?}");
-        for line in lines {
-            if let Err(error) = parse(&line.replace('\'', "")) {
-                panic!("{line}\n{error}");
-            }
-        }
     }
 
     #[test]

@@ -1,0 +1,58 @@
+//! Values as people write them in files and on command lines.
+
+use std::fmt::{Debug, Display};
+use std::str::FromStr;
+
+use latitude_kit::fuzz::fuzz;
+
+use crate::address::{Address, PlaceName, by_region};
+use crate::text;
+use crate::units::{ByteCount, Millis, duration};
+
+/// Whether it is such a value, which is then printed as one that is the same.
+fn is<T: FromStr + Display + PartialEq + Debug>(text: &str) -> bool {
+    let Ok(value) = text.parse::<T>() else { return false };
+    assert_eq!(value.to_string().parse().ok(), Some(value), "{text}");
+    true
+}
+
+#[test]
+fn values() {
+    let seeds = [
+        "256MiB",
+        "1 GiB",
+        "500ms",
+        "24h",
+        "[::1]:7400",
+        "db-1.eu.example.org:7400",
+        "eu=10.0.0.1:7400",
+        "91234567.0@n1#0",
+        "9.1@07070707070707070707070707070707#3",
+        "r7e1",
+        "n2",
+        "AQ==",
+    ];
+    fuzz(seeds, |bytes| {
+        let Ok(value) = std::str::from_utf8(bytes) else { return false };
+        assert!(duration(value).is_err() || is::<Millis>(value));
+        if let Ok(version) = text::parse_version(value) {
+            assert_eq!(text::parse_version(&version.to_string()), Ok(version));
+        }
+        if let Ok(key) = text::bytes(value, true) {
+            assert_eq!(text::to_hex(&key), value.to_lowercase());
+        }
+        if let Ok(context) = text::parse_context(value) {
+            assert_eq!(text::to_base64(&context), value);
+        }
+        let is_one = is::<ByteCount>(value)
+            | is::<Millis>(value)
+            | is::<Address>(value)
+            | is::<PlaceName>(value);
+        is_one
+            || text::parse_version(value).is_ok()
+            || text::parse_range(value).is_ok()
+            || text::parse_node(value).is_ok()
+            || text::parse_context(value).is_ok()
+            || by_region::<Address>(value).is_ok()
+    });
+}
