@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use crate::rows::{Ending, Pieces, Source};
 
 /// Reads all of `reader`, up to `limit` bytes.
-pub fn bytes(reader: impl Read, limit: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn bytes(reader: impl Read, limit: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(limit as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > limit {
@@ -26,7 +26,7 @@ pub fn bytes(reader: impl Read, limit: usize) -> io::Result<Vec<u8>> {
 }
 
 /// Reads all of `reader` as text, up to `limit` bytes. Fails with [`ErrorKind::InvalidData`] if it is not text.
-pub fn text(reader: impl Read, limit: usize) -> io::Result<String> {
+pub(crate) fn text(reader: impl Read, limit: usize) -> io::Result<String> {
     let raw = bytes(reader, limit)?;
     let mut source = decode(raw.as_slice())?;
     let mut text = Vec::new();
@@ -47,19 +47,19 @@ pub fn text_file(path: &Path, limit: usize) -> io::Result<String> {
 }
 
 /// Reads lines, and returns each as soon as it has ended.
-pub struct Lines<R> {
+pub(crate) struct Lines<R> {
     pieces: Pieces<Blocking<R>>,
     limit: usize,
 }
 
 impl<R: Read + Unpin> Lines<R> {
     /// Waits for the first line, which shows the encoding and the line end. A line may have `limit` bytes.
-    pub fn open(reader: R, limit: usize) -> io::Result<Self> {
+    pub(crate) fn open(reader: R, limit: usize) -> io::Result<Self> {
         Ok(Self { pieces: ready(Pieces::lines(decode(reader)?, limit))?, limit })
     }
 
     /// Returns the next line without its line end, or `None` at the end of the input. The line may be invalid UTF-8.
-    pub fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(crate) fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(mut piece) = ready(self.pieces.next())? else { return Ok(None) };
         if piece.ending == Ending::Limit {
             let message = format!("line {} is longer than {} bytes", piece.number, self.limit);

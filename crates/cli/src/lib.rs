@@ -1,59 +1,42 @@
-//! Every command of `latitude` except `start`.
+//! Every command of `latitude` except `start`. This crate is a client of a cluster: it links no storage engine and
+//! no node. `latitude-server` builds the binary, and adds `start`.
+//!
+//! ```text
+//!   words ─▶ grammar ─▶ commands/NAME ─▶ latitude-client
+//!                            └─▶ output (stdout), failure (stderr), exit (the exit code)
+//! ```
+//!
+//! | module | content |
+//! | --- | --- |
+//! | `commands` | one file or folder for each command: its arguments, action and output |
+//! | `grammar` | the top of the command line, tips for typos, environment variables |
+//! | `flags` | flags that several commands share: connection, TLS, URL, keyspace, session, receipt |
+//! | `context`, `waiting` | clients and the session of a running command; the notice for a slow one |
+//! | `output`, `message` | text and JSON writers, tables, values, receipts; escaping for messages |
+//! | `input`, `password`, `session_file`, `rows` | readers for stdin and files; the formats of `import` and `export` |
+//! | `address`, `units`, `text` | parsers for addresses, sizes, durations, keys and versions |
 
 pub mod address;
-pub mod args;
-pub mod authority;
-pub mod commands;
-pub mod exit;
-pub mod failure;
+mod commands;
+mod context;
+mod exit;
+mod failure;
+mod flags;
 #[cfg(test)]
 mod fuzz;
+mod grammar;
 pub mod input;
-pub mod message;
-pub mod output;
+mod message;
+mod output;
 mod password;
-pub mod progress;
-pub mod render;
-pub mod rows;
-pub mod session_file;
-pub mod shell;
-pub mod text;
+mod rows;
+mod session_file;
+mod text;
 pub mod units;
+mod waiting;
 
-use std::io::{Write, stderr, stdout};
-
-use clap::{CommandFactory, FromArgMatches, Subcommand};
-
-pub use args::{Cli, Command};
-use args::{join_receipt, parse_with_url, with_tip};
-pub use commands::run;
+pub use commands::{Command, run};
 pub use exit::Exit;
 pub use failure::Failure;
+pub use grammar::{Cli, parse};
 pub use output::{Format, Output};
-
-/// Parses the command line of this process.
-///
-/// # Errors
-/// The exit code, after printing the help or the parser's error.
-pub fn parse<C: Subcommand>() -> Result<C, Exit> {
-    let words = join_receipt(std::env::args_os());
-    let matches = parse_with_url(Cli::<C>::command(), &words);
-    match matches.and_then(|matches| Cli::<C>::from_arg_matches(&matches)) {
-        Ok(cli) => Ok(cli.command),
-        Err(error) => {
-            let error = with_tip(error, &Cli::<C>::command(), words.get(1..).unwrap_or_default());
-            // Help goes to stdout and is a success; whether it can be printed changes neither.
-            let _ = print_parser_error(&error);
-            Err(if error.use_stderr() { Exit::Refused } else { Exit::Success })
-        }
-    }
-}
-
-/// Prints an error or help of the parser. It keeps its colours unless it quotes a password.
-fn print_parser_error(error: &clap::Error) -> std::io::Result<()> {
-    match message::of_parser(error) {
-        text if text == error.render().to_string() => error.print(),
-        text if error.use_stderr() => stderr().write_all(text.as_bytes()),
-        text => stdout().write_all(text.as_bytes()),
-    }
-}

@@ -8,7 +8,7 @@ use crate::text::one_line;
 const HIDDEN: &str = "***";
 
 /// Hides passwords, and escapes control characters other than line feeds and tabs.
-pub fn printable(message: &str) -> String {
+pub(crate) fn printable(message: &str) -> String {
     let mut shown = String::with_capacity(message.len());
     for character in hide_passwords(message).chars() {
         if character.is_control() && !matches!(character, '\n' | '\t') {
@@ -22,7 +22,7 @@ pub fn printable(message: &str) -> String {
 
 /// Hides the password of each `scheme://user:password@host`. A password can contain any character, so it is taken to
 /// end at the last `@` of its line.
-pub fn hide_passwords(message: &str) -> String {
+pub(crate) fn hide_passwords(message: &str) -> String {
     let hide = |rest: &str| {
         let (login, _) = rest.split('\n').next()?.rsplit_once('@')?;
         let (user, _) = login.split_once(':')?;
@@ -36,7 +36,7 @@ pub fn hide_passwords(message: &str) -> String {
 }
 
 /// Cuts the middle out of a text of more than `max` characters.
-pub fn shorten(text: &str, max: usize) -> String {
+pub(crate) fn shorten(text: &str, max: usize) -> String {
     if text.chars().nth(max).is_none() {
         return text.to_string();
     }
@@ -46,7 +46,7 @@ pub fn shorten(text: &str, max: usize) -> String {
 }
 
 /// The start of a key, cell or column name, escaped and on one line.
-pub fn excerpt(bytes: &[u8]) -> String {
+pub(crate) fn excerpt(bytes: &[u8]) -> String {
     const SHOWN: usize = 64;
     // A character has at most four bytes.
     let start = one_line(&bytes[..bytes.len().min(4 * (SHOWN + 1))]);
@@ -57,7 +57,7 @@ pub fn excerpt(bytes: &[u8]) -> String {
 }
 
 /// Quotes the words of a command for a Unix shell, without its passwords.
-pub fn command_line(words: &[String]) -> String {
+pub(crate) fn command_line(words: &[String]) -> String {
     const FLAG: &str = "--login-password";
     let shown = words.iter().enumerate().map(|(at, word)| {
         let word = match word.split_once('=') {
@@ -71,7 +71,7 @@ pub fn command_line(words: &[String]) -> String {
 }
 
 /// The text of a parser's error or help, without colours and passwords.
-pub fn of_parser(error: &clap::Error) -> String {
+pub(crate) fn of_parser(error: &clap::Error) -> String {
     let mut text = error.render().to_string();
     // A list such as --to is split at commas, so a rejected URL can end in the middle of its password.
     if error.kind() == ErrorKind::ValueValidation

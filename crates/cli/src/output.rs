@@ -1,6 +1,15 @@
 //! Where commands print: answers on stdout, everything said about them on stderr, each as text or as
 //! JSON. Writers are handed in, so that a test reads what a person would.
 
+pub(crate) mod grid;
+pub(crate) mod human;
+pub(crate) mod load;
+pub(crate) mod progress;
+pub(crate) mod receipt;
+pub(crate) mod sink;
+pub(crate) mod table;
+pub(crate) mod value;
+
 use std::fmt;
 use std::io::{self, Write};
 

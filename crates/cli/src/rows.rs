@@ -30,23 +30,23 @@ use std::path::Path;
 
 use latitude_types::KEY_LEN_MAX;
 
-pub use doubt::Doubt;
-pub use parser::{Layout, Parser, Unreadable};
-pub use pieces::{Ending, Piece, Pieces};
-pub use source::Source;
-pub use table::NoTable;
-pub use value::{Value, ValueType};
+pub(crate) use doubt::Doubt;
+pub(crate) use parser::{Layout, Parser, Unreadable};
+pub(crate) use pieces::{Ending, Piece, Pieces};
+pub(crate) use source::Source;
+pub(crate) use table::NoTable;
+pub(crate) use value::{Value, ValueType};
 
 /// The largest value a keyspace can be made for, in bytes.
-pub const VALUE_LEN_MAX: usize = 8 << 20;
+pub(crate) const VALUE_LEN_MAX: usize = 8 << 20;
 
 /// A line longer than this holds no row: the longest way to write a byte takes six characters (`\u0000`
 /// in JSON).
-pub const LINE_LEN_MAX: usize = 6 * (KEY_LEN_MAX + VALUE_LEN_MAX) + 4096;
+pub(crate) const LINE_LEN_MAX: usize = 6 * (KEY_LEN_MAX + VALUE_LEN_MAX) + 4096;
 
 /// How rows are written in a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub enum RowFormat {
+pub(crate) enum RowFormat {
     /// `key<TAB>value`, with escapes.
     Tsv,
     /// One JSON object to a line; also read: an array of them.
@@ -58,7 +58,7 @@ pub enum RowFormat {
 
 impl RowFormat {
     /// The format a file's extension stands for.
-    pub fn of_path(path: &Path) -> Option<Self> {
+    pub(crate) fn of_path(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "tsv" | "tab" => Some(Self::Tsv),
             "jsonl" | "ndjson" | "json" => Some(Self::Jsonl),
@@ -68,7 +68,7 @@ impl RowFormat {
     }
 
     /// What stands above the rows.
-    pub fn above(self) -> &'static [u8] {
+    pub(crate) fn above(self) -> &'static [u8] {
         match self {
             Self::Csv => b"key,value\n",
             Self::Tsv | Self::Jsonl => b"",
@@ -79,7 +79,7 @@ impl RowFormat {
     ///
     /// # Errors
     /// If the format has no way to write it: CSV holds only text.
-    pub fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), Damage> {
+    pub(crate) fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), Damage> {
         match self {
             Self::Tsv => tsv::write(key, &value.cell(), to),
             Self::Jsonl => jsonl::write(key, value, to),
@@ -95,7 +95,7 @@ impl RowFormat {
 
 /// Which columns of a table, or fields of JSON objects, make a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Columns {
+pub(crate) struct Columns {
     /// Holds the key.
     pub key: String,
     /// Holds the value; `None`: all of them together are the value.
@@ -111,7 +111,7 @@ impl Default for Columns {
 
 /// Why something is no row.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Damage {
+pub(crate) enum Damage {
     /// It is longer than a row can be.
     #[error(
         "the row is longer than {LINE_LEN_MAX} bytes, which none is: is a line end or a quote missing?"
@@ -242,7 +242,7 @@ pub enum Damage {
 
 impl Damage {
     /// Stable and for machines, like the reasons of errors.
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::TooLong => "LINE_TOO_LONG",
             Self::CutOff => "LINE_CUT_OFF",

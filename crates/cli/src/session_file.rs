@@ -27,7 +27,7 @@ const MODE: u32 = 0o600;
 
 /// A session kept in a file.
 #[derive(Debug)]
-pub struct SessionFile {
+pub(crate) struct SessionFile {
     path: PathBuf,
     session: Session,
     /// What the file held when it was last read or written here.
@@ -41,7 +41,7 @@ impl SessionFile {
     /// # Errors
     /// A usage error if the file cannot be read or could not be made; [`Reason::TokenInvalid`] if what it
     /// holds is no token.
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         // A link is followed once and for all: what is renamed takes the place of what it leads to.
         let path = match fs::canonicalize(path) {
             Ok(path) => path,
@@ -71,7 +71,7 @@ impl SessionFile {
     }
 
     /// The session.
-    pub fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
@@ -79,7 +79,7 @@ impl SessionFile {
     ///
     /// # Errors
     /// What was asked was answered all the same; the error says so, and what to do with the token.
-    pub fn save(&mut self) -> Result<(), Failure> {
+    pub(crate) fn save(&mut self) -> Result<(), Failure> {
         let token = self.session.token();
         if token == self.kept && self.session.check().is_ok() {
             return Ok(());
@@ -110,7 +110,7 @@ impl SessionFile {
 ///
 /// # Errors
 /// [`Reason::TokenInvalid`] if it is neither.
-pub fn session_of(text: &str) -> Result<Session, Failure> {
+pub(crate) fn session_of(text: &str) -> Result<Session, Failure> {
     let path = Path::new(text);
     if path.exists() {
         return load(path);
@@ -125,7 +125,7 @@ pub fn session_of(text: &str) -> Result<Session, Failure> {
 ///
 /// # Errors
 /// A usage error if the file cannot be read; [`Reason::TokenInvalid`] if it holds no token.
-pub fn load(path: &Path) -> Result<Session, Failure> {
+pub(crate) fn load(path: &Path) -> Result<Session, Failure> {
     let mut file = File::open(path)
         .map_err(|error| Failure::Usage(format!("{} cannot be read: {error}", path.display())))?;
     read(&mut file, path)

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use latitude_types::{ClientId, Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime, Writer};
 
 /// Bytes given as text or as hexadecimal digits.
-pub fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
+pub(crate) fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
     if hex { from_hex(text) } else { Ok(Bytes::copy_from_slice(text.as_bytes())) }
 }
 
 /// A key given as text or as hexadecimal digits.
-pub fn key(text: &str, hex: bool) -> Result<Bytes, Error> {
+pub(crate) fn key(text: &str, hex: bool) -> Result<Bytes, Error> {
     let bytes = bytes(text, hex)?;
     Key::new(&bytes)?;
     Ok(bytes)
@@ -38,7 +38,7 @@ fn from_hex(text: &str) -> Result<Bytes, Error> {
 }
 
 /// Bytes as hexadecimal digits.
-pub fn to_hex(bytes: &[u8]) -> String {
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("a string takes everything");
         text
@@ -47,7 +47,7 @@ pub fn to_hex(bytes: &[u8]) -> String {
 
 /// Bytes on one line: UTF-8 as it is, but for backslash (`\\`), tab (`\t`), line ends (`\n`, `\r`),
 /// other control characters and bytes that are no UTF-8 (`\x` and two digits for each byte).
-pub fn one_line(bytes: &[u8]) -> String {
+pub(crate) fn one_line(bytes: &[u8]) -> String {
     let mut line = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
@@ -75,12 +75,12 @@ fn escape(bytes: &[u8], line: &mut String) {
 }
 
 /// Bytes in base64, for what JSON cannot hold.
-pub fn to_base64(bytes: &[u8]) -> String {
+pub(crate) fn to_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
 /// The context of siblings as it is printed: base64.
-pub fn parse_context(text: &str) -> Result<Bytes, String> {
+pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
     BASE64
         .decode(text)
         .map(Bytes::from)
@@ -91,7 +91,7 @@ pub fn parse_context(text: &str) -> Result<Bytes, String> {
 ///
 /// Source of the calendar: Howard Hinnant, *chrono-Compatible Low-Level Date Algorithms* (civil_from_days).
 /// Years begin in March there, so that the leap day is the last of its year.
-pub fn date(unix_ms: u64) -> String {
+pub(crate) fn date(unix_ms: u64) -> String {
     let (seconds, ms) = (unix_ms / 1000, unix_ms % 1000);
     let (days, second) = (seconds / 86_400, seconds % 86_400);
     // Days since 0000-03-01; an era is 400 years of 146 097 days.
@@ -110,7 +110,7 @@ pub fn date(unix_ms: u64) -> String {
 }
 
 /// A version as it is printed: `TIME@nNODE#PLACE` of a log write, `TIME@CLIENT#SEQUENCE` of a local one.
-pub fn parse_version(text: &str) -> Result<WriteTime, String> {
+pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
     let parse = || {
         let (time, rest) = text.split_once('@')?;
         let (writer, sequence) = rest.split_once('#')?;
@@ -134,7 +134,7 @@ pub fn parse_version(text: &str) -> Result<WriteTime, String> {
 }
 
 /// A range as it is printed (`r7`, or `r7e1` with its epoch), or its number.
-pub fn parse_range(text: &str) -> Result<RangeId, String> {
+pub(crate) fn parse_range(text: &str) -> Result<RangeId, String> {
     let number = text.strip_prefix('r').unwrap_or(text);
     let number = match number.split_once('e') {
         Some((number, epoch)) if epoch.parse::<u32>().is_ok() => number,
@@ -145,7 +145,7 @@ pub fn parse_range(text: &str) -> Result<RangeId, String> {
 }
 
 /// A node as it is printed (`n2`), or its number.
-pub fn parse_node(text: &str) -> Result<NodeId, String> {
+pub(crate) fn parse_node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
     number.map(NodeId).map_err(|_| format!("{text:?} is not a node: write its number, like n2"))
 }

@@ -1,35 +1,87 @@
-//! `export`: every row of a span to a file, in key order, page by page.
+//! `latitude export`: writes the rows of a span to a file, in key order.
 
-mod sink;
+use std::path::{Path, PathBuf};
 
-use std::path::Path;
-
+use clap::Args;
 use latitude_client::{ReceiptDetail, Row};
 use serde_json::json;
 
-pub(super) use sink::Sink;
-
-use super::Context;
-use super::data::{PAGE_BYTES, PAGE_ROWS, span_of};
-use crate::args::ExportArgs;
+use super::import::format_unknown;
+use super::scan::{PAGE_BYTES, PAGE_ROWS};
+use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::flags::data::span_of;
+use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::excerpt;
+use crate::output::progress::Progress;
+use crate::output::sink::{Sink, refuse_overwrite};
 use crate::output::{Format, Output};
-use crate::progress::Progress;
 use crate::rows::{RowFormat, Value};
+
+pub(super) const EXAMPLES: &str = "\
+Every type of keyspace is exported, and `latitude import` makes of the file what it was made of; \
+`latitude help import` shows how values are written. Rows are in the order of their keys as bytes, and any \
+bytes come back as they were, but CSV holds text only. Equal contents give equal files, byte by byte.
+
+The keyspace is read part by part, each at the level asked for, not at one moment: of what is written \
+during it some may be in the export and some not.
+
+In CSV, a cell that starts with =, +, - or @ gets a leading apostrophe, so that a spreadsheet does not run it as a \
+formula. `latitude import` removes the apostrophe.
+
+With --out the file appears under its name only when it is complete. If it replaces a file, it keeps that file's \
+permissions.
+
+Examples:
+  latitude export --keyspace users --out users.tsv
+  latitude export --keyspace users --out users.csv
+  latitude export --keyspace users --prefix eu/ --format jsonl > eu.jsonl
+  latitude export --start a --end n --format tsv";
+
+/// The arguments of `latitude export`.
+#[derive(Args, Debug)]
+pub struct ExportArgs {
+    /// Only keys that begin with this
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
+    prefix: Option<String>,
+    /// The first key, included
+    #[arg(long, value_name = "KEY")]
+    start: Option<String>,
+    /// The last key, excluded
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// --prefix, --start and --end are given as hexadecimal digits
+    #[arg(long)]
+    hex: bool,
+    /// The file to write; - is stdout
+    #[arg(long, short, value_name = "FILE", default_value = "-")]
+    out: PathBuf,
+    /// How rows are written [default: by the file's extension, .csv, .tsv or .jsonl; tsv on stdout]
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<RowFormat>,
+    /// What to read.
+    #[command(flatten)]
+    at: KeyspaceArgs,
+    /// How to print.
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    /// Which nodes to ask.
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
 
 pub(super) async fn run(
     args: ExportArgs,
     context: &Context,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
-    super::refuse_overwrite("--out", &args.out, args.connect.tls.files())?;
+    refuse_overwrite("--out", &args.out, args.connect.tls.files())?;
     let to_stdout = args.out == Path::new("-");
     let format = match args.format.or_else(|| RowFormat::of_path(&args.out)) {
         Some(format) => format,
         None if to_stdout => RowFormat::Tsv,
-        None => return Err(super::format_unknown(&args.out)),
+        None => return Err(format_unknown(&args.out)),
     };
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let mut next = Some(span_of(prefix, start, end, args.hex)?);

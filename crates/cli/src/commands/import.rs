@@ -1,4 +1,4 @@
-//! `import`: the rows of a file, written to a keyspace.
+//! `latitude import`: writes the rows of a file to a keyspace.
 
 mod advice;
 mod pipeline;
@@ -8,26 +8,142 @@ mod write;
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
+use clap::{Args, ValueEnum};
+use encoding_rs::Encoding;
 use latitude_client::{Keyspace, Level, ReceiptDetail};
 use tokio::io::AsyncRead;
 
-use super::{Context, interrupted, refuse_overwrite, require_keyspace};
-use crate::args::ImportArgs;
+use self::pipeline::Broken;
+use self::tally::Tally;
+use self::write::Writer;
+use super::interrupted;
+use crate::context::{Context, require_keyspace};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::message::printable;
+use crate::output::progress::Progress;
+use crate::output::sink::refuse_overwrite;
 use crate::output::{Format, Output};
-use crate::progress::Progress;
-use crate::render;
 use crate::rows::{Columns, Layout, NoTable, Parser, RowFormat, Source, Unreadable, ValueType};
 use crate::text::one_line;
-use pipeline::Broken;
-use tally::Tally;
-use write::Writer;
+
+pub(super) const EXAMPLES: &str = "\
+A row is a line, as `latitude export` writes it:
+  tsv     key<TAB>value, with the escapes \\\\, \\t, \\n, \\r and \\xNN for any byte
+  jsonl   {\"key\":\"...\",\"value\":\"...\"}, or key_base64, value_base64; other fields are passed over.
+          A number, true, false, a list or an object becomes its JSON. An array of rows is read, too
+  csv     a line of column names, then the cells; what separates them is seen in the names: , ; | or a tab
+
+Files of other programs: --key-column and --value name the columns of a table, or the fields of JSON objects. \
+Without --value the value is the whole row, as a JSON object, or in a keyspace of maps as its fields. A \
+key that comes twice is then an error (among the first three million). A .tsv with --key-column is a table, too.
+Line ends, byte-order marks and UTF-16 of other systems are understood, blank lines passed over.
+
+The value in JSON, and in a cell of tsv and csv, by the keyspace's type:
+  register  \"text\" (in a cell as it is)      counter   42
+  flag      true                             set       [\"bread\",\"milk\"]
+  map       [{\"field\":\"city\",\"value\":\"Lima\"}], also {\"city\":\"Lima\"}
+  siblings  [{\"value\":\"one\"},{\"value\":\"other\"}]
+What is no UTF-8 is {\"base64\":\"...\"} in a set, field_base64 and value_base64 elsewhere.
+
+An import sets values: afterwards a key holds what the file says, a counter too, and nothing of what it held before. \
+So an import that was interrupted, by kill -9 too, is run again as it was and comes to the same end. \
+What others add to a counter during the import counts on top. Of several lines with one key the last one wins.
+
+Prints how many rows were written, and for every reason that others were not: how many, the first \
+line, why. Exits with 0 if all were written, else with the most serious code: 4 (the outcome of a row \
+is unknown: run it again), 5, 2 (rows that can never be written, lines that are none), 3. Lines in the \
+file of --rejects, which is UTF-8, can be imported again; if a later line of the same key was written, \
+that one is then overwritten.
+
+Examples:
+  latitude import users.tsv --keyspace users
+  latitude import people.csv --key-column id
+  latitude import people.csv --key-column id --value city --encoding windows-1252
+  latitude import users.jsonl --on-error continue --rejects bad.jsonl
+  zcat users.tsv.gz | latitude import - --format tsv --keyspace users";
+
+/// The arguments of `latitude import`.
+#[derive(Args, Debug)]
+pub struct ImportArgs {
+    /// The file to read; - reads stdin
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// How rows are written in the file [default: by its extension, .csv, .tsv or .jsonl]
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<RowFormat>,
+    /// The column or field that holds the keys [default: key]
+    #[arg(long, value_name = "COLUMN")]
+    key_column: Option<String>,
+    /// Same as --tls-key if it names a private key file or --key-column is given, else same as --key-column
+    #[arg(long, value_name = "COLUMN|FILE")]
+    key: Option<String>,
+    /// The column or field that holds the values [default: with --key-column the whole row, else value]
+    #[arg(long, value_name = "COLUMN")]
+    value: Option<String>,
+    /// What separates the cells of a table: one character, or tab [default: as the column names show]
+    #[arg(long, value_name = "CHARACTER", value_parser = separator)]
+    separator: Option<u8>,
+    /// The file's encoding, like windows-1252 [default: what its byte-order mark says, else UTF-8]
+    #[arg(long, value_name = "ENCODING", value_parser = encoding)]
+    encoding: Option<&'static Encoding>,
+    /// How many rows are under way at once
+    #[arg(long, value_name = "N", default_value = "64")]
+    concurrency: NonZeroUsize,
+    /// What to do when a row cannot be written. What would befall every row, such as a keyspace that
+    /// does not exist, always stops
+    #[arg(long, value_name = "WHAT", default_value = "stop")]
+    on_error: OnError,
+    /// Write the lines that failed to this file, as they are
+    #[arg(long, value_name = "FILE")]
+    rejects: Option<PathBuf>,
+    /// Where to write.
+    #[command(flatten)]
+    at: KeyspaceArgs,
+    /// How to print.
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    /// Which nodes to ask.
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+/// What to do when a row cannot be written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum OnError {
+    /// Read no more lines; finish those under way.
+    Stop,
+    /// Go on with the next line.
+    Continue,
+}
+
+/// One character of ASCII, or the name of the one that cannot be typed.
+fn separator(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [b'"' | b'\r' | b'\n'] => Err("cells cannot be separated by this".to_string()),
+        [byte] if byte.is_ascii() => Ok(*byte),
+        _ => Err("write one character, like ';', or tab".to_string()),
+    }
+}
+
+/// An encoding by any of its usual names.
+fn encoding(label: &str) -> Result<&'static Encoding, String> {
+    Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(|| {
+        "there are windows-1252, iso-8859-2, shift_jis, gb18030 and others".to_string()
+    })
+}
+
+/// `import --key` can name a column, so the TLS key has only its other names there. `--cert-key` is a released name.
+pub(super) fn beside_columns(key: clap::Arg) -> clap::Arg {
+    key.long("tls-key").alias(None).alias("cert-key")
+}
 
 pub(super) async fn run(
     mut args: ImportArgs,
@@ -36,7 +152,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     resolve_key(&mut args);
     let format = args.format.or_else(|| RowFormat::of_path(&args.file));
-    let format = format.ok_or_else(|| super::format_unknown(&args.file))?;
+    let format = format.ok_or_else(|| format_unknown(&args.file))?;
     let is_stdin = args.file == Path::new("-");
     let name = if is_stdin { "stdin".into() } else { one_line(args.file.as_os_str().as_bytes()) };
     let cannot = |error: &dyn Display| Failure::Usage(format!("{name} cannot be read: {error}"));
@@ -166,7 +282,7 @@ async fn value_type(keyspace: &Keyspace) -> Result<ValueType, Failure> {
     let Some(found) = keyspaces.iter().find(|found| found.name == keyspace) else {
         return Ok(ValueType::Register);
     };
-    let name = render::value_type(found);
+    let name = super::admin::keyspace::value_type(found);
     ValueType::from_name(name).ok_or_else(|| {
         let message =
             format!("the keyspace {keyspace:?} is of type {name}, which this version cannot write");
@@ -199,4 +315,19 @@ fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
         Failure::Usage(format!("{} cannot be written: {error}", path.display()))
     })?;
     Ok(BufWriter::new(file))
+}
+
+/// A file whose name does not say how its rows are written.
+pub(super) fn format_unknown(file: &Path) -> Failure {
+    let workbook = ["xlsx", "xls", "ods", "numbers"];
+    let extension = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    let file = file.display();
+    if workbook.contains(&&*extension) {
+        return Failure::Usage(format!(
+            "{file} is a workbook: save its sheet as CSV and import that"
+        ));
+    }
+    Failure::Usage(format!(
+        "how are the rows of {file} written? say --format csv, --format tsv or --format jsonl"
+    ))
 }

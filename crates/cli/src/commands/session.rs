@@ -1,83 +1,79 @@
-//! Sessions: the one a command goes on with, and the commands on tokens.
+//! `latitude session`: shows and joins session tokens, without a cluster.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use latitude_client::{Keyspace, Session};
+use clap::{Args, Subcommand};
+use latitude_client::Session;
 use latitude_consistency::Token;
-use latitude_types::{Error, Reason};
-use serde_json::json;
+use latitude_types::{CommitTimestamp, Error, OriginTimestamps, Reason, Timestamp};
+use serde_json::{Value as Json, json};
 
-use crate::args::{DurabilityFlags, FreshnessFlags, SessionArgs, SessionCommand, SessionFlags};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::flags::OutputArgs;
 use crate::output::{Format, Output};
-use crate::render;
-use crate::session_file::{SessionFile, session_of};
+use crate::session_file::session_of;
+use crate::text::date;
 
-/// The session that a command goes on with, if any.
-#[derive(Debug)]
-pub(super) struct InSession {
-    file: Option<SessionFile>,
-    session: Option<Session>,
+pub(super) const EXAMPLES: &str = "\
+A session makes each command take into account what the earlier ones have seen and done, whichever nodes \
+serve them. It is a token: `--session FILE` keeps it in a file, which commands may share, also at the \
+same time.
+
+Examples:
+  latitude put greeting hello --session mine
+  latitude get greeting --level sequential --session mine
+  latitude session show mine
+  latitude session join mine yours > ours";
+
+/// The arguments of `latitude session`.
+#[derive(Args, Debug)]
+pub struct SessionArgs {
+    /// What to do.
+    #[command(subcommand)]
+    command: SessionCommand,
+    /// How to print.
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
 }
 
-impl InSession {
-    /// # Errors
-    /// If what is named is no session.
-    pub(super) fn of(flags: &SessionFlags) -> Result<Self, Failure> {
-        let file = flags.session.as_deref().map(SessionFile::open).transpose()?;
-        let session = match (&file, &flags.token) {
-            (Some(file), _) => Some(file.session().clone()),
-            (None, Some(token)) => Some(Session::from_token(token)?),
-            (None, None) => None,
-        };
-        Ok(Self { file, session })
-    }
-
-    /// The same keyspace, asked as the flags say.
-    pub(super) fn on(&self, keyspace: Keyspace, flags: &SessionFlags) -> Keyspace {
-        let keyspace = keyspace.with_accept(flags.accept.iter().copied());
-        match &self.session {
-            Some(session) => keyspace.with_session(session.clone()),
-            None => keyspace,
-        }
-    }
-
-    /// Keeps what the session knows now. To be called before an answer is printed, so that what was seen
-    /// is in the session; the answer is printed all the same.
-    pub(super) fn save(&mut self) -> Result<(), Failure> {
-        match &mut self.file {
-            Some(file) => file.save(),
-            None => Ok(()),
-        }
-    }
+/// The commands on sessions. None of them asks a cluster.
+#[derive(Subcommand, Debug)]
+enum SessionCommand {
+    /// Print what a session has seen and done
+    #[command(after_help = SHOW_EXAMPLES)]
+    Show {
+        /// The session: a file, or its token
+        #[arg(value_name = "FILE|TOKEN", allow_hyphen_values = true)]
+        session: String,
+    },
+    /// Print the token of a session that knows what any of these does
+    #[command(after_help = JOIN_EXAMPLES)]
+    Join {
+        /// The sessions: files, or tokens
+        #[arg(value_name = "FILE|TOKEN", required = true, allow_hyphen_values = true)]
+        sessions: Vec<String>,
+    },
 }
 
-/// The same keyspace, with what a read demands.
-pub(super) fn fresh(keyspace: Keyspace, flags: &FreshnessFlags) -> Keyspace {
-    match flags.max_staleness {
-        Some(staleness) => keyspace.with_max_staleness(staleness),
-        None => keyspace,
-    }
-}
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  latitude session show mine
+  latitude session show mine --output json";
 
-/// The keyspace with what a write demands.
-pub(super) fn durable(keyspace: Keyspace, flags: &DurabilityFlags) -> Keyspace {
-    match flags.ack_replicas {
-        Some(replicas) => keyspace.with_ack_replicas(replicas),
-        None => keyspace,
-    }
-}
+const JOIN_EXAMPLES: &str = "\
+Examples:
+  latitude session join mine yours > ours";
 
 pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     match &args.command {
         SessionCommand::Show { session } => {
             let token = known(&session_of(session)?)?;
             match (output.format(), token) {
-                (Format::Text, Some(token)) => output.line(&render::session(&token))?,
+                (Format::Text, Some(token)) => output.line(&session_text(&token))?,
                 (Format::Text, None) => output.note("the session has seen nothing yet")?,
                 (Format::Json, token) => {
-                    output.json(&token.as_ref().map(render::session_json))?;
+                    output.json(&token.as_ref().map(session_json))?;
                 }
             }
         }
@@ -103,4 +99,132 @@ fn known(session: &Session) -> Result<Option<Token>, Failure> {
         .decode(text)
         .map_err(|_| Error::new(Reason::Internal, "a session's token is base64: report it"))?;
     Ok(Some(Token::decode(&bytes)?))
+}
+
+/// What a session has seen and done: as an aligned block.
+fn session_text(token: &Token) -> String {
+    let past = token.past();
+    let mut block = String::new();
+    let mut say = |label: &str, text: String| block += &format!("{label:<18} {text}\n");
+    say("cluster", token.cluster.id.to_string());
+    say("incarnation", token.cluster.incarnation.to_string());
+    say("clock", time(token.clock()));
+    say("stands at", stamp(token.stood()));
+    for (range, epoch, met) in &past.log {
+        say("log", format!("{range}{epoch} {}", stamp(*met)));
+    }
+    say("log, others", stamp(past.log_floor));
+    for (label, positions) in [("seen", &past.seen), ("own writes", token.own())] {
+        for (node, position) in &positions.by_node {
+            say(label, format!("{node} {}", time(*position)));
+        }
+        say(&format!("{label}, others"), time(positions.floor));
+    }
+    block.truncate(block.trim_end().len());
+    block
+}
+
+/// The same for machines.
+fn session_json(token: &Token) -> Json {
+    let past = token.past();
+    let log: Vec<_> = past
+        .log
+        .iter()
+        .map(|(range, epoch, stamp)| {
+            json!({ "range": range.0, "epoch": epoch.0, "stamp": stamp_json(*stamp) })
+        })
+        .collect();
+    json!({
+        "cluster": token.cluster.id.to_string(),
+        "incarnation": token.cluster.incarnation,
+        "clock": time_json(token.clock()),
+        "stands_at": stamp_json(token.stood()),
+        "log": log,
+        "log_others": stamp_json(past.log_floor),
+        "seen": positions_json(&past.seen),
+        "own_writes": positions_json(token.own()),
+    })
+}
+
+fn time(time: Timestamp) -> String {
+    match time {
+        Timestamp::ZERO => "nothing".to_string(),
+        time => format!("{time} ({})", date(time.unix_ms())),
+    }
+}
+
+fn stamp(stamp: CommitTimestamp) -> String {
+    match stamp {
+        CommitTimestamp::ZERO => "nothing".to_string(),
+        stamp => format!("{stamp} ({})", date(stamp.time.unix_ms())),
+    }
+}
+
+fn time_json(time: Timestamp) -> Json {
+    match time {
+        Timestamp::ZERO => Json::Null,
+        time => json!({ "time": time.to_string(), "utc": date(time.unix_ms()) }),
+    }
+}
+
+fn stamp_json(stamp: CommitTimestamp) -> Json {
+    let mut object = time_json(stamp.time);
+    if !object.is_null() {
+        object["node"] = json!(stamp.node.0);
+    }
+    object
+}
+
+fn positions_json(positions: &OriginTimestamps) -> Json {
+    let nodes: Vec<_> = positions
+        .by_node
+        .iter()
+        .map(|(node, position)| json!({ "node": node.0, "position": time_json(*position) }))
+        .collect();
+    json!({ "nodes": nodes, "others": time_json(positions.floor) })
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::{ClusterId, ClusterIdentity, Dependencies, Epoch, NodeId, RangeId};
+
+    use super::*;
+
+    fn token() -> Token {
+        let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 2 });
+        let stamp = CommitTimestamp { time: Timestamp::from_ms(1000), node: NodeId(2) };
+        token.meet_entry(RangeId(4), Epoch(1), stamp);
+        let mut past = Dependencies::default();
+        past.seen.raise(NodeId(3), Timestamp::from_ms(900));
+        token.meet_past(&past);
+        token.meet_clock(Timestamp::from_ms(1300));
+        token
+    }
+
+    #[test]
+    fn a_session_is_shown_with_dates_and_says_where_it_holds_nothing() {
+        assert_eq!(
+            session_text(&token()),
+            "\
+cluster            07070707070707070707070707070707
+incarnation        2
+clock              1300.0 (2024-01-01T00:00:01.300Z)
+stands at          1000.0@n2 (2024-01-01T00:00:01.000Z)
+log                r4e1 1000.0@n2 (2024-01-01T00:00:01.000Z)
+log, others        nothing
+seen               n3 900.0 (2024-01-01T00:00:00.900Z)
+seen, others       nothing
+own writes, others nothing"
+        );
+    }
+
+    #[test]
+    fn machines_get_the_same_as_fields() {
+        let json = session_json(&token());
+        assert_eq!(json["stands_at"]["node"], 2);
+        assert_eq!(json["log"][0]["range"], 4);
+        assert_eq!(json["clock"]["utc"], "2024-01-01T00:00:01.300Z");
+        assert_eq!(json["seen"]["nodes"][0]["position"]["time"], "900.0");
+        assert_eq!(json["own_writes"]["others"], Json::Null);
+    }
 }

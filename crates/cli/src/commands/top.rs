@@ -1,27 +1,57 @@
-//! The live view. It draws over the screen until `q` or Ctrl-C.
+//! `latitude top`: a live view of the cluster, redrawn until `q` or Ctrl-C.
 
 mod keyboard;
+mod screen;
 
 use std::time::Duration;
 
+use clap::Args;
 use console::{Term, truncate_str};
 use latitude_client::Admin;
 use latitude_client::wire::{ClusterHealth, ListMovesReply, LoadReply, MoveState};
 use tokio::time::sleep;
 
-use super::Context;
-use crate::args::TopArgs;
+use self::screen::{Screen, top, top_json};
+use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::flags::{ConnectArgs, OutputArgs};
 use crate::output::{Format, Output};
-use crate::render::{self, Screen};
+use crate::units::duration;
+
+pub(super) const EXAMPLES: &str = "\
+On a terminal, q or Ctrl-C quits.
+
+Examples:
+  latitude top
+  latitude top --interval 10s --count 6 --output json";
+
+/// The arguments of `latitude top`.
+#[derive(Args, Debug)]
+pub struct TopArgs {
+    /// The time between two views, 100ms at least
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
+    interval: Duration,
+    /// Print so many views one after the other [default: a live one on a terminal, else 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// How to print.
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+    /// Which nodes to ask.
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
 
 /// Each view asks every node.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The ranges of a view that is printed, and the most that a screen shows.
 const RANGES: (u32, u32) = (20, 200);
+
 const HOME: &str = "\x1b[H";
+
 const CLEAR_LINE: &str = "\x1b[2K";
+
 const CLEAR_BELOW: &str = "\x1b[J";
 
 pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
@@ -45,9 +75,9 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
         let screen = Screen { columns, lines: usize::MAX, is_styled: false };
         match output.format() {
             Format::Text => {
-                output.line(&(render::top(&load, &moves, &health, screen).join("\n") + "\n"))?
+                output.line(&(top(&load, &moves, &health, screen).join("\n") + "\n"))?
             }
-            Format::Json => output.json(&render::top_json(&load, &moves, &health))?,
+            Format::Json => output.json(&top_json(&load, &moves, &health))?,
         }
         output.flush()?;
         if left > 0 {
@@ -66,7 +96,7 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
         let (lines, columns) = Term::stdout().size();
         let (lines, columns) = (usize::from(lines).saturating_sub(1), usize::from(columns));
         let screen = Screen { columns, lines, is_styled: console::colors_enabled() };
-        let mut lines = render::top(&view.0, &view.1, &view.2, screen);
+        let mut lines = top(&view.0, &view.1, &view.2, screen);
         if let Some((first, trouble)) = lines.first_mut().zip(trouble.take()) {
             *first = truncate_str(&trouble, columns, "…").into();
         }

@@ -8,7 +8,7 @@
 
 /// Finds the ends of rows in a text that comes part by part.
 #[derive(Clone, Debug)]
-pub struct Cut {
+pub(crate) struct Cut {
     kind: Kind,
     /// The byte that ends a line: `\n`, or `\r` in files of old Macs.
     line_end: u8,
@@ -23,7 +23,7 @@ enum Kind {
 
 /// What separates the cells of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Separators {
+pub(crate) struct Separators {
     /// One byte of ASCII.
     pub separator: u8,
     /// Whether spaces after it are a part of it, as people type them.
@@ -99,17 +99,17 @@ pub(super) enum EndedBy {
 
 impl Cut {
     /// A row to a line.
-    pub fn lines(line_end: u8) -> Self {
+    pub(crate) fn lines(line_end: u8) -> Self {
         Self { kind: Kind::Lines, line_end }
     }
 
     /// Rows of cells, which quotes may surround.
-    pub fn table(separators: Separators, line_end: u8) -> Self {
+    pub(crate) fn table(separators: Separators, line_end: u8) -> Self {
         Self { kind: Kind::Table { separators, cell: Cell::Begins }, line_end }
     }
 
     /// JSON that does not keep to lines.
-    pub fn items(line_end: u8) -> Self {
+    pub(crate) fn items(line_end: u8) -> Self {
         Self { kind: Kind::Items { item: Item::Between, in_array: false }, line_end }
     }
 

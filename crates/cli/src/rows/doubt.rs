@@ -2,7 +2,7 @@
 
 /// Why a row looks like a mistake.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Doubt {
+pub(crate) enum Doubt {
     /// The key and value of a TSV row are in quotes, which that format keeps.
     Quoted,
     /// The row is `key`, `value`. An export can hold this row, so it cannot be refused.
@@ -15,7 +15,7 @@ pub enum Doubt {
 
 impl Doubt {
     /// The warning, to follow "line N of FILE".
-    pub fn warning(self) -> &'static str {
+    pub(crate) fn warning(self) -> &'static str {
         match self {
             Self::Quoted => {
                 "is in quotes, which are now part of its key and value: if a program added them, give the file a \

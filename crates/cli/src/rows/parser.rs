@@ -19,7 +19,7 @@ const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
 
 /// What is known of a file before it is read.
 #[derive(Clone, Debug)]
-pub struct Layout {
+pub(crate) struct Layout {
     /// How its rows are written.
     pub format: RowFormat,
     /// Which columns or fields make a row, if it is said.
@@ -30,7 +30,7 @@ pub struct Layout {
 
 /// Reads the rows of one file.
 #[derive(Debug)]
-pub struct Parser {
+pub(crate) struct Parser {
     kind: Kind,
     value_type: ValueType,
     /// The lines on which keys were found, if each must come only once.
@@ -53,7 +53,7 @@ enum Kind {
 
 /// Why a file cannot be read from its beginning.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
+pub(crate) enum Unreadable {
     /// The file cannot be read.
     #[error("{0}")]
     Source(#[from] io::Error),
@@ -65,7 +65,7 @@ pub enum Unreadable {
 impl Parser {
     /// Looks at the beginning of a file. Its values are those of registers, unless it is told
     /// [otherwise](Self::of).
-    pub async fn open<R: AsyncRead + Unpin>(
+    pub(crate) async fn open<R: AsyncRead + Unpin>(
         mut source: Source<R>,
         layout: Layout,
     ) -> Result<(Self, Pieces<R>), Unreadable> {
@@ -103,12 +103,12 @@ impl Parser {
 
     /// The same, with values of this type.
     #[must_use]
-    pub fn of(self, value_type: ValueType) -> Self {
+    pub(crate) fn of(self, value_type: ValueType) -> Self {
         Self { value_type, ..self }
     }
 
     /// The row that a piece is; `None` if nothing is there.
-    pub fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, Damage> {
+    pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, Damage> {
         self.doubt = None;
         match (piece.ending, &self.kind) {
             (Ending::Limit, _) => return Err(Damage::TooLong),
@@ -147,17 +147,17 @@ impl Parser {
     }
 
     /// Whether a value that was cut off with the file would look like a shorter one.
-    pub fn hides_a_cut(&self) -> bool {
+    pub(crate) fn hides_a_cut(&self) -> bool {
         !matches!(self.kind, Kind::Json { .. })
     }
 
     /// Why the row that was read last looks like a mistake, if it does.
-    pub fn doubt(&self) -> Option<Doubt> {
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
         self.doubt
     }
 
     /// What stands above rows that are copied from this file to another, which is to be read as this one.
-    pub fn above(&self) -> &[u8] {
+    pub(crate) fn above(&self) -> &[u8] {
         match &self.kind {
             Kind::Table { names, .. } => names,
             _ => &[],
@@ -165,7 +165,7 @@ impl Parser {
     }
 
     /// A piece as it was in the file, on lines of its own. Of JSON, on one.
-    pub fn copy(&self, piece: Piece) -> Bytes {
+    pub(crate) fn copy(&self, piece: Piece) -> Bytes {
         let mut line = piece.bytes;
         if piece.ending == Ending::Whole {
             if matches!(self.kind, Kind::Json { .. }) && line.contains(&b'\n') {

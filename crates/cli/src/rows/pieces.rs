@@ -9,7 +9,7 @@ use super::source::Source;
 
 /// How a piece of a file ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ending {
+pub(crate) enum Ending {
     /// As a row does.
     Whole,
     /// With the file, where a line end would be.
@@ -22,7 +22,7 @@ pub enum Ending {
 
 /// A row as it stands in the file, or a part of one that is too long.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub(crate) struct Piece {
     /// The line it begins on, from 1.
     pub number: u64,
     /// The line it ends on.
@@ -36,7 +36,7 @@ pub struct Piece {
 }
 
 /// Reads a file row by row.
-pub struct Pieces<R> {
+pub(crate) struct Pieces<R> {
     source: Source<R>,
     cut: Cut,
     /// What has been read of the current piece.
@@ -52,12 +52,12 @@ pub struct Pieces<R> {
 
 impl<R: AsyncRead + Unpin> Pieces<R> {
     /// The rows of a source, whose next line is `line`; those longer than `limit` come in pieces.
-    pub fn new(source: Source<R>, cut: Cut, line: u64, limit: usize) -> Self {
+    pub(crate) fn new(source: Source<R>, cut: Cut, line: u64, limit: usize) -> Self {
         Self { source, cut, piece: Vec::new(), limit, number: line, line, begins: true }
     }
 
     /// The lines of a source.
-    pub async fn lines(mut source: Source<R>, limit: usize) -> io::Result<Self> {
+    pub(crate) async fn lines(mut source: Source<R>, limit: usize) -> io::Result<Self> {
         let cut = Cut::lines(source.line_end().await?);
         Ok(Self::new(source, cut, 1, limit))
     }
@@ -69,12 +69,12 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
     }
 
     /// How many bytes of the file have been read.
-    pub fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.source.bytes_read()
     }
 
     /// The next piece; `None` when the file has ended. May be dropped and called again: nothing is lost.
-    pub async fn next(&mut self) -> io::Result<Option<Piece>> {
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Piece>> {
         loop {
             let chunk = self.source.fill().await?;
             if chunk.is_empty() {

@@ -21,7 +21,7 @@ pub(super) const HEAD_BYTES: usize = 64 << 10;
 const NO_CHARACTER: u8 = 0xff;
 
 /// Reads a file as UTF-8.
-pub struct Source<R> {
+pub(crate) struct Source<R> {
     file: R,
     /// What is read at once.
     raw: Vec<u8>,
@@ -40,7 +40,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
     ///
     /// # Errors
     /// If the file cannot be read, or is no text but an archive or a workbook.
-    pub async fn open(file: R, encoding: Option<&'static Encoding>) -> io::Result<Self> {
+    pub(crate) async fn open(file: R, encoding: Option<&'static Encoding>) -> io::Result<Self> {
         let mut source = Self {
             file,
             raw: vec![0; READ_BYTES],
@@ -72,12 +72,12 @@ impl<R: AsyncRead + Unpin> Source<R> {
     }
 
     /// How much of the file has been read, in bytes.
-    pub fn bytes_read(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.read
     }
 
     /// What comes next; empty when the file has ended. May be dropped and called again: nothing is lost.
-    pub async fn fill(&mut self) -> io::Result<&[u8]> {
+    pub(crate) async fn fill(&mut self) -> io::Result<&[u8]> {
         while self.at == self.text.len() && !self.ended {
             self.more().await?;
         }
@@ -85,7 +85,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
     }
 
     /// So many bytes are used up.
-    pub fn consume(&mut self, bytes: usize) {
+    pub(crate) fn consume(&mut self, bytes: usize) {
         self.at += bytes;
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Header {
 
 /// Why a table cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum NoTable {
+pub(crate) enum NoTable {
     /// There is nothing.
     #[error("it is empty: a table begins with the names of its columns")]
     Empty,

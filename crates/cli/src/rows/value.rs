@@ -26,7 +26,7 @@ use super::object::{Object, compact, parse, text_of};
 
 /// What all keys of a keyspace hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ValueType {
+pub(crate) enum ValueType {
     /// Bytes.
     Register,
     /// Several values, each bytes.
@@ -46,7 +46,7 @@ impl ValueType {
         [Self::Register, Self::Siblings, Self::Counter, Self::Set, Self::Map, Self::Flag];
 
     /// As keyspaces are created with it.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
             Self::Siblings => "siblings",
@@ -58,7 +58,7 @@ impl ValueType {
     }
 
     /// The type of this name.
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|found| found.name() == name)
     }
 
@@ -77,7 +77,7 @@ impl ValueType {
 
 /// What a key holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Value {
+pub(crate) enum Value {
     /// A register's bytes.
     Register(Bytes),
     /// All values that were written unseen of each other, in the order of their bytes.
@@ -113,7 +113,7 @@ impl From<TypedValue> for Value {
 
 impl Value {
     /// Its type.
-    pub fn value_type(&self) -> ValueType {
+    pub(crate) fn value_type(&self) -> ValueType {
         match self {
             Self::Register(_) => ValueType::Register,
             Self::Siblings(_) => ValueType::Siblings,
@@ -125,7 +125,7 @@ impl Value {
     }
 
     /// About how many bytes it has.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Self::Register(value) => value.len(),
             Self::Counter(_) | Self::Flag(_) => size_of::<i64>(),

@@ -1,21 +1,60 @@
-//! Who takes local writes, and that a node stops or goes on.
+//! `latitude admin origins`, `seal` and `admit`: list the nodes that accept local writes, and stop or resume one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_client::Client;
 use latitude_client::wire::{OriginState, OriginStatus};
-use latitude_types::{NodeId, RangeId};
+use latitude_types::{NodeId, RangeId, Timestamp};
+use serde_json::{Value as Json, json};
 
-use crate::args::SetOriginArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::table::{print_all, table};
 use crate::output::{Format, Output};
-use crate::render;
+use crate::text::{parse_node, parse_range};
+use crate::units::duration;
+
+/// The arguments of `latitude admin origins`.
+#[derive(Args, Debug)]
+pub(crate) struct OriginsArgs {
+    /// Only this keyspace's ranges
+    #[arg(long, short, value_name = "NAME")]
+    keyspace: Option<String>,
+}
+
+/// The arguments of `latitude admin seal` and `latitude admin admit`.
+#[derive(Args, Debug)]
+pub(crate) struct SetOriginArgs {
+    /// The node
+    #[arg(value_name = "NODE", value_parser = parse_node)]
+    node: NodeId,
+    /// Only in this range, as `latitude admin ranges` prints it [default: in all]
+    #[arg(long, value_name = "RANGE", value_parser = parse_range, conflicts_with = "keyspace")]
+    range: Option<RangeId>,
+    /// Only in this keyspace's ranges
+    #[arg(long, short, value_name = "NAME")]
+    keyspace: Option<String>,
+    /// How long to wait
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    wait: Duration,
+}
+
+pub(super) async fn run(
+    OriginsArgs { keyspace }: OriginsArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let rows = list(client, &keyspace.unwrap_or_default(), output).await?;
+    print_all(&rows, origins_table, origin_json, output)?;
+    Ok(Exit::Success)
+}
 
 /// Of each range what the node says that has applied most of its log; nodes that do not answer are named.
-pub(super) async fn list(
+async fn list(
     client: &Client,
     keyspace: &str,
     output: &mut Output<'_>,
@@ -91,8 +130,8 @@ pub(super) async fn set(
     let mut exit = Exit::Success;
     while let Some(set) = under_way.next().await {
         match (set, output.format()) {
-            (Ok(origin), Format::Text) => output.line(&render::origin_line(&origin))?,
-            (Ok(origin), Format::Json) => output.json(&render::origin_json(&origin))?,
+            (Ok(origin), Format::Text) => output.line(&origin_line(&origin))?,
+            (Ok(origin), Format::Json) => output.json(&origin_json(&origin))?,
             (Err((range, error)), _) => {
                 output.error_line(&format!("{range}: {error}"))?;
                 exit = Exit::of(&error);
@@ -100,4 +139,96 @@ pub(super) async fn set(
         }
     }
     Ok(exit)
+}
+
+/// Who takes local writes, as a table.
+fn origins_table(origins: &[OriginStatus]) -> String {
+    let header = ["RANGE", "KEYSPACE", "NODE", "STATE", "IN THE LOG UP TO", "AGE", "LAST"];
+    let row = |of: &OriginStatus| {
+        [
+            RangeId(of.range_id).to_string(),
+            of.keyspace.clone(),
+            NodeId(of.node).to_string(),
+            origin_state(of),
+            Timestamp(of.folded).to_string(),
+            format!("{:.1} s", of.folded_age_ms as f64 / 1000.0),
+            of.last.map_or("-".to_string(), |last| Timestamp(last).to_string()),
+        ]
+    };
+    table(header, origins.iter().map(row))
+}
+
+/// Where it stands, and for what a seal waits.
+fn origin_state(of: &OriginStatus) -> String {
+    match (of.state(), of.last) {
+        (OriginState::Unspecified, _) => "-".into(),
+        (OriginState::Active, _) => "active".into(),
+        (OriginState::Sealing, Some(_)) => "sealing: being folded".into(),
+        (OriginState::Sealing, None) if of.live => "sealing: it has not stopped yet".into(),
+        (OriginState::Sealing, None) => format!("sealing: {} is silent", NodeId(of.node)),
+        (OriginState::Sealed, _) => "sealed".into(),
+        (OriginState::Lost, _) => "lost".into(),
+    }
+}
+
+/// An origin that has been changed, as a line.
+fn origin_line(of: &OriginStatus) -> String {
+    let (node, range, keyspace) = (NodeId(of.node), RangeId(of.range_id), &of.keyspace);
+    match (of.state(), of.last) {
+        (OriginState::Sealed, Some(last)) => {
+            let last = Timestamp(last);
+            format!(
+                "{node} is sealed in {range} of {keyspace}: all it took, up to {last}, is in the log."
+            )
+        }
+        _ => format!("{node} is {} in {range} of {keyspace}.", origin_state(of)),
+    }
+}
+
+/// An origin as JSON.
+fn origin_json(of: &OriginStatus) -> Json {
+    json!({
+        "range": of.range_id,
+        "keyspace": of.keyspace,
+        "node": of.node,
+        "state": of.state().as_str_name(),
+        "folded": of.folded,
+        "folded_age_ms": of.folded_age_ms,
+        "last": of.last,
+        "live": of.live,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_are_told_with_what_a_seal_waits_for() {
+        let of = |state: OriginState, last, live| OriginStatus {
+            range_id: 7,
+            keyspace: "carts".into(),
+            node: 2,
+            state: state as i32,
+            folded: Timestamp::from_ms(5_000).0,
+            folded_age_ms: 1_500,
+            last,
+            applied_index: 9,
+            live,
+        };
+        let table = origins_table(&[
+            of(OriginState::Sealing, None, false),
+            of(OriginState::Sealed, Some(Timestamp::from_ms(4_000).0), true),
+        ]);
+        assert!(table.contains("sealing: n2 is silent"), "{table}");
+        assert!(table.lines().any(|line| line.ends_with("1.5 s  4000.0")), "{table}");
+        let sealed = of(OriginState::Sealed, Some(Timestamp::from_ms(4_000).0), true);
+        assert_eq!(
+            origin_line(&sealed),
+            "n2 is sealed in r7 of carts: all it took, up to 4000.0, is in the log."
+        );
+        let active = of(OriginState::Active, None, true);
+        assert_eq!(origin_line(&active), "n2 is active in r7 of carts.");
+        assert_eq!(origin_json(&sealed)["state"], "ORIGIN_STATE_SEALED");
+    }
 }

@@ -1,18 +1,41 @@
-//! What would move.
+//! `latitude admin plan`: previews the moves of the rebalancer.
 
+use clap::Args;
 use latitude_client::Admin;
-use latitude_client::wire::{PlanRequest, RegionReplicas};
+use latitude_client::wire::{BlockedMove, PlanReply, PlanRequest, PlannedMove, RegionReplicas};
+use latitude_types::{NodeId, RangeId};
+use serde_json::{Value as Json, json};
 
-use crate::args::PlanArgs;
+use super::keyspace::PlaceArg;
+use crate::address::by_region;
+use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::human::{count, node, size, span};
+use crate::output::table::table;
 use crate::output::{Format, Output};
-use crate::render;
+use crate::text::parse_node;
+
+/// The arguments of `latitude admin plan`.
+#[derive(Args, Debug)]
+pub(crate) struct PlanArgs {
+    /// Suppose that so many nodes join in a region, by comma or repeated
+    #[arg(long, value_name = "REGION:N", value_delimiter = ',', value_parser = joining)]
+    join: Vec<PlaceArg>,
+    /// Suppose that a node leaves; repeatable
+    #[arg(long, value_name = "NODE", value_parser = parse_node)]
+    decommission: Vec<NodeId>,
+}
+
+fn joining(text: &str) -> Result<PlaceArg, String> {
+    by_region(&text.replacen(':', "=", 1))
+        .map_err(|error| error.replace("REGION=VALUE", "REGION:N"))
+}
 
 pub(super) async fn run(
     args: PlanArgs,
     admin: &Admin,
     output: &mut Output<'_>,
-) -> Result<(), Failure> {
+) -> Result<Exit, Failure> {
     let join = args.join.into_iter();
     let plan = admin.plan(PlanRequest {
         join: join.map(|(of, replicas)| RegionReplicas { region: of.into(), replicas }).collect(),
@@ -20,8 +43,151 @@ pub(super) async fn run(
     });
     let plan = plan.await?;
     match output.format() {
-        Format::Text => output.line(&render::plan(&plan))?,
-        Format::Json => output.json(&render::plan_json(&plan))?,
+        Format::Text => output.line(&plan_text(&plan))?,
+        Format::Json => output.json(&plan_json(&plan))?,
     }
-    Ok(())
+    Ok(Exit::Success)
+}
+
+/// What would move: a table, its sum, and what cannot.
+fn plan_text(plan: &PlanReply) -> String {
+    let is_new = |id: u32| plan.new_nodes.iter().find(|new| new.node == id);
+    let to = |of: &PlannedMove| match is_new(of.to_node) {
+        Some(new) => format!("{} (new, {})", node(of.to_node), new.region),
+        None => node(of.to_node),
+    };
+    let row = |of: &PlannedMove| {
+        let what = if of.leader { "prefers to lead" } else { "replica" };
+        [
+            RangeId(of.range_id).to_string(),
+            of.keyspace.clone(),
+            of.reason.clone(),
+            what.into(),
+            node(of.from_node),
+            to(of),
+            size(of.bytes),
+        ]
+    };
+    let header = ["RANGE", "KEYSPACE", "REASON", "WHAT", "FROM", "TO", "SIZE"];
+    let replicas = plan.moves.iter().filter(|of| !of.leader);
+    let bytes: u64 = replicas.clone().map(|of| of.bytes).sum();
+    let mut text = match plan.moves.len() {
+        0 => "Nothing would move.".to_string(),
+        _ => format!("{}\n\n", table(header, plan.moves.iter().map(row))),
+    };
+    let replicas = replicas.count() as u64;
+    if replicas > 0 {
+        let sum = count(replicas, "replica");
+        let verb = if replicas == 1 { "moves" } else { "move" };
+        text += &format!("{sum} {verb}, {}, in about {}.", size(bytes), span(plan.takes_ms));
+    }
+    for blocked in blocked_lines(&plan.blocked) {
+        text += &format!("\ncannot move: {blocked}");
+    }
+    text.trim_end().into()
+}
+
+/// What keeps replicas from moving: a line for each reason, with the ranges that it concerns.
+pub(super) fn blocked_lines(all: &[BlockedMove]) -> Vec<String> {
+    let mut reasons: Vec<(&BlockedMove, Vec<String>)> = Vec::new();
+    for of in all {
+        let range = format!("{} of {}", RangeId(of.range_id), of.keyspace);
+        let same =
+            reasons.iter_mut().find(|(one, _)| (&one.reason, &one.why) == (&of.reason, &of.why));
+        match same {
+            Some((_, ranges)) => ranges.push(range),
+            None => reasons.push((of, vec![range])),
+        }
+    }
+    let line = |(of, ranges): (&BlockedMove, Vec<String>)| {
+        let which = match &ranges[..] {
+            [one] => one.clone(),
+            [first, others @ ..] => {
+                format!("{first} and {}", count(others.len() as u64, "other range"))
+            }
+            [] => String::new(),
+        };
+        format!("{which} ({}): {}", of.reason, of.why)
+    };
+    reasons.into_iter().map(line).collect()
+}
+
+/// What would move, as JSON.
+fn plan_json(plan: &PlanReply) -> Json {
+    let known = |number: u64| (number != 0).then_some(number);
+    let one = |of: &PlannedMove| {
+        json!({
+            "range": of.range_id,
+            "keyspace": of.keyspace,
+            "reason": of.reason,
+            "from_node": known(of.from_node.into()),
+            "to_node": known(of.to_node.into()),
+            "bytes": of.bytes,
+            "leader": of.leader,
+        })
+    };
+    let blocked = |of: &BlockedMove| {
+        json!({
+            "range": of.range_id,
+            "keyspace": of.keyspace,
+            "reason": of.reason,
+            "why": of.why,
+        })
+    };
+    let new = plan.new_nodes.iter().map(|of| json!({ "node": of.node, "region": of.region }));
+    json!({
+        "moves": plan.moves.iter().map(one).collect::<Vec<_>>(),
+        "blocked": plan.blocked.iter().map(blocked).collect::<Vec<_>>(),
+        "new_nodes": new.collect::<Vec<_>>(),
+        "takes_ms": plan.takes_ms,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_client::wire::NewNode;
+
+    use super::*;
+
+    #[test]
+    fn nodes_that_join_are_named_by_region_with_a_colon_or_an_equals_sign() {
+        let eu = ("eu".parse().unwrap(), 2);
+        assert_eq!((joining("eu:2"), joining("eu=2")), (Ok(eu.clone()), Ok(eu)));
+        assert!(joining("eu").unwrap_err().contains("REGION:N"));
+    }
+
+    #[test]
+    fn a_plan_names_new_nodes_and_what_is_in_the_way() {
+        assert_eq!(plan_text(&PlanReply::default()), "Nothing would move.");
+        let one = PlannedMove {
+            range_id: 7,
+            keyspace: "users".into(),
+            reason: "balance".into(),
+            from_node: 1,
+            to_node: 4,
+            bytes: 3 << 20,
+            leader: false,
+        };
+        let blocked = BlockedMove {
+            range_id: 8,
+            keyspace: "orders".into(),
+            reason: "policy".into(),
+            why: "there is no node in region mars: start one".into(),
+        };
+        let reply = PlanReply {
+            moves: vec![one],
+            blocked: vec![blocked],
+            new_nodes: vec![NewNode { node: 4, region: "eu".into() }],
+            takes_ms: 10_100,
+        };
+        assert_eq!(
+            plan_text(&reply),
+            "\
+RANGE  KEYSPACE  REASON   WHAT     FROM  TO            SIZE
+r7     users     balance  replica  n1    n4 (new, eu)  3 MiB
+
+1 replica moves, 3 MiB, in about 10 s.
+cannot move: r8 of orders (policy): there is no node in region mars: start one"
+        );
+    }
 }

@@ -1,102 +1,59 @@
-//! `admin status` and `admin node can-stop`.
+//! `latitude admin status`: the health of the cluster, then the details of one node.
 
 use std::time::Duration;
 
+use clap::Args;
 use futures::future::join_all;
 use latitude_client::Client;
 use latitude_client::wire::{ClusterHealth, StatusReply};
-use latitude_types::{Error, NodeId, RangeId, Reason};
-use serde_json::json;
+use latitude_types::{Error, NodeId, Timestamp};
+use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::PAUSED;
-use crate::args::ConnectArgs;
+use super::nodes::{node_json, nodes_table};
+use super::rebalancer::PAUSED;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::flags::ConnectArgs;
+use crate::output::human::count;
 use crate::output::{Format, Output};
-use crate::render;
+use crate::text::to_hex;
+use crate::units::{ByteCount, duration};
+
+/// The arguments of `latitude admin status`.
+#[derive(Args, Debug)]
+pub(crate) struct StatusArgs {
+    /// Wait this long for the cluster to become healthy, and for the node to start
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    wait: Option<Duration>,
+}
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
+    StatusArgs { wait }: StatusArgs,
     client: &Client,
     connect: &ConnectArgs,
-    wait: Option<Duration>,
     output: &mut Output<'_>,
 ) -> Result<Exit, Failure> {
     let admin = client.admin();
-    let is_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(render::is_well);
+    let is_healthy = |status: &StatusReply| status.health.as_ref().is_some_and(is_well);
     let first = poll(client, wait, is_healthy, output).await?;
     let status = in_region(first, client, connect, output).await?;
     match output.format() {
         Format::Text => {
-            output.line(&render::status(&status))?;
+            output.line(&status_text(&status))?;
             if admin.moves().await.is_ok_and(|moves| moves.paused) {
                 output.note(PAUSED)?;
             }
         }
-        Format::Json => output.json(&render::status_json(&status))?,
+        Format::Json => output.json(&status_json(&status))?,
     }
     Ok(if is_healthy(&status) { Exit::Success } else { Exit::No })
 }
 
-pub(super) async fn can_stop(
-    node: NodeId,
-    wait: Option<Duration>,
-    client: &Client,
-    output: &mut Output<'_>,
-) -> Result<Exit, Failure> {
-    let is_decided = |status: &StatusReply| {
-        status.health.as_ref().is_some_and(|health| needing(health, node).is_empty())
-    };
-    let status = poll(client, wait, is_decided, output).await?;
-    let Some(health) = &status.health else {
-        let message =
-            "the node that was asked does not know the cluster yet: retry, or ask another one";
-        return Err(Error::new(Reason::Unreachable, message).into());
-    };
-    if health.healthy.is_none() {
-        return Err(Failure::Advised {
-            message: "the nodes run a release that cannot answer this".into(),
-            hint: "use `latitude admin status` until one node is upgraded".into(),
-        });
-    }
-    if status.nodes.iter().all(|known| known.node != node.0) {
-        return Err(Error::new(Reason::ArgumentInvalid, format!("there is no node {node}")).into());
-    }
-    let ranges = needing(health, node);
-    match (output.format(), ranges) {
-        (Format::Json, _) => output.json(&json!({
-            "node": node.0,
-            "can_stop": ranges.is_empty(),
-            "ranges": ranges,
-            "problems": health.problems,
-        }))?,
-        (Format::Text, []) => {
-            output.line(&format!("yes: every range keeps its quorum without {node}"))?;
-        }
-        (Format::Text, [first, ..]) => {
-            let (count, first) = (render::count(ranges.len() as u64, "range"), RangeId(*first));
-            let cause = match health.problems.is_empty() {
-                true => "a range needs three voters to survive the loss of one".into(),
-                false => health.problems.join("; "),
-            };
-            output.line(&format!(
-                "no: without {node}, {count} may have no quorum, such as {first}\ncause: {cause}"
-            ))?;
-        }
-    }
-    Ok(if ranges.is_empty() { Exit::Success } else { Exit::No })
-}
-
-/// The ranges that need a node for their quorum.
-fn needing(health: &ClusterHealth, node: NodeId) -> &[u64] {
-    let needed = health.needed.iter().find(|needed| needed.node == node.0);
-    needed.map_or(&[], |needed| &needed.ranges)
-}
-
 /// Requests the status until it `is_final` or `wait` is over, and returns the last one. Reports changes on stderr.
-async fn poll(
+pub(super) async fn poll(
     client: &Client,
     wait: Option<Duration>,
     is_final: impl Fn(&StatusReply) -> bool,
@@ -173,4 +130,188 @@ async fn in_region(
     };
     output.note(&note)?;
     Ok(first)
+}
+
+/// Whether the cluster is healthy. A node of an earlier release only counts the nodes that answer.
+pub(crate) fn is_well(health: &ClusterHealth) -> bool {
+    health.healthy.unwrap_or(health.silent_nodes.is_empty() && health.under_replicated.is_empty())
+}
+
+/// One line with the verdict and the problems, then a line for each piece of advice.
+fn health(status: &StatusReply) -> String {
+    let Some(health) = &status.health else {
+        let problem = match (status.not_serving.as_str(), status.node) {
+            ("", 0) => "this node is in no cluster",
+            ("", _) => "this node has not read the cluster's list of ranges yet",
+            (why, _) => why,
+        };
+        return format!("NOT HEALTHY: {problem}");
+    };
+    let (nodes, ranges) =
+        (count(health.nodes.into(), "node"), count(health.ranges.into(), "range"));
+    if is_well(health) {
+        return format!("healthy: {nodes}, {ranges}");
+    }
+    if health.healthy.is_none() {
+        let (silent, lacking) = (health.silent_nodes.len(), health.under_replicated.len());
+        return format!(
+            "NOT HEALTHY: no answer from {silent} of {nodes}; {lacking} of {ranges} lack replicas"
+        );
+    }
+    let advice: String = health.advice.iter().flat_map(|line| ["\n", line]).collect();
+    format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
+}
+
+/// A node's status as an aligned block, and the nodes it sees. First the condition of the cluster.
+fn status_text(status: &StatusReply) -> String {
+    let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
+        "not yet".to_string()
+    } else if status.cluster_id.is_empty() {
+        "none yet: make one with `latitude init`".to_string()
+    } else {
+        format!("{} (incarnation {})", to_hex(&status.cluster_id), status.cluster_incarnation)
+    };
+    let place = format!("{} (zone {})", status.region, status.zone);
+    let store = format!("{} (start {})", to_hex(&status.store_id), status.store_starts);
+    let replicas = format!("{}, leading {}", status.replicas, status.leaders);
+    let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
+    if status.writes_refused {
+        free += ", below the floor: writes are refused";
+    }
+    let snapshots =
+        format!("{} sent, {} installed", status.snapshots_sent, status.snapshots_installed);
+    let quarantine = match status.quarantine.as_str() {
+        "" => "none",
+        why => why,
+    };
+    let fields = [
+        ("cluster", cluster),
+        (
+            "node",
+            if status.node == 0 { "none yet".to_string() } else { NodeId(status.node).to_string() },
+        ),
+        ("region", place),
+        ("version", status.version.clone()),
+        ("store", store),
+        ("replicas", replicas),
+        ("free space", free),
+        ("quarantine", quarantine.to_string()),
+        ("clock", Timestamp(status.clock).to_string()),
+        ("read mode", status.read_mode.clone()),
+        ("snapshots", snapshots),
+        ("up", format!("{} s", status.uptime_ms / 1000)),
+    ];
+    let mut text = health(status) + "\n\n";
+    for warning in &status.warnings {
+        text += &format!("warning: {warning}\n\n");
+    }
+    for (name, value) in fields {
+        text += &format!("{name:<11} {value}\n");
+    }
+    if !status.not_serving.is_empty() {
+        text += &format!("{:<11} {}\n", "not serving", status.not_serving);
+    }
+    if status.nodes.is_empty() {
+        text.truncate(text.trim_end().len());
+        text
+    } else {
+        format!("{text}\n{}", nodes_table(&status.nodes))
+    }
+}
+
+/// A node's status as JSON.
+fn status_json(status: &StatusReply) -> Json {
+    json!({
+        "cluster": (!status.cluster_id.is_empty()).then(|| to_hex(&status.cluster_id)),
+        "cluster_incarnation": status.cluster_incarnation,
+        "node": status.node,
+        "region": status.region,
+        "zone": status.zone,
+        "version": status.version,
+        "store": to_hex(&status.store_id),
+        "store_starts": status.store_starts,
+        "replicas": status.replicas,
+        "leaders": status.leaders,
+        "free_bytes": status.free_bytes,
+        "writes_refused": status.writes_refused,
+        "quarantine": (!status.quarantine.is_empty()).then_some(&status.quarantine),
+        "clock": Timestamp(status.clock).to_string(),
+        "physical_unix_ms": status.physical_unix_ms,
+        "not_serving": (!status.not_serving.is_empty()).then_some(&status.not_serving),
+        "uptime_ms": status.uptime_ms,
+        "read_mode": status.read_mode,
+        "snapshots_sent": status.snapshots_sent,
+        "snapshots_installed": status.snapshots_installed,
+        "health": status.health.as_ref().map(|health| json!({
+            "healthy": is_well(health),
+            "nodes": health.nodes,
+            "ranges": health.ranges,
+            "silent_nodes": health.silent_nodes,
+            "under_replicated": health.under_replicated,
+            "without_quorum": health.without_quorum,
+            "without_leader": health.without_leader,
+            "unstable": health.unstable,
+            "problems": health.problems,
+            "advice": health.advice,
+        })),
+        "warnings": status.warnings,
+        "nodes": status.nodes.iter().map(node_json).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_health_of_the_cluster_comes_first() {
+        let head = |health: &ClusterHealth| {
+            let text =
+                status_text(&StatusReply { health: Some(health.clone()), ..Default::default() });
+            text.split("\n\n").next().unwrap().to_owned()
+        };
+        let mut health = ClusterHealth { nodes: 3, ranges: 12, ..Default::default() };
+        assert_eq!(head(&health), "healthy: 3 nodes, 12 ranges");
+        let of_older_node =
+            ClusterHealth { silent_nodes: vec![3], under_replicated: vec![1, 2], ..health.clone() };
+        assert_eq!(
+            head(&of_older_node),
+            "NOT HEALTHY: no answer from 1 of 3 nodes; 2 of 12 ranges lack replicas"
+        );
+        health.healthy = Some(false);
+        health.problems = vec!["n3 is stopping".into(), "r2 has no leader".into()];
+        health.advice = vec!["Wait.".into()];
+        assert_eq!(head(&health), "NOT HEALTHY: n3 is stopping; r2 has no leader\nWait.");
+    }
+
+    #[test]
+    fn a_node_of_no_cluster_says_how_to_make_one() {
+        let text = status_text(&StatusReply::default());
+        assert!(
+            text.starts_with("NOT HEALTHY: this node is in no cluster\n\ncluster     none yet: make one with `latitude init`\n"),
+            "{text}"
+        );
+        assert_eq!(status_json(&StatusReply::default())["cluster"], Json::Null);
+    }
+
+    #[test]
+    fn a_node_that_refuses_writes_says_so() {
+        let full = StatusReply { free_bytes: 5 << 20, writes_refused: true, ..Default::default() };
+        assert!(
+            status_text(&full).contains("free space  5 MiB, below the floor: writes are refused")
+        );
+    }
+
+    #[test]
+    fn a_node_that_does_not_serve_says_why() {
+        let why = "this host's clock is 3600s ahead of those of most nodes";
+        let waits = StatusReply { not_serving: why.into(), ..Default::default() };
+        assert!(
+            status_text(&waits).ends_with(&format!("\nnot serving {why}")),
+            "{}",
+            status_text(&waits)
+        );
+        assert_eq!(status_json(&waits)["not_serving"], why);
+        assert_eq!(status_json(&StatusReply::default())["not_serving"], Json::Null);
+    }
 }

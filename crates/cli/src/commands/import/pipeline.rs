@@ -17,9 +17,9 @@ use futures::stream::FuturesUnordered;
 use latitude_types::{Error, Kind, Reason};
 use tokio::io::AsyncRead;
 
+use super::OnError;
 use super::tally::Tally;
-use crate::args::OnError;
-use crate::progress::Progress;
+use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, VALUE_LEN_MAX, Value};
 
 /// About the most bytes of lines and rows in flight; one row alone may have more.

@@ -1,0 +1,127 @@
+//! `latitude add`: adds to a counter.
+
+use clap::Args;
+use latitude_client::{AddOutcome, Added, Answer};
+use serde_json::{Map, Value as Json, json};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, key_form, keyspace};
+use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::output::receipt::{print_json, print_receipt};
+use crate::output::value::KeyForm;
+use crate::output::{Format, Output};
+use crate::text;
+
+pub(super) const EXAMPLES: &str = "\
+Prints the sum after the add, or its version at a level that does not write through the log. If the \
+sum would leave the bounds, adds nothing, prints the sum found and exits with 1.
+
+Examples:
+  latitude add likes 3 --keyspace counters
+  latitude add stock -1 --min 0 --keyspace counters
+  latitude add seats 2 --max 40 --keyspace counters";
+
+/// The arguments of `latitude add`.
+#[derive(Args, Debug)]
+pub struct AddArgs {
+    /// The key of a counter, 1 to 4096 bytes
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// How much to add; negative to take away
+    #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
+    amount: i64,
+    /// Only if the sum is not less afterwards; goes through the log
+    #[arg(long, value_name = "SUM", allow_negative_numbers = true)]
+    min: Option<i64>,
+    /// Only if the sum is not more afterwards; goes through the log
+    #[arg(long, value_name = "SUM", allow_negative_numbers = true)]
+    max: Option<i64>,
+    /// What the write demands.
+    #[command(flatten)]
+    durability: DurabilityFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+}
+
+pub(super) async fn run(
+    args: AddArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let AddArgs { amount, min, max, data, .. } = &args;
+    let key = text::key(&args.key, data.hex)?;
+    let mut session = InSession::of(&data.session)?;
+    let keyspace = durable(keyspace(data, context)?, &args.durability);
+    let keyspace = session.on(keyspace, &data.session);
+    let answer = if min.is_none() && max.is_none() {
+        keyspace.add(&key, *amount).await?.map(AddOutcome::Applied)
+    } else {
+        keyspace.add_within(&key, *amount, *min, *max).await?
+    };
+    let saved = session.save();
+    match output.format() {
+        Format::Json => {
+            let outcome = add_json(key_form(data), &key, &answer.value);
+            print_json(outcome, &answer, data.receipt.is_wanted(), output)?;
+        }
+        Format::Text => print_added(&answer, data, output)?,
+    }
+    saved?;
+    Ok(if answer.value.is_applied() { Exit::Success } else { Exit::No })
+}
+
+fn print_added(
+    answer: &Answer<AddOutcome>,
+    args: &DataArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    match answer.value {
+        AddOutcome::Applied(Added { sum: Some(sum), .. }) => output.line(&sum.to_string())?,
+        AddOutcome::Applied(Added { sum: None, version }) => output.line(&version.to_string())?,
+        AddOutcome::OutOfBounds { found } => {
+            output.line(&found.to_string())?;
+            output.note("not added: the sum, which is the one above, would leave the bounds")?;
+        }
+    }
+    print_receipt(answer, args.receipt, output)
+}
+
+/// How an add went.
+fn add_json(form: KeyForm, key: &[u8], outcome: &AddOutcome) -> Json {
+    let mut object = Map::new();
+    form.put_into(&mut object, key);
+    object.insert("applied".to_string(), json!(outcome.is_applied()));
+    match outcome {
+        AddOutcome::Applied(Added { version, sum }) => {
+            object.insert("sum".to_string(), json!(sum));
+            object.insert("version".to_string(), json!(version.to_string()));
+        }
+        AddOutcome::OutOfBounds { found } => {
+            object.insert("sum".to_string(), json!(found));
+        }
+    }
+    Json::Object(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::value::tests::version;
+
+    #[test]
+    fn an_add_names_the_sum_written_or_found() {
+        let added = AddOutcome::Applied(Added { version: version(), sum: Some(4) });
+        assert_eq!(
+            add_json(KeyForm::Text, b"k", &added).to_string(),
+            r#"{"key":"k","applied":true,"sum":4,"version":"70.0@n1#3"}"#
+        );
+        let refused = AddOutcome::OutOfBounds { found: 9 };
+        assert_eq!(
+            add_json(KeyForm::Text, b"k", &refused).to_string(),
+            r#"{"key":"k","applied":false,"sum":9}"#
+        );
+    }
+}

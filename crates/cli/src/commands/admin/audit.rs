@@ -1,0 +1,239 @@
+//! `latitude admin audit`: compares the replicas of each range.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures::StreamExt;
+use latitude_client::Admin;
+use latitude_client::wire::{AuditReply, AuditVerdict, ReplicaAudit, Role};
+use latitude_types::{Epoch, Generation, NodeId, RangeId, ReplicaId};
+use serde_json::{Value as Json, json};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::table::table;
+use crate::output::{Format, Output};
+use crate::text::parse_range;
+use crate::units::duration;
+
+/// The arguments of `latitude admin audit`.
+#[derive(Args, Debug)]
+pub(crate) struct AuditArgs {
+    /// Only this keyspace's ranges
+    #[arg(long, short, value_name = "NAME", conflicts_with = "range")]
+    keyspace: Option<String>,
+    /// Only this range, as `latitude admin ranges` prints it
+    #[arg(long, value_name = "RANGE", value_parser = parse_range)]
+    range: Option<RangeId>,
+    /// How long to wait for the replicas of each range
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    wait: Duration,
+}
+
+/// Ranges audited at the same time.
+const AUDITS_AT_ONCE: usize = 4;
+
+/// Audits ranges, some at a time, and prints each as it is known, in order.
+pub(super) async fn run(
+    args: AuditArgs,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let AuditArgs { keyspace, range: only, wait } = args;
+    let ranges = match only {
+        Some(range) => vec![range],
+        None => {
+            let ranges = admin.ranges(keyspace.as_deref().unwrap_or_default()).await?;
+            ranges.into_iter().map(|range| RangeId(range.range_id)).collect()
+        }
+    };
+    let audits = ranges.into_iter().map(|range| async move {
+        let found = admin.audit(range, Some(wait)).await;
+        (range, found)
+    });
+    let mut audits = futures::stream::iter(audits).buffered(AUDITS_AT_ONCE);
+    let mut exit = Exit::Success;
+    while let Some((range, found)) = audits.next().await {
+        match found {
+            Ok(found) => {
+                exit = worse(exit, of_verdict(found.verdict()));
+                match output.format() {
+                    Format::Text => output.line(&audit_text(&found))?,
+                    Format::Json => output.json(&audit_json(&found))?,
+                }
+            }
+            Err(error) if only.is_some() => return Err(error.into()),
+            Err(error) => {
+                // What the other ranges hold is worth as much without it.
+                exit = worse(exit, Exit::of(&error));
+                output.error_line(&format!("{range} is not audited: {error}"))?;
+            }
+        }
+    }
+    Ok(exit)
+}
+
+/// What a script must know of an audit.
+fn of_verdict(verdict: AuditVerdict) -> Exit {
+    match verdict {
+        AuditVerdict::Equal => Exit::Success,
+        AuditVerdict::Differs => Exit::No,
+        AuditVerdict::Incomplete | AuditVerdict::Unspecified => Exit::Unavailable,
+    }
+}
+
+/// Of two ranges' exits the one to be told: that replicas differ before that something was not looked at.
+fn worse(one: Exit, other: Exit) -> Exit {
+    match (one, other) {
+        (Exit::No, _) | (_, Exit::No) => Exit::No,
+        (Exit::Success, other) => other,
+        (one, _) => one,
+    }
+}
+
+/// What an audit of one range found: a line of it all, and a table of the replicas.
+fn audit_text(found: &AuditReply) -> String {
+    let range = format!("{}{}", RangeId(found.range_id), Epoch(found.epoch));
+    let replicas = found.replicas.iter();
+    let named = |which: fn(&ReplicaAudit) -> bool| {
+        let nodes = replicas.clone().filter(|replica| which(replica));
+        nodes.map(|replica| NodeId(replica.node).to_string()).collect::<Vec<_>>().join(", ")
+    };
+    let missing = named(|replica| replica.checksum.is_none() && !replica.differs);
+    let mut verdict = match found.verdict() {
+        AuditVerdict::Equal => "equal".to_string(),
+        AuditVerdict::Differs => format!("DIFFERS: {}", named(|replica| replica.differs)),
+        AuditVerdict::Incomplete | AuditVerdict::Unspecified => "incomplete".into(),
+    };
+    if !missing.is_empty() {
+        verdict += &format!("; not compared: {missing}");
+    }
+    let first = format!("{range} of {} at {}: {verdict}", found.keyspace, found.index);
+    let header = ["NODE", "REGION", "ROLE", "KEYS", "ROWS", "CHECKSUM", ""];
+    let row = |replica: &ReplicaAudit| {
+        let (node, generation) = (NodeId(replica.node), Generation(replica.generation));
+        let count = |count: u64| replica.checksum.map_or("-".to_string(), |_| count.to_string());
+        let remark = match (replica.differs, replica.checksum) {
+            (true, Some(_)) => "DIFFERS".to_string(),
+            (true, None) => format!("CANNOT BE READ: {}", replica.why),
+            (false, Some(_)) => String::new(),
+            (false, None) => format!("not compared: {}", replica.why),
+        };
+        [
+            ReplicaId { node, generation }.to_string(),
+            replica.region.clone(),
+            role(replica).unwrap_or("-").to_string(),
+            count(replica.keys),
+            count(replica.rows),
+            replica.checksum.map_or("-".to_string(), |checksum| format!("{checksum:016x}")),
+            remark,
+        ]
+    };
+    format!("{first}\n{}", table(header, found.replicas.iter().map(row)))
+}
+
+fn role(replica: &ReplicaAudit) -> Option<&'static str> {
+    match replica.role() {
+        Role::Unspecified => None,
+        Role::Leader => Some("leader"),
+        Role::Follower => Some("follower"),
+        Role::Learner => Some("learner"),
+    }
+}
+
+/// What an audit of one range found, as JSON. Checksums are text: they do not fit a number of every reader.
+fn audit_json(found: &AuditReply) -> Json {
+    let replica = |replica: &ReplicaAudit| {
+        let counted = |count: u64| replica.checksum.map(|_| count);
+        json!({
+            "node": replica.node,
+            "generation": replica.generation,
+            "region": replica.region,
+            "role": role(replica),
+            "differs": replica.differs,
+            "checksum": replica.checksum.map(|checksum| format!("{checksum:016x}")),
+            "rows": counted(replica.rows),
+            "keys": counted(replica.keys),
+            "why": (!replica.why.is_empty()).then_some(&replica.why),
+        })
+    };
+    json!({
+        "range": found.range_id,
+        "epoch": found.epoch,
+        "keyspace": found.keyspace,
+        "index": found.index,
+        "verdict": match found.verdict() {
+            AuditVerdict::Equal => "equal",
+            AuditVerdict::Differs => "differs",
+            AuditVerdict::Incomplete | AuditVerdict::Unspecified => "incomplete",
+        },
+        "replicas": found.replicas.iter().map(replica).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn that_replicas_differ_is_told_whatever_else_was_found() {
+        let exits = |verdicts: &[AuditVerdict]| {
+            verdicts.iter().map(|verdict| of_verdict(*verdict)).fold(Exit::Success, worse)
+        };
+        use AuditVerdict::{Differs, Equal, Incomplete};
+        assert_eq!(exits(&[Equal, Equal]), Exit::Success);
+        assert_eq!(exits(&[Equal, Incomplete, Equal]), Exit::Unavailable);
+        assert_eq!(exits(&[Incomplete, Differs, Equal]), Exit::No);
+        assert_eq!(exits(&[Differs, Incomplete]), Exit::No);
+    }
+
+    #[test]
+    fn an_audit_says_who_differs_and_who_was_not_compared() {
+        let replica = |node, checksum| ReplicaAudit {
+            node,
+            generation: 1,
+            region: "eu".into(),
+            role: Role::Follower as i32,
+            checksum,
+            rows: 12,
+            keys: 10,
+            ..ReplicaAudit::default()
+        };
+        let gone = |node| ReplicaAudit { role: 0, why: "n4 is gone".into(), ..replica(node, None) };
+        let damaged = ReplicaAudit { differs: true, ..gone(5) };
+        let mut found = AuditReply {
+            range_id: 7,
+            epoch: 2,
+            keyspace: "users".into(),
+            index: 99,
+            replicas: vec![replica(1, Some(0xab)), replica(2, Some(0xab)), gone(4)],
+            verdict: AuditVerdict::Incomplete as i32,
+        };
+        assert_eq!(
+            audit_text(&found),
+            "\
+r7e2 of users at 99: incomplete; not compared: n4
+NODE  REGION  ROLE      KEYS  ROWS  CHECKSUM
+n1g1  eu      follower  10    12    00000000000000ab
+n2g1  eu      follower  10    12    00000000000000ab
+n4g1  eu      -         -     -     -                 not compared: n4 is gone"
+        );
+        found.replicas[1] = ReplicaAudit { differs: true, ..replica(2, Some(0xac)) };
+        found.replicas.push(damaged);
+        found.set_verdict(AuditVerdict::Differs);
+        let text = audit_text(&found);
+        assert!(
+            text.starts_with("r7e2 of users at 99: DIFFERS: n2, n5; not compared: n4"),
+            "{text}"
+        );
+        assert!(text.contains("00000000000000ac  DIFFERS"), "{text}");
+        assert!(text.ends_with("CANNOT BE READ: n4 is gone"), "{text}");
+        let json = audit_json(&found);
+        assert_eq!(json["verdict"], "differs");
+        assert_eq!(json["replicas"][1]["checksum"], "00000000000000ac");
+        assert_eq!(
+            (&json["replicas"][2]["checksum"], &json["replicas"][2]["rows"]),
+            (&Json::Null, &Json::Null)
+        );
+    }
+}

@@ -1,0 +1,128 @@
+//! `latitude admin deltas`: lists the unfolded writes of each node.
+
+use clap::Args;
+use latitude_client::Client;
+use latitude_client::wire::{HeldBack, UnfoldedDeltas};
+use latitude_types::{NodeId, RangeId};
+use serde_json::{Value as Json, json};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::table::{print_all, table};
+use crate::output::{Format, Output};
+
+/// The arguments of `latitude admin deltas`.
+#[derive(Args, Debug)]
+pub(crate) struct DeltasArgs {
+    /// Only this keyspace's
+    #[arg(long, short, value_name = "NAME")]
+    keyspace: Option<String>,
+}
+
+/// What each node holds: none sees all of it.
+pub(super) async fn run(
+    args: DeltasArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let keyspace = args.keyspace.unwrap_or_default();
+    let mut rows = Vec::new();
+    let mut exit = Exit::Success;
+    for node in client.admin().nodes().await? {
+        match client.deltas_at(&node.address, &keyspace).await {
+            Ok(reply) => rows.extend(reply.deltas.into_iter().map(|of| (NodeId(reply.node), of))),
+            Err(error) => {
+                // What the others hold is worth as much as without it.
+                exit = Exit::Unavailable;
+                output.error_line(&format!("{} cannot be asked: {error}", NodeId(node.node)))?;
+            }
+        }
+    }
+    rows.sort_by_key(|(node, of)| (of.range_id, of.origin, *node));
+    if rows.is_empty() && exit == Exit::Success && output.format() == Format::Text {
+        output.note("every local write is in the log")?;
+        return Ok(exit);
+    }
+    print_all(&rows, deltas_table, deltas_json, output)?;
+    Ok(exit)
+}
+
+/// Unfolded local writes, with the node that holds them, as a table.
+fn deltas_table(rows: &[(NodeId, UnfoldedDeltas)]) -> String {
+    let header = ["RANGE", "KEYSPACE", "TAKEN BY", "HELD BY", "WRITES", "BYTES", "OLDEST", "WHY"];
+    let row = |(node, of): &(NodeId, UnfoldedDeltas)| {
+        [
+            RangeId(of.range_id).to_string(),
+            of.keyspace.clone(),
+            NodeId(of.origin).to_string(),
+            node.to_string(),
+            of.count.to_string(),
+            of.bytes.to_string(),
+            format!("{:.1} s", of.oldest_ms as f64 / 1000.0),
+            why_unfolded(of),
+        ]
+    };
+    table(header, rows.iter().map(row))
+}
+
+fn why_unfolded(of: &UnfoldedDeltas) -> String {
+    let nodes: Vec<_> = of.held_back_by.iter().map(|node| NodeId(*node).to_string()).collect();
+    let nodes = nodes.join(", ");
+    match of.held_back() {
+        HeldBack::Unspecified => "-".into(),
+        HeldBack::BeingFolded => "being folded".into(),
+        HeldBack::NoQuorum => format!("no quorum: {nodes} silent"),
+        HeldBack::NoLeader if nodes.is_empty() => "no leader".into(),
+        HeldBack::NoLeader => format!("no leader: {nodes} silent"),
+        HeldBack::LeaderSilent => format!("the leader {nodes} is silent"),
+        HeldBack::OnItsWay => format!("on its way to the leader {nodes}"),
+        HeldBack::AtLeader => format!("at the leader {nodes}"),
+    }
+}
+
+/// Unfolded local writes as JSON.
+fn deltas_json((node, of): &(NodeId, UnfoldedDeltas)) -> Json {
+    json!({
+        "range": of.range_id,
+        "keyspace": of.keyspace,
+        "origin": of.origin,
+        "node": node.0,
+        "writes": of.count,
+        "bytes": of.bytes,
+        "oldest_ms": of.oldest_ms,
+        "folded": of.folded,
+        "held_back": of.held_back().as_str_name(),
+        "held_back_by": of.held_back_by,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_writes_are_told_with_what_holds_them_back() {
+        let of = |held_back: HeldBack, held_back_by: &[u32]| UnfoldedDeltas {
+            range_id: 7,
+            keyspace: "carts".into(),
+            origin: 3,
+            count: 12,
+            bytes: 2048,
+            oldest_ms: 61_500,
+            held_back: held_back as i32,
+            held_back_by: held_back_by.to_vec(),
+            ..UnfoldedDeltas::default()
+        };
+        let rows = [
+            (NodeId(3), of(HeldBack::NoLeader, &[1, 2])),
+            (NodeId(1), of(HeldBack::AtLeader, &[2])),
+        ];
+        let table = deltas_table(&rows);
+        assert!(
+            table.lines().any(|line| line.ends_with("61.5 s  no leader: n1, n2 silent")),
+            "{table}"
+        );
+        assert!(table.lines().any(|line| line.ends_with("at the leader n2")), "{table}");
+        assert_eq!(deltas_json(&rows[0])["held_back"], "HELD_BACK_NO_LEADER");
+    }
+}

@@ -1,0 +1,230 @@
+//! `latitude admin node`: removes a node from the cluster, or checks whether it can be stopped.
+
+use std::io::{BufRead, IsTerminal};
+use std::time::Duration;
+
+use clap::Subcommand;
+use latitude_client::wire::{ClusterHealth, NodeState, NodeStatus, PlanRequest, StatusReply};
+use latitude_client::{Admin, Client};
+use latitude_types::{Error, NodeId, RangeId, Reason};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::confirm::confirm;
+use super::nodes::{node_json, nodes_table};
+use super::plan::blocked_lines;
+use super::status::poll;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::human::count;
+use crate::output::table::print_all;
+use crate::output::{Format, Output};
+use crate::text::parse_node;
+use crate::units::duration;
+
+/// What an operator does with one node.
+#[derive(Subcommand, Debug)]
+pub(crate) enum NodeCommand {
+    /// Check whether every range keeps its quorum if a node stops now
+    ///
+    /// Exits with 0 if every range with a voter on the node has a majority of live, caught-up and undamaged voters on
+    /// other nodes, and with 1 otherwise.
+    CanStop {
+        /// The node
+        #[arg(value_name = "NODE", value_parser = parse_node)]
+        node: NodeId,
+        /// Wait this long until the node can be stopped
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        wait: Option<Duration>,
+    },
+    /// Move every replica off a node, so that it can be stopped for good
+    ///
+    /// Ends when the node has left the cluster, or says what keeps it. If the command is stopped, or not done in
+    /// time, the rest goes on by itself.
+    Decommission {
+        /// The node
+        #[arg(value_name = "NODE", value_parser = parse_node)]
+        node: NodeId,
+        /// How long to wait
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+        wait: Duration,
+    },
+    /// Keep a node that was to leave
+    Recommission {
+        /// The node
+        #[arg(value_name = "NODE", value_parser = parse_node)]
+        node: NodeId,
+    },
+    /// Give up a node that is lost with its store
+    ///
+    /// Other nodes replace its replicas at once. Causal and eventual writes that it had acknowledged and not passed
+    /// on yet are lost. It must never run again on its store: the others refuse it.
+    Forget {
+        /// The node
+        #[arg(value_name = "NODE", value_parser = parse_node)]
+        node: NodeId,
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// If no replica has left the node for so long, it is asked what is in the way.
+const STANDS_STILL: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(
+    command: NodeCommand,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let admin = &client.admin();
+    match command {
+        NodeCommand::CanStop { node, wait } => can_stop(node, wait, client, output).await,
+        NodeCommand::Decommission { node, wait } => decommission(node, wait, admin, output).await,
+        NodeCommand::Recommission { node } => {
+            let status = admin.set_node(node, NodeState::Up).await?;
+            print(&status, &format!("{node} stays."), output)?;
+            Ok(Exit::Success)
+        }
+        NodeCommand::Forget { node, yes } => {
+            if !yes {
+                let mut stdin = std::io::stdin().lock();
+                let person = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+                let person = person.then_some(&mut stdin as &mut dyn BufRead);
+                let what = format!(
+                    "This gives up {node} and every write that it alone has, for good; it must never run again."
+                );
+                confirm(&what, &node.to_string(), person, output)?;
+            }
+            let status = admin.set_node(node, NodeState::Gone).await?;
+            print(
+                &status,
+                &format!("{node} is forgotten: spare nodes replace its replicas."),
+                output,
+            )?;
+            Ok(Exit::Success)
+        }
+    }
+}
+
+fn print(status: &NodeStatus, text: &str, output: &mut Output<'_>) -> Result<(), Failure> {
+    match output.format() {
+        Format::Text => Ok(output.line(text)?),
+        Format::Json => print_all(std::slice::from_ref(status), nodes_table, node_json, output),
+    }
+}
+
+/// Has a node leave, and waits until it has.
+async fn decommission(
+    node: NodeId,
+    wait: Duration,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let mut status = admin.set_node(node, NodeState::Leaving).await?;
+    let begun = Instant::now();
+    let (mut held, mut since) = (u32::MAX, begun);
+    while status.state() == NodeState::Leaving {
+        if status.replicas != held {
+            (held, since) = (status.replicas, Instant::now());
+            if output.format() == Format::Text && held > 0 {
+                output.note(&format!("{node} holds {}", count(held.into(), "replica")))?;
+            }
+        }
+        // A node that is down cannot pass on its local writes, so waiting has no use.
+        let stands_still = since.elapsed() >= STANDS_STILL || !status.live;
+        let blocked = if stands_still { blocked(admin).await? } else { Vec::new() };
+        if !blocked.is_empty() || begun.elapsed() >= wait {
+            let text = format!(
+                "{node} is leaving, and holds {} still. {}",
+                count(held.into(), "replica"),
+                if blocked.is_empty() { "That goes on by itself." } else { "They cannot move:" }
+            );
+            print(&status, &text, output)?;
+            for why in blocked {
+                output.error_line(&why)?;
+            }
+            return Ok(Exit::Unavailable);
+        }
+        if !stands_still {
+            sleep(LOOK_EVERY).await;
+        }
+        let nodes = admin.nodes().await?;
+        match nodes.into_iter().find(|other| NodeId(other.node) == node) {
+            Some(now) => status = now,
+            None => status.set_state(NodeState::Gone),
+        }
+        if stands_still {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+    if status.state() == NodeState::Up {
+        print(&status, &format!("{node} stays: the decommission was cancelled."), output)?;
+        return Ok(Exit::Unavailable);
+    }
+    status.replicas = 0;
+    print(&status, &format!("{node} has left the cluster: stop it."), output)?;
+    Ok(Exit::Success)
+}
+
+/// What keeps replicas from moving, a line for each reason.
+async fn blocked(admin: &Admin) -> Result<Vec<String>, Failure> {
+    let plan = admin.plan(PlanRequest::default()).await?;
+    Ok(blocked_lines(&plan.blocked))
+}
+
+async fn can_stop(
+    node: NodeId,
+    wait: Option<Duration>,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let is_decided = |status: &StatusReply| {
+        status.health.as_ref().is_some_and(|health| needing(health, node).is_empty())
+    };
+    let status = poll(client, wait, is_decided, output).await?;
+    let Some(health) = &status.health else {
+        let message =
+            "the node that was asked does not know the cluster yet: retry, or ask another one";
+        return Err(Error::new(Reason::Unreachable, message).into());
+    };
+    if health.healthy.is_none() {
+        return Err(Failure::Advised {
+            message: "the nodes run a release that cannot answer this".into(),
+            hint: "use `latitude admin status` until one node is upgraded".into(),
+        });
+    }
+    if status.nodes.iter().all(|known| known.node != node.0) {
+        return Err(Error::new(Reason::ArgumentInvalid, format!("there is no node {node}")).into());
+    }
+    let ranges = needing(health, node);
+    match (output.format(), ranges) {
+        (Format::Json, _) => output.json(&json!({
+            "node": node.0,
+            "can_stop": ranges.is_empty(),
+            "ranges": ranges,
+            "problems": health.problems,
+        }))?,
+        (Format::Text, []) => {
+            output.line(&format!("yes: every range keeps its quorum without {node}"))?;
+        }
+        (Format::Text, [first, ..]) => {
+            let (count, first) = (count(ranges.len() as u64, "range"), RangeId(*first));
+            let cause = match health.problems.is_empty() {
+                true => "a range needs three voters to survive the loss of one".into(),
+                false => health.problems.join("; "),
+            };
+            output.line(&format!(
+                "no: without {node}, {count} may have no quorum, such as {first}\ncause: {cause}"
+            ))?;
+        }
+    }
+    Ok(if ranges.is_empty() { Exit::Success } else { Exit::No })
+}
+
+/// The ranges that need a node for their quorum.
+fn needing(health: &ClusterHealth, node: NodeId) -> &[u64] {
+    let needed = health.needed.iter().find(|needed| needed.node == node.0);
+    needed.map_or(&[], |needed| &needed.ranges)
+}

@@ -1,0 +1,159 @@
+//! `latitude admin range`: splits a range, or moves its replicas and its leader.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use latitude_client::Admin;
+use latitude_types::{NodeId, RangeId};
+use serde_json::json;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Format, Output};
+use crate::text::{self, parse_node, parse_range};
+use crate::units::duration;
+
+/// What an operator does with one range.
+#[derive(Subcommand, Debug)]
+pub(crate) enum RangeCommand {
+    /// Move a replica to another node, while clients go on
+    ///
+    /// Waits until the replica is there and the old one is gone. A move that is not done in time goes on
+    /// by itself; `latitude admin moves` shows how far it is.
+    Move(MoveReplicaArgs),
+    /// Take back the move that is under way
+    CancelMove {
+        /// The range, as `latitude admin ranges` prints it
+        #[arg(value_name = "RANGE", value_parser = parse_range)]
+        range: RangeId,
+    },
+    /// Split the range that holds a key, while clients go on
+    ///
+    /// The new range begins at the key, on the same nodes. No data is copied. Ranges never merge again.
+    Split {
+        /// The first key of the new range
+        #[arg(value_name = "KEY")]
+        key: String,
+        /// The keyspace the key is in
+        #[arg(
+            long,
+            short,
+            value_name = "NAME",
+            env = "LATITUDE_KEYSPACE",
+            default_value = "default"
+        )]
+        keyspace: String,
+        /// The key is given in hexadecimal
+        #[arg(long)]
+        hex: bool,
+    },
+    /// Hand the leadership to another replica
+    ///
+    /// For the moment: by itself it returns to the replica that is printed first by `latitude admin ranges`.
+    TransferLeader(TransferLeaderArgs),
+}
+
+/// The arguments of `latitude admin range move`.
+#[derive(Args, Debug)]
+pub(crate) struct MoveReplicaArgs {
+    /// The range, as `latitude admin ranges` prints it
+    #[arg(value_name = "RANGE", value_parser = parse_range)]
+    range: RangeId,
+    /// The node that has the replica
+    #[arg(long, value_name = "NODE", value_parser = parse_node)]
+    from_node: NodeId,
+    /// The node that is to have it
+    #[arg(long, value_name = "NODE", value_parser = parse_node)]
+    to_node: NodeId,
+    /// How long to wait
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
+    wait: Duration,
+}
+
+/// The arguments of `latitude admin range transfer-leader`.
+#[derive(Args, Debug)]
+pub(crate) struct TransferLeaderArgs {
+    /// The range, as `latitude admin ranges` prints it
+    #[arg(value_name = "RANGE", value_parser = parse_range)]
+    range: RangeId,
+    /// The node that is to lead; it must hold a replica of the range
+    #[arg(long, value_name = "NODE", value_parser = parse_node)]
+    to_node: NodeId,
+}
+
+pub(super) async fn run(
+    command: RangeCommand,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    match command {
+        RangeCommand::Move(args) => return move_replica(args, admin, output).await,
+        RangeCommand::TransferLeader(args) => return transfer_leader(args, admin, output).await,
+        RangeCommand::CancelMove { range } => {
+            admin.cancel_move(range).await?;
+            match output.format() {
+                Format::Text => output.line(&format!("The move of {range} is taken back."))?,
+                Format::Json => output.json(&json!({ "range": range, "cancelled": true }))?,
+            }
+        }
+        RangeCommand::Split { key, keyspace, hex } => {
+            // The commands beside this one take a range, and a split cannot be undone.
+            if !hex && key.starts_with('r') && parse_range(&key).is_ok() {
+                let hex = text::to_hex(key.as_bytes());
+                return Err(Failure::Usage(format!(
+                    "{key} looks like a range: name a key in it, or `--hex {hex}` for the key {key:?}"
+                )));
+            }
+            let split = admin.split_range(&keyspace, text::key(&key, hex)?).await?;
+            let (left, right) = (split.left_range_id, split.right_range_id);
+            match output.format() {
+                Format::Json => output
+                    .json(&json!({ "left": left, "right": right, "created": split.created }))?,
+                Format::Text if split.created => output.line(&format!(
+                    "r{left} of {keyspace} is split: r{right} begins at {key:?}."
+                ))?,
+                Format::Text => output.line(&format!("r{right} begins at {key:?} already."))?,
+            }
+        }
+    }
+    Ok(Exit::Success)
+}
+
+pub(super) async fn move_replica(
+    args: MoveReplicaArgs,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let MoveReplicaArgs { range, from_node: from, to_node: to, wait } = args;
+    let moved = admin.move_replica(range, from, to, wait).await?;
+    match output.format() {
+        Format::Json => output.json(&json!({
+            "range": range,
+            "from_node": from,
+            "to_node": to,
+            "done": moved.done,
+            "waits_for": moved.waits_for,
+        }))?,
+        Format::Text if moved.done => {
+            output.line(&format!("The replica of {range} has moved from {from} to {to}."))?;
+        }
+        Format::Text => output.line(&format!(
+            "The replica of {range} is moving from {from} to {to}, and not there yet: {}.",
+            moved.waits_for
+        ))?,
+    }
+    Ok(if moved.done { Exit::Success } else { Exit::Unavailable })
+}
+
+pub(super) async fn transfer_leader(
+    TransferLeaderArgs { range, to_node }: TransferLeaderArgs,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    admin.transfer_leader(range, to_node).await?;
+    match output.format() {
+        Format::Text => output.line(&format!("{to_node} is to lead {range}."))?,
+        Format::Json => output.json(&json!({ "range": range, "to_node": to_node }))?,
+    }
+    Ok(Exit::Success)
+}

@@ -1,0 +1,36 @@
+//! `latitude admin rebalancer`: pauses or resumes automatic moves and splits.
+
+use clap::Subcommand;
+use latitude_client::Admin;
+use serde_json::json;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Format, Output};
+
+/// The note for a cluster in which no replica moves by itself.
+pub(super) const PAUSED: &str = "the rebalancer is paused: `latitude admin rebalancer resume`";
+
+/// What an operator does with the rebalancer.
+#[derive(Subcommand, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RebalancerCommand {
+    /// Move no replicas, except off nodes that are to leave
+    Pause,
+    /// Move replicas again
+    Resume,
+}
+
+pub(super) async fn run(
+    command: RebalancerCommand,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let paused = command == RebalancerCommand::Pause;
+    admin.pause_rebalancer(paused).await?;
+    let state = if paused { "paused" } else { "on" };
+    match output.format() {
+        Format::Text => output.line(&format!("The rebalancer is {state}."))?,
+        Format::Json => output.json(&json!({ "paused": paused }))?,
+    }
+    Ok(Exit::Success)
+}

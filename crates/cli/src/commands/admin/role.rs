@@ -1,0 +1,137 @@
+//! `latitude admin role`: creates, lists and drops roles.
+
+use clap::{Args, Subcommand, ValueEnum};
+use latitude_client::Admin;
+use latitude_client::wire::RoleGrant;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::Level;
+use serde_json::{Value as Json, json};
+
+use super::user::USER_EXAMPLES;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::level;
+use crate::output::table::{or_dash, print_all, table};
+use crate::output::{Format, Output};
+use crate::text::one_line;
+
+/// What an operator does with roles.
+#[derive(Subcommand, Debug)]
+pub(crate) enum RoleCommand {
+    /// Make a role
+    #[command(after_help = USER_EXAMPLES)]
+    Create(CreateRoleArgs),
+    /// Remove a role, also from the users that have it
+    Drop {
+        /// The role
+        #[arg(value_name = "ROLE")]
+        name: String,
+    },
+    /// List the roles
+    List,
+}
+
+/// Something that a role allows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum RightArg {
+    /// Read keys
+    Read,
+    /// Write keys
+    Write,
+    /// See the cluster's status, nodes, ranges and metrics
+    Monitor,
+    /// Change the cluster: keyspaces, nodes, ranges, users
+    Admin,
+}
+
+/// The arguments of `latitude admin role create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateRoleArgs {
+    /// The name
+    #[arg(value_name = "ROLE")]
+    name: String,
+    /// What it allows, by comma or repeated
+    #[arg(long, value_name = "RIGHT", value_delimiter = ',', required = true)]
+    allow: Vec<RightArg>,
+    /// The keyspace to read and write [default: all]
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) keyspace: Option<String>,
+    /// Only keys that begin like this
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// The strongest level that requests may ask for [default: strict]
+    #[arg(long, value_name = "LEVEL", value_parser = level())]
+    max_level: Option<Level>,
+    /// Change a role that exists, for all its users
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(super) async fn run(
+    command: RoleCommand,
+    admin: &Admin,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    match command {
+        RoleCommand::List => {
+            let roles = admin.users().await?.roles;
+            print_all(&roles, roles_table, role_json, output)?;
+        }
+        RoleCommand::Create(args) => {
+            let replace = args.replace;
+            let role = role(args);
+            admin.create_role(role.clone(), replace).await?;
+            print_all(&[role], roles_table, role_json, output)?;
+        }
+        RoleCommand::Drop { name } => {
+            admin.drop_role(&name).await?;
+            match output.format() {
+                Format::Text => output.line(&format!("Dropped role {name}."))?,
+                Format::Json => output.json(&json!({ "role": name, "dropped": true }))?,
+            }
+        }
+    }
+    Ok(Exit::Success)
+}
+
+fn role(args: CreateRoleArgs) -> RoleGrant {
+    let right = |right: &RightArg| {
+        right.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    };
+    RoleGrant {
+        name: args.name,
+        rights: args.allow.iter().map(right).collect(),
+        keyspace: args.keyspace.unwrap_or_default(),
+        prefix: args.prefix.unwrap_or_default().into(),
+        max_level: args.max_level.map_or(0, |level| level.to_wire()),
+    }
+}
+
+/// Roles as a table.
+fn roles_table(roles: &[RoleGrant]) -> String {
+    let row = |role: &RoleGrant| {
+        [
+            role.name.clone(),
+            role.rights.join(", "),
+            if role.keyspace.is_empty() { "all".to_string() } else { role.keyspace.clone() },
+            or_dash(one_line(&role.prefix)),
+            max_level(role).to_string(),
+        ]
+    };
+    table(["ROLE", "ALLOWS", "KEYSPACE", "PREFIX", "UP TO LEVEL"], roles.iter().map(row))
+}
+
+/// A role as JSON.
+fn role_json(role: &RoleGrant) -> Json {
+    json!({
+        "role": role.name,
+        "rights": role.rights,
+        "keyspace": (!role.keyspace.is_empty()).then_some(&role.keyspace),
+        "prefix": one_line(&role.prefix),
+        "max_level": max_level(role).name(),
+    })
+}
+
+fn max_level(role: &RoleGrant) -> Level {
+    Option::from_wire(role.max_level).ok().flatten().unwrap_or(Level::Strict)
+}

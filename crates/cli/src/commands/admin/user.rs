@@ -1,0 +1,231 @@
+//! `latitude admin user`: creates, changes, lists and drops users.
+
+use clap::{Args, Subcommand, value_parser};
+use latitude_client::Admin;
+use latitude_client::wire::set_user_request::Change;
+use latitude_client::wire::{Rate, SetUserReply, SetUserRequest, User};
+use serde_json::{Value as Json, json};
+
+use crate::commands::limit::rate_or_none;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::table::{or_dash, print_all, table};
+use crate::output::{Format, Output};
+use crate::password;
+use crate::text::one_line;
+use crate::units::ByteCount;
+
+pub(super) const USER_EXAMPLES: &str = "\
+A client proves its user with a certificate, a password or a token. `root` may do everything, with its \
+certificate. Clients that prove nothing are the user `anonymous`, if you make one.
+
+Examples:
+  latitude admin role create app --allow read,write --keyspace orders --prefix eu/ --max-level causal
+  latitude admin user create ada --role app --password
+  latitude admin user create shop --role app --token --rate 1000/s --bandwidth 10MiB/s
+  latitude admin user set shop --token --revoke-token 3fa94c07
+  latitude admin user revoke ada app";
+
+/// What an operator does with users.
+#[derive(Subcommand, Debug)]
+pub(crate) enum UserCommand {
+    /// Make a user
+    #[command(after_help = USER_EXAMPLES)]
+    Create {
+        /// The name
+        #[arg(value_name = "USER")]
+        name: String,
+        /// Its roles, by comma or repeated
+        #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+        role: Vec<String>,
+        /// How it logs in, and its limits.
+        #[command(flatten)]
+        settings: UserSettings,
+    },
+    /// Change a user's password, tokens or limits
+    #[command(after_help = USER_EXAMPLES)]
+    Set {
+        /// The user
+        #[arg(value_name = "USER")]
+        name: String,
+        /// What changes.
+        #[command(flatten)]
+        settings: UserSettings,
+        /// Remove its password
+        #[arg(long, conflicts_with = "password")]
+        no_password: bool,
+        /// Revoke tokens, by the ids that `user list` shows
+        #[arg(long, value_name = "ID", value_delimiter = ',')]
+        revoke_token: Vec<String>,
+    },
+    /// Give a user roles
+    Grant(GrantArgs),
+    /// Take roles away from a user
+    Revoke(GrantArgs),
+    /// Remove a user: its certificates, password and tokens open nothing any more
+    Drop {
+        /// The user
+        #[arg(value_name = "USER")]
+        name: String,
+    },
+    /// List the users with their roles
+    List,
+}
+
+/// How a user logs in, and its limits.
+#[derive(Args, Default, Debug)]
+pub(crate) struct UserSettings {
+    /// Give it a password of at least 8 characters: asked for on a terminal, else the first line of stdin
+    #[arg(long)]
+    password: bool,
+    /// Make a token for it, which is shown once
+    #[arg(long)]
+    token: bool,
+    /// The common name of its certificates; empty: the user's name
+    #[arg(long, value_name = "NAME")]
+    cert_subject: Option<String>,
+    /// The limit of its operations on all nodes together, like 1000/s, or none
+    #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
+    rate: Option<Rate>,
+    /// The most operations that it saves up [default: the count of --rate]
+    #[arg(long, value_name = "COUNT", requires = "rate", value_parser = value_parser!(u64).range(1..))]
+    burst: Option<u64>,
+    /// The limit of the bytes that it writes and reads, like 10MiB/s, or none
+    #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
+    bandwidth: Option<Rate>,
+}
+
+/// A user and some roles.
+#[derive(Args, Debug)]
+pub(crate) struct GrantArgs {
+    /// The user
+    #[arg(value_name = "USER")]
+    name: String,
+    /// The roles
+    #[arg(value_name = "ROLE", required = true)]
+    roles: Vec<String>,
+}
+
+pub(super) async fn run(
+    command: UserCommand,
+    admin: &Admin,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let request = |name, change: Change, roles| SetUserRequest {
+        name,
+        change: change.into(),
+        roles,
+        ..SetUserRequest::default()
+    };
+    let request = match command {
+        UserCommand::List => {
+            let users = admin.users().await?.users;
+            print_all(&users, users_table, user_json, output)?;
+            return Ok(Exit::Success);
+        }
+        UserCommand::Create { name, role, settings } => {
+            with(request(name, Change::Create, role), settings, context)?
+        }
+        UserCommand::Set { name, settings, no_password, revoke_token } => {
+            let nothing = request(name, Change::Alter, Vec::new());
+            let mut request = with(nothing.clone(), settings, context)?;
+            request.password = request.password.or(no_password.then(String::new));
+            request.revoke_tokens = revoke_token;
+            if request == nothing {
+                return Err(Failure::Usage(
+                    "say what is to change: see `latitude admin user set --help`".into(),
+                ));
+            }
+            request
+        }
+        UserCommand::Grant(GrantArgs { name, roles }) => request(name, Change::Grant, roles),
+        UserCommand::Revoke(GrantArgs { name, roles }) => request(name, Change::Revoke, roles),
+        UserCommand::Drop { name } => request(name, Change::Remove, Vec::new()),
+    };
+    let name = request.name.clone();
+    let SetUserReply { user, token } = admin.change_user(request).await?;
+    match (user, output.format()) {
+        (Some(user), _) if token.is_empty() => print_all(&[user], users_table, user_json, output)?,
+        // Only the token goes to stdout, for scripts.
+        (Some(user), Format::Text) => {
+            let id = user.token_ids.last().map_or("", String::as_str);
+            output.note(&format!(
+                "Token {id} of user {name}, for LATITUDE_TOKEN. It is shown only now:"
+            ))?;
+            output.line(&token)?;
+        }
+        (Some(user), Format::Json) => {
+            let mut user = user_json(&user);
+            user["token"] = token.into();
+            output.json(&user)?;
+        }
+        (None, Format::Text) => output.line(&format!("Dropped user {name}."))?,
+        (None, Format::Json) => output.json(&json!({ "user": name, "dropped": true }))?,
+    }
+    Ok(Exit::Success)
+}
+
+fn with(
+    request: SetUserRequest,
+    settings: UserSettings,
+    context: &Context,
+) -> Result<SetUserRequest, Failure> {
+    Ok(SetUserRequest {
+        password: settings.password.then(|| password::new(&request.name, context)).transpose()?,
+        new_token: settings.token,
+        cert_subject: settings.cert_subject,
+        operations: settings
+            .rate
+            .map(|rate| Rate { burst: settings.burst.unwrap_or(rate.burst), ..rate }),
+        bytes: settings.bandwidth,
+        ..request
+    })
+}
+
+/// Users as a table.
+fn users_table(users: &[User]) -> String {
+    let row = |user: &User| {
+        [
+            user.name.clone(),
+            or_dash(user.roles.join(", ")),
+            if user.has_password { "yes" } else { "-" }.to_string(),
+            or_dash(user.token_ids.join(", ")),
+            or_dash(one_line(user.cert_subject.as_bytes())),
+            limit(user.operations, |count| count.to_string()),
+            limit(user.bytes, |count| ByteCount(count).to_string()),
+        ]
+    };
+    table(
+        ["USER", "ROLES", "PASSWORD", "TOKENS", "SUBJECT", "RATE", "BANDWIDTH"],
+        users.iter().map(row),
+    )
+}
+
+fn limit(rate: Option<Rate>, unit: fn(u64) -> String) -> String {
+    let Some(rate) = rate.and_then(|rate| latitude_types::Rate::try_from(rate).ok()) else {
+        return "-".to_string();
+    };
+    let text = unit(rate.count()) + rate.to_string().trim_start_matches(char::is_numeric);
+    if rate.burst() == rate.count() {
+        text
+    } else {
+        format!("{text}, burst {}", unit(rate.burst()))
+    }
+}
+
+/// A user as JSON.
+fn user_json(user: &User) -> Json {
+    let rate =
+        |of: Rate| json!({ "count": of.count, "period_ms": of.period_ms, "burst": of.burst });
+    json!({
+        "user": user.name,
+        "roles": user.roles,
+        "has_password": user.has_password,
+        "token_ids": user.token_ids,
+        "cert_subject": (!user.cert_subject.is_empty()).then_some(&user.cert_subject),
+        "rate": user.operations.map(rate),
+        "bandwidth": user.bytes.map(rate),
+    })
+}

@@ -1,0 +1,88 @@
+//! `latitude delete`: deletes keys, by name or by prefix.
+
+mod prefix;
+
+use bytes::Bytes;
+use clap::Args;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, key_form, keys, keyspace};
+use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::output::Output;
+use crate::output::receipt::print_written;
+use crate::text::parse_context;
+
+pub(super) const EXAMPLES: &str = "\
+Prints the version of each removal, also of keys that did not exist.
+
+With --prefix it deletes all matching keys and prints their number. On a terminal it first counts them and asks; \
+elsewhere it needs --yes. `latitude scan --prefix` lists them. The deletion is not atomic: \
+a key that is written meanwhile may stay, and after a failure you can run the command again.
+
+Examples:
+  latitude delete greeting
+  latitude delete alice bob --keyspace users
+  latitude delete --prefix tmp/ --yes";
+
+/// The arguments of `latitude delete`.
+#[derive(Args, Debug)]
+pub struct DeleteArgs {
+    /// The keys, 1 to 4096 bytes each
+    #[arg(value_name = "KEY", required_unless_present = "prefix")]
+    keys: Vec<String>,
+    /// Delete every key that starts with this prefix
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys", "context", "receipt"])]
+    prefix: Option<String>,
+    /// Do not ask for confirmation of --prefix
+    #[arg(long, short)]
+    yes: bool,
+    /// Siblings of one key: remove those that were read, whose context `get` printed
+    #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
+    context: Option<Bytes>,
+    /// What the write demands.
+    #[command(flatten)]
+    durability: DurabilityFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+}
+
+pub(super) async fn run(
+    args: DeleteArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    if let Some(prefix) = &args.prefix {
+        return prefix::run(prefix, &args, context, output).await;
+    }
+    let form = key_form(&args.data);
+    let keys = keys(&args.keys, &args.data)?;
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
+    let keyspace = session.on(keyspace, &args.data.session);
+    let alone = keys.len() == 1;
+    if args.context.is_some() && !alone {
+        let message = "a context is that of one key: remove one at a time".to_string();
+        return Err(Failure::Usage(message));
+    }
+    // One after the other, so that a failure leaves no doubt about the others.
+    for key in keys {
+        let deleted = match &args.context {
+            Some(context) => keyspace.delete_siblings(&key, context.clone()).await,
+            None => keyspace.delete(&key).await,
+        };
+        let answer = deleted.inspect_err(|_| {
+            if !alone {
+                let key = form.line(&key);
+                let note = format!("failed at key {key}: those before it are removed, those after it were not tried");
+                let _ = output.note(&note);
+            }
+        })?;
+        let saved = session.save();
+        print_written(&key, &answer, alone, &args.data, output)?;
+        saved?;
+    }
+    Ok(Exit::Success)
+}

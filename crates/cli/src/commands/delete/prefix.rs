@@ -1,0 +1,112 @@
+//! `delete --prefix`: scans the keys and deletes them, page by page.
+
+use std::io::{IsTerminal, stderr, stdin};
+
+use bytes::Bytes;
+use latitude_client::{Error, Keyspace, Operation, ReceiptDetail, Scan, TypedValue};
+use serde_json::json;
+
+use super::DeleteArgs;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::key_form;
+use crate::flags::session::{InSession, durable};
+use crate::output::human::count;
+use crate::output::{Format, Output};
+use crate::text;
+
+const PAGE_KEYS: usize = 1000;
+const DELETES_IN_FLIGHT: usize = 64;
+
+pub(super) async fn run(
+    prefix: &str,
+    args: &DeleteArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let prefix = text::bytes(prefix, args.data.hex)?;
+    // An unset variable in a script must not empty the keyspace.
+    if prefix.is_empty() {
+        let message = "--prefix is empty, so it would match every key: name a prefix, or drop the keyspace and create it again";
+        return Err(Failure::Usage(message.to_string()));
+    }
+    let (shown, name) = (key_form(&args.data).line(&prefix), &args.data.at.keyspace);
+    let which = format!("with the prefix \"{shown}\" in keyspace {name}");
+    let can_ask = stdin().is_terminal() && stderr().is_terminal();
+    if !args.yes && !can_ask {
+        return Err(Failure::Usage(format!(
+            "this deletes all keys {which}: confirm with --yes, or list them first with `latitude scan --prefix`"
+        )));
+    }
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace = context.keyspace(&args.data.at, &args.data.connect)?;
+    let keyspace = durable(keyspace.with_receipt(ReceiptDetail::None), &args.durability);
+    let keyspace = session.on(keyspace, &args.data.session).pinned();
+    let scan = Scan::prefix(&prefix).keys_only().limit(PAGE_KEYS);
+
+    let mut deleted = 0;
+    if args.yes || confirm(&keyspace, scan.clone(), &which, output).await? {
+        let done = delete_all(&keyspace, scan, &mut deleted).await;
+        let saved = session.save();
+        if done.is_err() && deleted > 0 {
+            let keys = count(deleted, "key");
+            output.note(&format!("{keys} deleted before the failure: run the command again"))?;
+        }
+        done?;
+        saved?;
+    }
+    match output.format() {
+        Format::Text => output.line(&format!("{} deleted", count(deleted, "key")))?,
+        Format::Json => output.json(&json!({ "deleted": deleted }))?,
+    }
+    Ok(Exit::Success)
+}
+
+/// Counts the keys and asks the user. Returns `false` if there are none, and fails if the user declines.
+async fn confirm(
+    keyspace: &Keyspace,
+    scan: Scan,
+    which: &str,
+    output: &mut Output<'_>,
+) -> Result<bool, Failure> {
+    let (mut next, mut keys) = (Some(scan), 0);
+    while let Some(scan) = next {
+        let page = keyspace.scan(scan).await?.value;
+        keys += page.rows.len() as u64;
+        next = page.next;
+    }
+    if keys == 0 {
+        return Ok(false);
+    }
+    output.error_line(&format!("Delete {} {which}? [y/N]", count(keys, "key")))?;
+    let mut answer = String::new();
+    let is_yes = stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
+    if is_yes { Ok(true) } else { Err(Failure::Usage("not confirmed: no key was deleted".into())) }
+}
+
+/// Deletes the keys of a scan and counts them in `deleted`. Stops after the first batch with a failure.
+async fn delete_all(keyspace: &Keyspace, scan: Scan, deleted: &mut u64) -> Result<(), Error> {
+    let mut next = Some(scan);
+    while let Some(scan) = next {
+        let page = keyspace.scan(scan).await?.value;
+        next = page.next;
+        let Some(first) = page.rows.first() else { continue };
+        // A flag has no delete: it is absent when it is off.
+        let is_flag =
+            matches!(keyspace.get_any(&first.key).await?.value.value, TypedValue::Flag(_));
+        let delete =
+            |key: &Bytes| if is_flag { Operation::disable(key) } else { Operation::delete(key) };
+        for rows in page.rows.chunks(DELETES_IN_FLIGHT) {
+            let answers = keyspace.batch(rows.iter().map(|row| delete(&row.key)).collect()).await;
+            let failures: Vec<Error> = answers.into_iter().filter_map(Result::err).collect();
+            *deleted += (rows.len() - failures.len()) as u64;
+            // An unknown outcome decides the exit code.
+            if let Some(error) = failures.into_iter().max_by_key(Error::may_have_applied) {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}

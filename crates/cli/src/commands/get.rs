@@ -1,0 +1,311 @@
+//! `latitude get`: reads keys.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use futures::StreamExt;
+use latitude_client::{Answer, Held, TypedValue, Value};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, key_form, keys, keyspace};
+use crate::flags::receipt::ReceiptArg;
+use crate::flags::session::{FreshnessFlags, InSession, fresh};
+use crate::output::receipt::{print_json, print_receipt};
+use crate::output::sink::{Sink, refuse_overwrite};
+use crate::output::value::{KeyForm, row_json, value_json, value_lines, value_row};
+use crate::output::{Format, Output};
+use crate::text;
+
+pub(super) const EXAMPLES: &str = "\
+One key prints its value as it is, and a line end; with --raw without one, and with --out to a file, byte \
+for byte. Several print `key<TAB>value` lines, in which \
+backslash, tab, line end and bytes that are no UTF-8 are escaped. A key that does not exist prints \
+nothing, and the command exits with 1.
+
+A counter prints its sum, a flag `on` or `off` (off exits with 1), a set an element to a line, a map \
+`field<TAB>value` lines, siblings a value to a line and on stderr the context for the next write.
+
+Examples:
+  latitude get greeting
+  latitude get alice bob carol --keyspace users --level strict
+  latitude get photo --out photo.jpg
+  latitude get greeting --receipt
+  latitude get greeting --receipt short
+  latitude get greeting --level sequential --session mine --max-staleness 500ms
+  latitude get --hex 00ff01 --output json";
+
+/// The arguments of `latitude get`.
+#[derive(Args, Debug)]
+pub struct GetArgs {
+    /// The keys, 1 to 4096 bytes each
+    #[arg(value_name = "KEY", required = true)]
+    pub(crate) keys: Vec<String>,
+    /// Print the value's bytes and nothing else: no line end
+    #[arg(long)]
+    raw: bool,
+    /// Write the value's bytes to this file; - is stdout. If there is no value, the file stays as it is
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// What the reads demand.
+    #[command(flatten)]
+    freshness: FreshnessFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(crate) data: DataArgs,
+}
+
+/// Reads in flight at once when several keys are asked for: hides the round trip, and is far below what
+/// one node takes.
+const GETS_IN_FLIGHT: usize = 64;
+
+pub(super) async fn run(
+    args: GetArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let form = key_form(&args.data);
+    let keys = keys(&args.keys, &args.data)?;
+    let alone = keys.len() == 1;
+    if let Some(out) = &args.out {
+        let inputs = args.data.connect.tls.files().chain(args.data.session.session.clone());
+        refuse_overwrite("--out", out, inputs)?;
+    }
+    let bytes_to = match (&args.out, args.raw) {
+        (None, false) => None,
+        _ if !alone => {
+            let message =
+                "--raw and --out give the value of one key: read one at a time".to_string();
+            return Err(Failure::Usage(message));
+        }
+        (out, _) => Some(out.as_deref().unwrap_or(Path::new("-"))),
+    };
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace =
+        session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
+    let mut exit = Exit::Success;
+    let mut answers = futures::stream::iter(keys)
+        .map(|key| {
+            let keyspace = keyspace.clone();
+            async move {
+                let answer = keyspace.get_any(&key).await;
+                (key, answer)
+            }
+        })
+        .buffered(GETS_IN_FLIGHT);
+    while let Some((key, answer)) = answers.next().await {
+        let answer = answer.inspect_err(|_| {
+            if !alone {
+                // The failure itself is printed by the caller, and is what counts.
+                let _ = output.note(&format!("failed at key {}", form.line(&key)));
+            }
+        })?;
+        if answer.value.version.is_none() {
+            exit = Exit::No;
+        }
+        let saved = session.save();
+        match bytes_to {
+            Some(path) => give_bytes(&key, &answer, form, path, args.data.receipt, output)?,
+            None => print_got(&key, &answer, form, alone, args.data.receipt, output)?,
+        }
+        saved?;
+    }
+    Ok(exit)
+}
+
+/// Writes a value to a file or to stdout, byte for byte. If there is none, the file stays as it is.
+fn give_bytes(
+    key: &Bytes,
+    answer: &Answer<Held>,
+    form: KeyForm,
+    path: &Path,
+    receipt: ReceiptArg,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let Held { value, version } = &answer.value;
+    if version.is_none() {
+        output.note(&format!("not found: {}", form.line(key)))?;
+    } else {
+        let bytes = bytes_of(value).ok_or_else(|| {
+            let message = format!(
+                "{} holds several values, and --raw and --out give the bytes of one: read it with \
+                 --output json",
+                form.line(key)
+            );
+            Failure::Usage(message)
+        })?;
+        let mut sink = Sink::create(path)?;
+        sink.write(&bytes, output)?;
+        sink.finish()?;
+    }
+    print_receipt(answer, receipt, output)
+}
+
+/// The bytes of a value that is one.
+fn bytes_of(value: &TypedValue) -> Option<Bytes> {
+    match value {
+        TypedValue::Register(value) => value.clone(),
+        TypedValue::Counter(_) | TypedValue::Flag(_) => Some(value_lines(value).concat().into()),
+        TypedValue::Siblings(siblings) => match &siblings.values[..] {
+            [one] => Some(one.value.clone()),
+            _ => None,
+        },
+        TypedValue::Set(_) | TypedValue::Map(_) => None,
+    }
+}
+
+fn print_got(
+    key: &Bytes,
+    answer: &Answer<Held>,
+    form: KeyForm,
+    alone: bool,
+    receipt: ReceiptArg,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let Held { value, version } = &answer.value;
+    match output.format() {
+        Format::Json => {
+            let row = match (value, version) {
+                (TypedValue::Register(Some(bytes)), Some(version)) => {
+                    let value = Value { bytes: bytes.clone(), version: *version };
+                    row_json(form, key, Some(&value), true)
+                }
+                (TypedValue::Register(_), _) => row_json(form, key, None, true),
+                _ => value_json(form, key, &answer.value),
+            };
+            print_json(row, answer, receipt.is_wanted(), output)?;
+        }
+        Format::Text => {
+            match value {
+                TypedValue::Register(Some(bytes)) if alone => {
+                    output.raw(bytes)?;
+                    output.raw(b"\n")?;
+                }
+                TypedValue::Flag(_) if alone => print_lines(value, output)?,
+                _ if version.is_none() => output.note(&format!("not found: {}", form.line(key)))?,
+                _ if alone => print_lines(value, output)?,
+                _ => output.line(&value_row(form, key, value))?,
+            }
+            if let TypedValue::Siblings(siblings) = value
+                && !siblings.context.is_empty()
+            {
+                output.note(&format!("context: {}", text::to_base64(&siblings.context)))?;
+            }
+            print_receipt(answer, receipt, output)?;
+        }
+    }
+    Ok(())
+}
+
+fn print_lines(value: &TypedValue, output: &mut Output<'_>) -> Result<(), Failure> {
+    value_lines(value).iter().try_for_each(|line| output.line(line))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::{CommitTimestamp, NodeId, Timestamp, WriteTime};
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+
+    fn version() -> WriteTime {
+        WriteTime::of_log_write(
+            CommitTimestamp { time: Timestamp::from_ms(70), node: NodeId(1) },
+            0,
+        )
+    }
+
+    fn answer<T>(value: T) -> Answer<T> {
+        let latency = std::time::Duration::from_millis(1);
+        Answer { value, receipt: None, token: Bytes::new(), attempts: 1, latency }
+    }
+
+    fn printed(
+        format: Format,
+        print: impl FnOnce(&mut Output<'_>) -> Result<(), Failure>,
+    ) -> (Vec<u8>, String) {
+        let (mut out, mut err) = (Vec::new(), Vec::new());
+        print(&mut Output::new(format, &mut out, &mut err)).unwrap();
+        (out, String::from_utf8(err).unwrap())
+    }
+
+    fn got(bytes: Option<&'static [u8]>) -> Answer<Held> {
+        let value = TypedValue::Register(bytes.map(Bytes::from_static));
+        answer(Held { value, version: bytes.map(|_| version()) })
+    }
+
+    #[test]
+    fn one_value_is_printed_as_it_is() {
+        let key = Bytes::from_static(b"k");
+        let (out, err) = printed(Format::Text, |output| {
+            print_got(&key, &got(Some(b"a\tb\xff")), KeyForm::Text, true, ReceiptArg::None, output)
+        });
+        assert_eq!((out.as_slice(), err.as_str()), (&b"a\tb\xff\n"[..], ""));
+    }
+
+    #[test]
+    fn one_of_several_values_is_printed_with_its_key_on_one_line() {
+        let key = Bytes::from_static(b"k");
+        let (out, _) = printed(Format::Text, |output| {
+            print_got(&key, &got(Some(b"a\tb")), KeyForm::Text, false, ReceiptArg::None, output)
+        });
+        assert_eq!(out, b"k\ta\\tb\n");
+    }
+
+    #[test]
+    fn an_absent_key_prints_nothing_a_script_could_take_for_a_value() {
+        let key = Bytes::from_static(b"k");
+        let (out, err) = printed(Format::Text, |output| {
+            print_got(&key, &got(None), KeyForm::Text, true, ReceiptArg::None, output)
+        });
+        assert_eq!((out.as_slice(), err.as_str()), (&b""[..], "not found: k\n"));
+    }
+
+    #[test]
+    fn a_flag_that_is_off_says_so_and_an_empty_set_is_not_found() {
+        let key = Bytes::from_static(b"k");
+        let print = |value: TypedValue, alone| {
+            printed(Format::Text, |output| {
+                let held = answer(Held { value, version: None });
+                print_got(&key, &held, KeyForm::Text, alone, ReceiptArg::None, output)
+            })
+        };
+        assert_eq!(print(TypedValue::Flag(false), true), (b"off\n".to_vec(), String::new()));
+        let not_found = (Vec::new(), "not found: k\n".to_string());
+        assert_eq!(print(TypedValue::Set(vec![]), true), not_found);
+        assert_eq!(print(TypedValue::Flag(false), false), not_found);
+    }
+
+    #[test]
+    fn siblings_are_lines_and_their_context_is_beside_them() {
+        let key = Bytes::from_static(b"k");
+        let siblings = latitude_client::Siblings {
+            values: vec![latitude_client::Sibling { value: "a".into(), version: version() }],
+            context: Bytes::from_static(b"\x01"),
+        };
+        let held = Held { value: TypedValue::Siblings(siblings), version: Some(version()) };
+        let (out, err) = printed(Format::Text, |output| {
+            print_got(&key, &answer(held), KeyForm::Text, true, ReceiptArg::None, output)
+        });
+        assert_eq!((out.as_slice(), err.as_str()), (&b"a\n"[..], "context: AQ==\n"));
+    }
+
+    #[test]
+    fn a_receipt_goes_to_stderr_as_text_and_into_the_object_as_json() {
+        let key = Bytes::from_static(b"k");
+        let (out, err) = printed(Format::Text, |output| {
+            print_got(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+        });
+        assert_eq!(out, b"v\n");
+        assert!(err.contains("attempts        1"), "{err}");
+        let (out, err) = printed(Format::Json, |output| {
+            print_got(&key, &got(Some(b"v")), KeyForm::Text, true, ReceiptArg::Full, output)
+        });
+        let object: Json = serde_json::from_slice(&out).unwrap();
+        assert_eq!((&object["value"], &object["receipt"]["attempts"]), (&json!("v"), &json!(1)));
+        assert_eq!(err, "");
+    }
+}

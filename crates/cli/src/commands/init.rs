@@ -1,0 +1,98 @@
+//! `latitude init`: initializes a cluster.
+
+use std::time::Duration;
+
+use clap::Args;
+use latitude_client::wire::InitReply;
+use serde_json::{Value as Json, json};
+
+use super::admin::nodes::{node_json, nodes_table};
+use crate::address::Address;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::tls::TlsArgs;
+use crate::flags::url::UrlArg;
+use crate::flags::{OutputArgs, seeds};
+use crate::output::{Format, Output};
+use crate::text::to_hex;
+use crate::units::duration;
+use crate::waiting;
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  latitude init
+  latitude init --to 10.0.0.1:7400 --wait 2m";
+
+/// The arguments of `latitude init`.
+#[derive(Args, Debug)]
+pub struct InitArgs {
+    /// A node of the cluster to be
+    #[arg(long, value_name = "ADDR", env = "LATITUDE_TO", default_value = Address::DEFAULT, value_delimiter = ',')]
+    to: Vec<Address>,
+    /// A URL in the place of flags.
+    #[command(flatten)]
+    url: UrlArg,
+    /// How long to wait for the other nodes
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    wait: Duration,
+    /// How to prove who asks.
+    #[command(flatten)]
+    tls: TlsArgs,
+    /// How to print.
+    #[command(flatten)]
+    pub(super) output: OutputArgs,
+}
+
+pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
+    let admin = args.tls.client()?.seeds(seeds(&args.to)).build().admin();
+    let made = admin.init(Some(args.wait));
+    let why = async { "the nodes that are to join must all be started".to_string() };
+    let reply = waiting::told(made, why, |why| waiting::say(why, output.format())).await?;
+    match output.format() {
+        Format::Text => output.line(&cluster_made(&reply))?,
+        Format::Json => output.json(&cluster_made_json(&reply))?,
+    }
+    Ok(Exit::Success)
+}
+
+/// What `latitude init` says when it is done.
+fn cluster_made(reply: &InitReply) -> String {
+    let id = to_hex(&reply.cluster_id);
+    let first = match (reply.created, reply.nodes.len()) {
+        (true, 1) => format!("Made cluster {id} of 1 node."),
+        (true, count) => format!("Made cluster {id} of {count} nodes."),
+        (false, _) => format!("Cluster {id} exists already."),
+    };
+    format!("{first}\n{}", nodes_table(&reply.nodes))
+}
+
+/// What `latitude init` says when it is done, as JSON.
+fn cluster_made_json(reply: &InitReply) -> Json {
+    json!({
+        "cluster": to_hex(&reply.cluster_id),
+        "created": reply.created,
+        "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::commands::admin::nodes::tests::two_nodes;
+
+    #[test]
+    fn making_a_cluster_twice_is_told_from_making_it() {
+        let reply = InitReply {
+            cluster_id: Bytes::from_static(&[1; 16]),
+            nodes: two_nodes(),
+            created: true,
+        };
+        let id = "01".repeat(16);
+        assert!(cluster_made(&reply).starts_with(&format!("Made cluster {id} of 2 nodes.\nNODE")));
+        let again = InitReply { created: false, ..reply };
+        assert!(cluster_made(&again).starts_with(&format!("Cluster {id} exists already.")));
+        assert_eq!(cluster_made_json(&again)["created"], false);
+    }
+}

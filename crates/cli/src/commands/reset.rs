@@ -1,0 +1,48 @@
+//! `latitude reset`: sets a counter to zero.
+
+use clap::Args;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, keyspace};
+use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::output::Output;
+use crate::output::receipt::print_written;
+use crate::text;
+
+pub(super) const EXAMPLES: &str = "\
+Prints the version of the reset. What others add without having seen it counts after it.
+
+Examples:
+  latitude reset likes --keyspace counters";
+
+/// The arguments of `latitude reset`.
+#[derive(Args, Debug)]
+pub struct ResetArgs {
+    /// The key of a counter, 1 to 4096 bytes
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// What the write demands.
+    #[command(flatten)]
+    durability: DurabilityFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+}
+
+pub(super) async fn run(
+    args: ResetArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let key = text::key(&args.key, args.data.hex)?;
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
+    let keyspace = session.on(keyspace, &args.data.session);
+    let answer = keyspace.reset(&key).await?;
+    let saved = session.save();
+    print_written(&key, &answer, true, &args.data, output)?;
+    saved?;
+    Ok(Exit::Success)
+}

@@ -1,0 +1,173 @@
+//! `latitude scan`: reads keys in order.
+
+use clap::Args;
+use latitude_client::{Answer, Held, Row, Scan, Value};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, key_form, keyspace, span_of};
+use crate::flags::receipt::ReceiptArg;
+use crate::flags::session::{FreshnessFlags, InSession, fresh};
+use crate::output::receipt::{full_receipt, print_receipt};
+use crate::output::value::{KeyForm, row_json, row_line, value_json, value_row};
+use crate::output::{Format, Output};
+
+pub(super) const EXAMPLES: &str = "\
+Prints `key<TAB>value` lines in the order of the keys as bytes; backslash, tab, line end and bytes \
+that are no UTF-8 are escaped. If more keys may follow, a note on stderr says so.
+
+Examples:
+  latitude scan --limit 20
+  latitude scan --prefix user/ --keys-only
+  latitude scan --start a --end n --reverse
+  latitude scan --all --output json --keyspace users > users.jsonl";
+
+/// The arguments of `latitude scan`.
+#[derive(Args, Debug)]
+pub struct ScanArgs {
+    /// Only keys that begin with this
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
+    prefix: Option<String>,
+    /// The first key, included
+    #[arg(long, value_name = "KEY")]
+    start: Option<String>,
+    /// The last key, excluded
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// At most so many keys
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: u64,
+    /// Every key, however many
+    #[arg(long, conflicts_with = "limit")]
+    all: bool,
+    /// From the last key down
+    #[arg(long)]
+    reverse: bool,
+    /// Without the values
+    #[arg(long)]
+    keys_only: bool,
+    /// What the reads demand.
+    #[command(flatten)]
+    freshness: FreshnessFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+}
+
+/// Rows asked for at once: many, so that a long scan takes few round trips.
+pub(super) const PAGE_ROWS: u64 = 10_000;
+/// A page ends when it has so many bytes, so that it fits in memory with rows of any size.
+pub(super) const PAGE_BYTES: usize = 8 << 20;
+
+pub(super) async fn run(
+    args: ScanArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let form = key_form(&args.data);
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace =
+        session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
+    let mut next = Some(span(&args)?);
+    // How many rows are still wanted; `--all` wants more than there can be.
+    let mut left = if args.all { u64::MAX } else { args.limit };
+    while let Some(scan) = next.take().filter(|_| left > 0) {
+        let answer =
+            keyspace.scan(scan.limit(left.min(PAGE_ROWS) as usize).page_bytes(PAGE_BYTES)).await?;
+        let saved = session.save();
+        for row in &answer.value.rows {
+            print_row(row, form, args.keys_only, output)?;
+        }
+        print_page_receipt(&answer, args.data.receipt, output)?;
+        saved?;
+        left = left.saturating_sub(answer.value.rows.len() as u64);
+        next = answer.value.next;
+    }
+    if next.is_some() {
+        output.note("more keys may follow: raise --limit, or read --all")?;
+    }
+    Ok(Exit::Success)
+}
+
+/// What to scan.
+fn span(args: &ScanArgs) -> Result<Scan, Failure> {
+    let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
+    let mut scan = span_of(prefix, start, end, args.data.hex)?;
+    if args.reverse {
+        scan = scan.reverse();
+    }
+    if args.keys_only {
+        scan = scan.keys_only();
+    }
+    Ok(scan)
+}
+
+fn print_row(
+    row: &Row,
+    form: KeyForm,
+    keys_only: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    match (output.format(), &row.typed) {
+        (Format::Json, Some(typed)) => {
+            let held = Held { value: typed.clone(), version: Some(row.version) };
+            output.json(&value_json(form, &row.key, &held))?;
+        }
+        (Format::Json, None) => {
+            let value = Value { bytes: row.value.clone(), version: row.version };
+            output.json(&row_json(form, &row.key, Some(&value), !keys_only))?;
+        }
+        (Format::Text, Some(typed)) => {
+            output.line(&value_row(form, &row.key, typed))?;
+        }
+        (Format::Text, None) => {
+            let value = (!keys_only).then_some(row.value.as_ref());
+            output.line(&row_line(form, &row.key, value))?;
+        }
+    }
+    Ok(())
+}
+
+/// A page's receipt stands beside its rows, on stderr also in JSON: it belongs to none of them.
+fn print_page_receipt<T>(
+    answer: &Answer<T>,
+    receipt: ReceiptArg,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    if output.format() == Format::Json && receipt.is_wanted() {
+        let json = full_receipt(answer).1;
+        return Ok(output.error_line(&json!({ "receipt": json }).to_string())?);
+    }
+    print_receipt(answer, receipt, output)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use latitude_types::KEY_LEN_MAX;
+
+    use super::*;
+    use crate::commands::{Ask, Command};
+    use crate::grammar::Cli;
+
+    fn scan_args(line: &str) -> ScanArgs {
+        match Cli::try_parse_from(line.split_whitespace()).unwrap().command {
+            Command::Ask(Ask::Scan(args)) => args,
+            other => panic!("{other:?} is no scan"),
+        }
+    }
+
+    #[test]
+    fn a_scan_reads_the_span_its_arguments_name() {
+        let of = |line: &str| span(&scan_args(line)).unwrap();
+        assert_eq!(of("latitude scan"), Scan::all());
+        assert_eq!(of("latitude scan --prefix a --reverse"), Scan::prefix("a").reverse());
+        assert_eq!(of("latitude scan --start a --end b"), Scan::span("a", "b"));
+        assert_eq!(of("latitude scan --end b --keys-only"), Scan::span("", "b").keys_only());
+        assert_eq!(of("latitude scan --hex --prefix ff00"), Scan::prefix([0xff, 0]));
+        let above = vec![0xff; KEY_LEN_MAX + 1];
+        assert_eq!(of("latitude scan --start a"), Scan::span("a", above));
+    }
+}

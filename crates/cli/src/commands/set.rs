@@ -1,0 +1,78 @@
+//! `latitude set`: adds elements to a set, or removes them.
+
+use clap::{Args, ValueEnum};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, keyspace};
+use crate::flags::session::{DurabilityFlags, InSession, durable};
+use crate::output::Output;
+use crate::output::receipt::print_written;
+use crate::text;
+
+pub(super) const EXAMPLES: &str = "\
+Prints the version of each write. `latitude get` prints the elements.
+
+Examples:
+  latitude set add cart milk bread --keyspace carts
+  latitude set remove cart milk --keyspace carts";
+
+/// The arguments of `latitude set`.
+#[derive(Args, Debug)]
+pub struct SetArgs {
+    /// What to do
+    #[arg(value_name = "ACTION")]
+    action: SetAction,
+    /// The key of a set, 1 to 4096 bytes
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// The elements, 1 to 4096 bytes each
+    #[arg(value_name = "ELEMENT", required = true)]
+    elements: Vec<String>,
+    /// What the write demands.
+    #[command(flatten)]
+    durability: DurabilityFlags,
+    /// What every command on data takes.
+    #[command(flatten)]
+    pub(super) data: DataArgs,
+}
+
+/// What is done with elements of a set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum SetAction {
+    /// Have them in the set.
+    Add,
+    /// Have them in the set no more.
+    Remove,
+}
+
+pub(super) async fn run(
+    args: SetArgs,
+    context: &Context,
+    output: &mut Output<'_>,
+) -> Result<Exit, Failure> {
+    let key = text::key(&args.key, args.data.hex)?;
+    let mut session = InSession::of(&args.data.session)?;
+    let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
+    let keyspace = session.on(keyspace, &args.data.session);
+    let alone = args.elements.len() == 1;
+    // One after the other, so that a failure leaves no doubt about the others.
+    for element in &args.elements {
+        let written = match args.action {
+            SetAction::Add => keyspace.set_add(&key, element).await,
+            SetAction::Remove => keyspace.set_remove(&key, element).await,
+        };
+        let answer = written.inspect_err(|_| {
+            if !alone {
+                let element = text::one_line(element.as_bytes());
+                let note = format!("failed at element {element}: those before it are done, those after it were not tried");
+                let _ = output.note(&note);
+            }
+        })?;
+        let saved = session.save();
+        print_written(&key, &answer, true, &args.data, output)?;
+        saved?;
+    }
+    Ok(Exit::Success)
+}

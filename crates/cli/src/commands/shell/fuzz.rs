@@ -1,0 +1,57 @@
+//! Lines as people type them.
+
+use clap::Parser;
+use latitude_kit::fuzz::fuzz;
+
+use super::completion::wanted;
+use super::line::{Parsed, grammar, parse};
+use super::state::State;
+use crate::commands::Command;
+use crate::failure::Failure;
+use crate::grammar::Cli;
+
+const LINES: [&str; 8] = [
+    r#"get 'a b' "c d" e\ f "" # and a comment"#,
+    "put k v --level causal --receipt=full --timeout 1s",
+    "scan --prefix user/ --limit 10 -k users",
+    "map put alice city Lima -k people",
+    "level default",
+    "session save file",
+    "admin keyspace create k --type counter",
+    "add stock -1 --min 0",
+];
+
+fn state() -> State {
+    match Cli::try_parse_from(["latitude", "shell"]).unwrap().command {
+        Command::Shell(args) => State::of(args),
+        other => panic!("{other:?} is no shell"),
+    }
+}
+
+#[test]
+fn lines() {
+    let state = state();
+    fuzz(LINES, |bytes| {
+        let Ok(line) = std::str::from_utf8(bytes) else { return false };
+        match parse(line, &state) {
+            Ok(parsed) => matches!(parsed, Parsed::Line(_)),
+            Err(Failure::Usage(message)) => {
+                assert!(!message.is_empty() && !message.starts_with("error"), "{message}");
+                false
+            }
+            Err(other) => panic!("{other:?}"),
+        }
+    });
+}
+
+/// What a word is replaced by begins at a character of the line.
+#[test]
+fn lines_to_complete() {
+    let grammar = grammar(&state());
+    fuzz(LINES, |bytes| {
+        let Ok(line) = std::str::from_utf8(bytes) else { return false };
+        let wanted = wanted(&grammar, line);
+        assert!(line.is_char_boundary(wanted.start), "{wanted:?}");
+        true
+    });
+}

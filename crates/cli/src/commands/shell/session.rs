@@ -1,0 +1,40 @@
+//! The shell's session: shown, begun again, carried to and from files as its token.
+
+use latitude_client::Session;
+use serde_json::json;
+
+use super::line::SessionCommand;
+use super::state::State;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::{Format, Output};
+use crate::session_file;
+
+pub(super) fn run(
+    command: SessionCommand,
+    context: &Context,
+    state: &State,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    // `None` while it has seen nothing.
+    let token = context.session().and_then(|session| session.token());
+    match command {
+        SessionCommand::New => context.begin_session(state.to.clone(), Session::new()),
+        SessionCommand::Off => context.end_session(),
+        SessionCommand::Show => match (output.format(), token) {
+            (Format::Json, token) => output.json(&json!({ "token": token }))?,
+            (Format::Text, Some(token)) => output.line(&token)?,
+            (Format::Text, None) => output.note("the session has seen nothing yet")?,
+        },
+        SessionCommand::Save { file } => {
+            let line = token.map_or_else(String::new, |token| token + "\n");
+            std::fs::write(&file, line).map_err(|error| {
+                Failure::Usage(format!("{} cannot be written: {error}", file.display()))
+            })?;
+        }
+        SessionCommand::Load { file } => {
+            context.begin_session(state.to.clone(), session_file::load(&file)?);
+        }
+    }
+    Ok(())
+}

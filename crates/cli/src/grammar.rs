@@ -1,0 +1,101 @@
+//! The top of the command line, and its parser.
+
+pub(crate) mod environment;
+pub(crate) mod tips;
+
+use std::io::{Write, stderr, stdout};
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+
+use self::tips::with_tip;
+use crate::commands::Command;
+use crate::exit::Exit;
+use crate::flags::receipt::join_receipt;
+use crate::flags::url::parse_with_url;
+use crate::message;
+
+/// A geo-replicated key-value database whose every request names its consistency.
+#[derive(Parser, Debug)]
+#[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
+#[command(mut_subcommands(environment::without_empty_variables))]
+pub struct Cli<C: Subcommand = Command> {
+    /// The command. The binary adds `start` to those of this crate.
+    #[command(subcommand)]
+    pub command: C,
+}
+
+const EXAMPLES: &str = "\
+Try it:
+  latitude start                          a cluster of one node, on this machine
+  latitude put greeting hello             write a key
+  latitude get greeting                   read it
+  latitude scan --prefix greet            read keys in order
+  latitude admin status                   how the node is doing
+
+`latitude help COMMAND` teaches a command; `latitude help exit-codes` is for scripts.";
+
+/// Parses the command line of this process.
+///
+/// # Errors
+/// The exit code, after printing the help or the parser's error.
+pub fn parse<C: Subcommand>() -> Result<C, Exit> {
+    let words = join_receipt(std::env::args_os());
+    let matches = parse_with_url(Cli::<C>::command(), &words);
+    match matches.and_then(|matches| Cli::<C>::from_arg_matches(&matches)) {
+        Ok(cli) => Ok(cli.command),
+        Err(error) => {
+            let error = with_tip(error, &Cli::<C>::command(), words.get(1..).unwrap_or_default());
+            // Help goes to stdout and is a success; whether it can be printed changes neither.
+            let _ = print_parser_error(&error);
+            Err(if error.use_stderr() { Exit::Refused } else { Exit::Success })
+        }
+    }
+}
+
+/// Prints an error or help of the parser. It keeps its colours unless it quotes a password.
+fn print_parser_error(error: &clap::Error) -> std::io::Result<()> {
+    match message::of_parser(error) {
+        text if text == error.render().to_string() => error.print(),
+        text if error.use_stderr() => stderr().write_all(text.as_bytes()),
+        text => stdout().write_all(text.as_bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_types::Level;
+
+    use super::*;
+    use crate::commands::Ask;
+
+    fn command(line: &str) -> Result<Command, clap::Error> {
+        Cli::try_parse_from(line.split_whitespace()).map(|cli| cli.command)
+    }
+
+    #[test]
+    fn nodes_are_named_by_comma_or_repeated() {
+        for line in ["latitude get k --to a:1,b:2", "latitude get k --to a:1 --to b:2"] {
+            let Ok(Command::Ask(Ask::Get(args))) = command(line) else {
+                panic!("{line} does not parse")
+            };
+            assert_eq!(args.data.connect.to, ["a:1".parse().unwrap(), "b:2".parse().unwrap()]);
+        }
+    }
+
+    #[test]
+    fn a_level_is_one_of_the_four() {
+        let Ok(Command::Ask(Ask::Get(args))) = command("latitude get k --level causal") else {
+            panic!("causal is a level")
+        };
+        assert_eq!(args.data.at.level, Some(Level::Causal));
+        let error = command("latitude get k --level weak").unwrap_err().to_string();
+        assert!(error.contains("strict, sequential, causal, eventual"), "{error}");
+    }
+
+    #[test]
+    fn a_timeout_says_its_unit() {
+        assert!(command("latitude get k --timeout 500ms").is_ok());
+        let error = command("latitude get k --timeout 10").unwrap_err().to_string();
+        assert!(error.contains("like 500ms"), "{error}");
+    }
+}

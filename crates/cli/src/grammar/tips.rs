@@ -1,0 +1,140 @@
+//! What was probably meant by a line that cannot be read. Clap knows names that look alike; here are those that mean
+//! the same, and what people are used to from other databases.
+
+use std::ffi::OsString;
+
+use clap::Command;
+use clap::builder::StyledStr;
+use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+
+/// Names for the same thing, ours and those of other programs.
+const SAME: [&[&str]; 10] = [
+    &["delete", "drop", "del", "rm", "remove"],
+    &["scan", "list", "ls", "keys", "show"],
+    &["create", "new", "make"],
+    &["add", "incr", "incrby", "increment"],
+    &["start", "run", "serve", "server"],
+    &["export", "dump", "backup"],
+    &["import", "load", "restore"],
+    &["shell", "cli", "repl"],
+    &["status", "info", "health"],
+    &["nodes", "members", "member"],
+];
+
+/// The error with a tip, if there is one to give. `words` are those that `command` could not read.
+pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) -> Error {
+    let said = |kind| match error.get(kind) {
+        Some(ContextValue::String(said)) => said.clone(),
+        _ => String::new(),
+    };
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    let is_typed = |name: &str| words.iter().any(|word| word == name);
+    let argument = said(ContextKind::InvalidArg);
+    let tip = match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            let word = said(ContextKind::InvalidSubcommand);
+            // The command whose own it should have been.
+            let before = words.iter().take_while(|typed| **typed != *word);
+            let parent =
+                before.fold(command, |at, typed| at.find_subcommand(&**typed).unwrap_or(at));
+            if let Some(meant) = meant(parent, &word) {
+                let meant = ContextValue::Strings(vec![meant]);
+                error.insert(ContextKind::SuggestedSubcommand, meant);
+            }
+            return error;
+        }
+        ErrorKind::InvalidValue if argument == "<ACTION>" && is_typed("set") => {
+            "`set` changes the elements of a set; `put` writes a value".to_string()
+        }
+        ErrorKind::UnknownArgument if is_typed("scan") && !argument.starts_with('-') => {
+            format!("to read the keys that begin with it, use '--prefix {argument}'")
+        }
+        ErrorKind::ValueValidation => {
+            let flag = argument.split(' ').next().unwrap_or_default();
+            let is_typed = words.iter().any(|word| word.starts_with(flag));
+            match variable(command, flag).filter(|_| !is_typed) {
+                Some(name) => format!("it is what the environment variable {name} says"),
+                None => return error,
+            }
+        }
+        ErrorKind::InvalidUtf8 => {
+            "a key that is no text is given as hexadecimal digits, with '--hex'".to_string()
+        }
+        _ => return error,
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(tip)]));
+    error
+}
+
+/// The environment variable that stands in for a flag, of this command or of one below it.
+fn variable(command: &Command, flag: &str) -> Option<String> {
+    let mut arguments = command.get_arguments();
+    let found = arguments.find(|found| found.get_long() == flag.strip_prefix("--"));
+    match found.and_then(clap::Arg::get_env) {
+        Some(name) => Some(name.to_string_lossy().into_owned()),
+        None => command.get_subcommands().find_map(|command| variable(command, flag)),
+    }
+}
+
+/// The command below `parent` that `word` stands for, as it is typed after it.
+fn meant(parent: &Command, word: &str) -> Option<String> {
+    let is_meant = |name: &str| {
+        let is_same = SAME.iter().any(|names| names.contains(&name) && names.contains(&word));
+        name == word || is_same || letters(name) == letters(word)
+    };
+    let names = || parent.get_subcommands().map(Command::get_name);
+    let found = names().find(|name| is_meant(name)).map(ToString::to_string);
+    found.or_else(|| {
+        parent.get_subcommands().find_map(|command| {
+            meant(command, word).map(|meant| format!("{} {meant}", command.get_name()))
+        })
+    })
+}
+
+/// The letters of a word, in an order of their own: two that were swapped are what clap does not see in a short one.
+fn letters(word: &str) -> Vec<char> {
+    let mut letters: Vec<char> = word.chars().collect();
+    letters.sort_unstable();
+    letters
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::grammar::Cli;
+
+    fn told(line: &str) -> String {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        let error = <Cli>::try_parse_from(&words).unwrap_err();
+        with_tip(error, &<Cli>::command(), &words).to_string()
+    }
+
+    #[test]
+    fn a_word_that_is_no_command_is_answered_with_the_one_that_was_meant() {
+        for (line, meant) in [
+            ("gte greeting", "'get'"),
+            ("del greeting", "'delete'"),
+            ("ls", "'scan'"),
+            ("status", "'admin status'"),
+            ("keyspace list", "'admin keyspace'"),
+            ("create users", "'admin keyspace create'"),
+            ("admin members", "'nodes'"),
+            ("admin keyspace ls", "'list'"),
+            ("admin keyspace rm users", "'drop'"),
+        ] {
+            let told = told(&format!("latitude {line}"));
+            assert!(told.contains(&format!("exists: {meant}")), "{line}: {told}");
+        }
+        assert!(!told("latitude frobnicate").contains("tip"));
+    }
+
+    #[test]
+    fn habits_from_elsewhere_are_answered_with_what_to_type() {
+        assert!(told("latitude set greeting hello").contains("`put` writes a value"));
+        assert!(told("latitude scan user/").contains("'--prefix user/'"));
+        // What is typed needs no such explanation.
+        assert!(!told("latitude get k --to nowhere").contains("LATITUDE_TO"));
+    }
+}

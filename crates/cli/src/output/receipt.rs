@@ -1,0 +1,305 @@
+//! Prints receipts, and the replies that carry them.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_client::{Answer, Receipt};
+use latitude_types::WriteTime;
+use serde_json::{Map, Value as Json, json};
+
+use super::value::write_json;
+use super::{Format, Output};
+use crate::failure::Failure;
+use crate::flags::data::{DataArgs, key_form};
+use crate::flags::receipt::ReceiptArg;
+use crate::text::{date, to_base64};
+
+pub(crate) fn print_written(
+    key: &Bytes,
+    answer: &Answer<WriteTime>,
+    alone: bool,
+    args: &DataArgs,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    let form = key_form(args);
+    match output.format() {
+        Format::Json => {
+            let written = write_json(form, key, answer.value);
+            print_json(written, answer, args.receipt.is_wanted(), output)?;
+        }
+        Format::Text => {
+            if alone {
+                output.line(&answer.value.to_string())?;
+            } else {
+                output.line(&format!("{}\t{}", form.line(key), answer.value))?;
+            }
+            print_receipt(answer, args.receipt, output)?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn print_json<T>(
+    mut object: Json,
+    answer: &Answer<T>,
+    receipt: bool,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    if receipt {
+        object["receipt"] = full_receipt(answer).1;
+    }
+    Ok(output.json(&object)?)
+}
+
+/// Prints a receipt for people.
+pub(crate) fn print_receipt<T>(
+    answer: &Answer<T>,
+    receipt: ReceiptArg,
+    output: &mut Output<'_>,
+) -> Result<(), Failure> {
+    match receipt {
+        ReceiptArg::None => {}
+        ReceiptArg::Short => output.error_line(&receipt_line(answer))?,
+        ReceiptArg::Full => output.error_line(&full_receipt(answer).0)?,
+    }
+    Ok(())
+}
+
+/// How an answer came about: as an aligned block, and as JSON.
+pub(crate) fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
+    let mut block = String::new();
+    let mut object = Map::new();
+    for (name, text, json) in receipt_fields(answer) {
+        // The unit of the JSON field is in its name, that of the text beside the number.
+        let label = name.trim_end_matches("_us").trim_end_matches("_ms").replace('_', " ");
+        block += &format!("{label:<15} {text}\n");
+        object.insert(name.to_string(), json);
+    }
+    block.truncate(block.trim_end().len());
+    (block, Json::Object(object))
+}
+
+/// The same on one line: the level, who served it, and how fresh a read is or on which disks a write.
+fn receipt_line<T>(answer: &Answer<T>) -> String {
+    let Some(receipt) = &answer.receipt else { return "the node gave no receipt".to_string() };
+    let level = match (receipt.level_given, receipt.level_asked) {
+        (Some(given), Some(asked)) if given != asked => format!("{given} instead of {asked}"),
+        (Some(given), _) => given.to_string(),
+        (None, _) => "level not said".to_string(),
+    };
+    let is_write = receipt.duplicate.is_some();
+    let how = match receipt.staleness {
+        _ if is_write => {
+            let nodes: Vec<String> = receipt.durable_on.iter().map(ToString::to_string).collect();
+            format!("on disk at {}", nodes.join(", "))
+        }
+        Some(Duration::ZERO) => "up to date".to_string(),
+        Some(staleness) if staleness.as_secs() >= 10 => {
+            format!("at most {} s old", staleness.as_secs() + 1)
+        }
+        Some(staleness) => format!("at most {} ms old", staleness.as_millis()),
+        None => "age not proved".to_string(),
+    };
+    format!("{level} from {} ({}), {how}", receipt.node, receipt.region)
+}
+
+/// How an answer came about: a field, what it says, and the same for machines.
+fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
+    let mut fields = Vec::new();
+    let mut say = |name, text: String, json| fields.push((name, text, json));
+    let ms = |duration: Duration| {
+        let ms = duration.as_micros() as f64 / 1000.0;
+        (format!("{ms:.3} ms"), json!(duration.as_micros() as u64))
+    };
+    if let Some(receipt) = &answer.receipt {
+        let Receipt { node, region, range, epoch, keyspace, .. } = receipt;
+        let name = |level: Option<latitude_types::Level>| level.map(latitude_types::Level::name);
+        let (given, asked) = (name(receipt.level_given), name(receipt.level_asked));
+        say("level_asked", asked.unwrap_or("not said").to_string(), json!(asked));
+        say("level_given", given.unwrap_or("not said").to_string(), json!(given));
+        if let Some(why) = &receipt.fallback {
+            say("fallback", why.clone(), json!(why));
+        }
+        say("node", node.to_string(), json!(node.0));
+        say("region", region.clone(), json!(region));
+        if let Some(role) = receipt.role {
+            say("role", role.to_string(), json!(role.to_string()));
+        }
+        say("range", range.to_string(), json!(range.0));
+        say("epoch", epoch.to_string(), json!(epoch.0));
+        say("keyspace", keyspace.to_string(), json!(keyspace.0));
+        if let Some(version) = receipt.version {
+            say("version", version.to_string(), json!(version.to_string()));
+        }
+        if let Some((term, index)) = receipt.log {
+            let text = format!("term {term}, index {index}");
+            say("log", text, json!({ "term": term, "index": index }));
+        }
+        if let Some(closed) = receipt.closed {
+            say("closed", closed.to_string(), json!(closed.to_string()));
+        }
+        if let Some(as_of) = receipt.as_of {
+            say("as_of", as_of.to_string(), json!(as_of.to_string()));
+            let date = date(as_of.unix_ms());
+            say("as_of_utc", date.clone(), json!(date));
+        }
+        if let Some(proof) = receipt.proof {
+            say("proof", proof.to_string(), json!(proof.to_string()));
+        }
+        if let Some(duplicate) = receipt.duplicate {
+            say("duplicate", duplicate.to_string(), json!(duplicate.to_string()));
+            say("retry_safe", yes_or_no(receipt.retry_safe), json!(receipt.retry_safe));
+        }
+        if !receipt.durable_on.is_empty() {
+            let nodes: Vec<String> = receipt.durable_on.iter().map(ToString::to_string).collect();
+            say("durable_on", nodes.join(", "), json!(receipt.durable_on));
+        }
+        if receipt.superseded {
+            let text = "yes: a write whose time is larger is there already";
+            say("superseded", text.to_string(), json!(true));
+        }
+        for of in &receipt.unfolded {
+            let text = format!("{} of {}, the last at {}", of.count, of.node, of.highest);
+            let json =
+                json!({ "node": of.node, "count": of.count, "highest": of.highest.to_string() });
+            say("unfolded", text, json);
+        }
+        for (node, last) in &receipt.capped {
+            let text = format!("{node} took nothing here above {last}");
+            say("capped", text, json!({ "node": node, "last": last.to_string() }));
+        }
+        // A full receipt has a proof; in a short one the rest would only be what was not said.
+        if receipt.proof.is_some() {
+            let staleness = receipt.staleness.map(|staleness| staleness.as_millis() as u64);
+            let text = staleness.map_or("not proved".to_string(), |ms| format!("at most {ms} ms"));
+            say("staleness_ms", text, json!(staleness));
+            say("covers_session", yes_or_no(receipt.covers_session), json!(receipt.covers_session));
+            let text = match receipt.not_closed {
+                true => "yes: parts of different ranges may not know each other's past",
+                false => "no",
+            };
+            say("not_closed", text.to_string(), json!(receipt.not_closed));
+            let (text, us) = ms(receipt.server_time);
+            say("server_us", text, us);
+        }
+    }
+    if !answer.token.is_empty() {
+        let token = to_base64(&answer.token);
+        say("token", token.clone(), json!(token));
+    }
+    say("attempts", answer.attempts.to_string(), json!(answer.attempts));
+    let (text, us) = ms(answer.latency);
+    say("latency_us", text, us);
+    fields
+}
+
+fn yes_or_no(yes: bool) -> String {
+    if yes { "yes" } else { "no" }.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_client::{Duplicate, Proof, Role};
+    use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Timestamp};
+
+    use super::*;
+    use crate::output::value::tests::version;
+
+    fn answer() -> Answer<()> {
+        let receipt = Receipt {
+            level_asked: Some(Level::Strict),
+            level_given: Some(Level::Strict),
+            fallback: None,
+            node: NodeId(2),
+            region: "eu".to_string(),
+            role: Some(Role::Leader),
+            range: RangeId(7),
+            epoch: Epoch(2),
+            keyspace: KeyspaceId(16),
+            version: Some(version()),
+            log: Some((3, 77)),
+            as_of: Some(Timestamp::from_ms(70)),
+            closed: None,
+            proof: Some(Proof::Committed),
+            duplicate: Some(Duplicate::No),
+            durable_on: vec![NodeId(1), NodeId(2)],
+            retry_safe: true,
+            staleness: Some(Duration::ZERO),
+            covers_session: true,
+            not_closed: false,
+            superseded: false,
+            unfolded: vec![],
+            capped: vec![],
+            server_time: Duration::from_micros(1_250),
+        };
+        let latency = Duration::from_micros(90_500);
+        let token = Bytes::from_static(b"a token");
+        Answer { value: (), receipt: Some(receipt), token, attempts: 1, latency }
+    }
+
+    #[test]
+    fn a_receipt_is_an_aligned_block_for_people() {
+        let (block, _) = full_receipt(&answer());
+        assert_eq!(
+            block,
+            "\
+level asked     strict
+level given     strict
+node            n2
+region          eu
+role            leader
+range           r7
+epoch           e2
+keyspace        k16
+version         70.0@n1#3
+log             term 3, index 77
+as of           70.0
+as of utc       2024-01-01T00:00:00.070Z
+proof           committed
+duplicate       no
+retry safe      yes
+durable on      n1, n2
+staleness       at most 0 ms
+covers session  yes
+not closed      no
+server          1.250 ms
+token           YSB0b2tlbg==
+attempts        1
+latency         90.500 ms"
+        );
+    }
+
+    #[test]
+    fn a_short_receipt_is_a_line_with_level_node_and_how_fresh() {
+        let mut answer = answer();
+        assert_eq!(receipt_line(&answer), "strict from n2 (eu), on disk at n1, n2");
+        let mut line = |given, staleness| {
+            let receipt = answer.receipt.as_mut().unwrap();
+            (receipt.duplicate, receipt.level_given) = (None, Some(given));
+            receipt.staleness = staleness;
+            receipt_line(&answer)
+        };
+        assert_eq!(line(Level::Strict, Some(Duration::ZERO)), "strict from n2 (eu), up to date");
+        let gave_way = line(Level::Sequential, Some(Duration::from_millis(120)));
+        assert_eq!(gave_way, "sequential instead of strict from n2 (eu), at most 120 ms old");
+        let long = line(Level::Strict, Some(Duration::from_millis(61_001)));
+        assert_eq!(long, "strict from n2 (eu), at most 62 s old");
+        assert!(line(Level::Strict, None).ends_with("age not proved"));
+    }
+
+    #[test]
+    fn a_receipt_keeps_numbers_as_numbers_for_machines() {
+        let (_, json) = full_receipt(&answer());
+        assert_eq!(json["node"], 2);
+        assert_eq!(json["durable_on"], json!([1, 2]));
+        assert_eq!(json["latency_us"], 90_500);
+        assert_eq!(json["log"], json!({ "term": 3, "index": 77 }));
+    }
+
+    #[test]
+    fn without_a_receipt_there_is_still_what_the_client_saw() {
+        let answer = Answer { receipt: None, token: Bytes::new(), ..answer() };
+        let (block, _) = full_receipt(&answer);
+        assert_eq!(block, "attempts        1\nlatency         90.500 ms");
+    }
+}
