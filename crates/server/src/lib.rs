@@ -24,7 +24,7 @@ use telemetry::{LogFilter, LogFormat};
 #[expect(clippy::large_enum_variant, reason = "a process has one")]
 enum Command {
     /// Run a node of a cluster, until Ctrl-C or SIGTERM
-    #[command(after_help = START_EXAMPLES, mut_args(settings::with_variable))]
+    #[command(after_help = START_EXAMPLES)]
     Start(Box<StartFlags>),
     #[command(flatten)]
     Client(latitude_cli::Command),
@@ -37,14 +37,14 @@ Examples:
   A cluster of one node, to try things out:
     latitude start
 
-  One of three nodes in three regions; `latitude init` then makes the cluster:
+  One of three nodes in three regions; `latitude init` then initializes the cluster:
     latitude start --region eu --listen 10.0.0.1:7400 \\
         --join 10.0.0.1:7400,10.1.0.1:7400,10.2.0.1:7400 --round-trip-max 250ms
 
   From a file, with one setting changed:
     latitude start --config /etc/latitude.toml --log-level debug
 
-  A file to begin with:
+  Generate a configuration file:
     latitude start --region eu --print-config > latitude.toml";
 
 /// Runs the command line of this process.

@@ -22,7 +22,7 @@ static WRITER: OnceLock<LogWriter> = OnceLock::new();
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
-    /// For people; in color on a terminal.
+    /// Plain text, in color on a terminal.
     Text,
     /// One JSON object per line.
     Json,

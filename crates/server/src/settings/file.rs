@@ -21,114 +21,17 @@
 //! ```
 //!
 //! A file that cannot be used is refused with its name, the line and what is allowed. Values keep their
-//! place in the file ([`Spanned`]), so that a value that is wrong only beside another is named with its
+//! place in the file ([`toml::Spanned`]), so that a value that is wrong only beside another is named with its
 //! line too.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-use toml::Spanned;
-
-use crate::start::ReadMode;
-use crate::telemetry::{LogFilter, LogFormat};
-use latitude_cli::address::{Address, PlaceName};
-use latitude_cli::units::{ByteCount, Millis};
+use super::table::{ROWS, Sections};
 
 /// The size limit of a configuration file.
 const FILE_BYTES_MAX: usize = 1 << 20;
-
-/// A value that may be in the file, with its place there.
-pub(crate) type Entry<T> = Option<Spanned<T>>;
-
-/// What a file may say. Everything may be left out.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Sections {
-    /// What the node is and how it is reached.
-    pub node: Node,
-    /// Who may connect, and how.
-    pub security: Security,
-    /// How much it takes.
-    pub limits: Limits,
-    /// How it keeps time with the others.
-    pub raft: Raft,
-    /// What it says of itself.
-    pub log: Log,
-}
-
-impl Sections {
-    /// The names of the sections, in the order of a printed file.
-    pub(crate) const NAMES: [&str; 5] = ["node", "security", "limits", "raft", "log"];
-}
-
-/// What the node is and how it is reached.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Node {
-    pub region: Entry<PlaceName>,
-    pub zone: Entry<PlaceName>,
-    pub store: Entry<PathBuf>,
-    pub listen: Entry<Address>,
-    pub advertise: Entry<Address>,
-    pub join: Entry<Vec<Address>>,
-    /// A table, `advertise_from = { us = "203.0.113.1:7400" }`.
-    pub advertise_from: Entry<BTreeMap<PlaceName, Address>>,
-    pub rebalance: Entry<bool>,
-    /// See [`StartFlags::replace_after`](crate::settings::StartFlags::replace_after).
-    pub replace_after: Entry<Millis>,
-    pub auto_split: Entry<bool>,
-    pub split_size: Entry<ByteCount>,
-    pub hot_rate: Entry<u32>,
-    pub load_window: Entry<Millis>,
-}
-
-/// Who may connect to the node, and how.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Security {
-    pub certs: Entry<PathBuf>,
-    pub allow_plaintext: Entry<bool>,
-    pub node_cert_name: Entry<String>,
-    pub permissions_max_age: Entry<Millis>,
-}
-
-/// How much the node takes.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Limits {
-    pub memory: Entry<ByteCount>,
-    pub cache_size: Entry<ByteCount>,
-    pub free_space_floor: Entry<ByteCount>,
-    pub max_requests_in_flight: Entry<u32>,
-    pub unfolded_bytes: Entry<ByteCount>,
-    pub snapshot_log_bytes: Entry<ByteCount>,
-    pub snapshot_bytes_per_second: Entry<ByteCount>,
-    pub max_clock_offset: Entry<Millis>,
-}
-
-/// How the node keeps time with the others.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Raft {
-    pub round_trip_max: Entry<Millis>,
-    pub heartbeat_interval: Entry<Millis>,
-    pub election_timeout_min: Entry<Millis>,
-    pub election_timeout_max: Entry<Millis>,
-    pub read_mode: Entry<ReadMode>,
-}
-
-/// What the node says of itself.
-#[derive(Default, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, default)]
-pub(crate) struct Log {
-    /// The flag `--log-format`.
-    pub format: Entry<LogFormat>,
-    /// The flag `--log-level`.
-    pub level: Entry<LogFilter>,
-}
 
 /// A configuration file, read and parsed.
 #[derive(Debug)]
@@ -136,7 +39,7 @@ pub(crate) struct ConfigFile {
     path: PathBuf,
     text: String,
     /// What it says.
-    pub sections: Sections,
+    pub(super) sections: Sections,
 }
 
 impl ConfigFile {
@@ -179,13 +82,7 @@ impl ConfigFile {
 /// The section that has the setting which an error calls unknown.
 fn section_of_unknown(message: &str) -> Option<&'static str> {
     let (name, _) = message.strip_prefix("unknown field `")?.split_once('`')?;
-    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {
-        return None;
-    }
-    Sections::NAMES.into_iter().find(|section| {
-        let error = toml::from_str::<Sections>(&format!("{section}.{name} = 0")).err();
-        error.is_none_or(|error| !error.message().starts_with("unknown field"))
-    })
+    ROWS.iter().find(|row| row.key() == name).map(|row| row.section)
 }
 
 /// Why a node cannot be started as configured.
@@ -237,7 +134,11 @@ impl std::error::Error for ConfigError {}
 
 #[cfg(test)]
 mod tests {
+    use latitude_cli::units::{ByteCount, Millis};
+
     use super::*;
+    use crate::start::ReadMode;
+    use crate::telemetry::LogFormat;
 
     fn error(text: &str) -> String {
         ConfigFile::parse(Path::new("node.toml"), text.to_string()).unwrap_err().to_string()
@@ -276,7 +177,7 @@ mod tests {
         assert_eq!(*sections.limits.max_clock_offset.unwrap().get_ref(), Millis::new(250));
         assert_eq!(*sections.raft.election_timeout_max.unwrap().get_ref(), Millis::new(3000));
         assert_eq!(*sections.raft.read_mode.unwrap().get_ref(), ReadMode::Lease);
-        assert_eq!(*sections.log.format.unwrap().get_ref(), LogFormat::Json);
+        assert_eq!(*sections.log.log_format.unwrap().get_ref(), LogFormat::Json);
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use latitude_cli::units::ByteCount;
 
-/// The smallest budget.
-pub(super) const MIN: ByteCount = ByteCount::mib(128);
+/// The smallest default: the lower bound of `--memory`.
+const MIN: ByteCount = ByteCount::mib(128);
 /// The budget on a system that does not report its memory.
 const FALLBACK: ByteCount = ByteCount::mib(1024);
 

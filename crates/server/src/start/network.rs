@@ -5,16 +5,16 @@ use std::net::ToSocketAddrs;
 use latitude_directory as directory;
 use latitude_tls::Tls;
 
-use super::StartOptions;
+use crate::settings::Settings;
 use latitude_cli::address::Address;
 
 /// Loads the certificates, if the node has any.
-pub(super) fn tls(options: &StartOptions) -> anyhow::Result<Option<Tls>> {
-    let Some(certs) = &options.certs else { return Ok(None) };
+pub(super) fn tls(settings: &Settings) -> anyhow::Result<Option<Tls>> {
+    let Some(certs) = &settings.certs else { return Ok(None) };
     let tls = Tls::open(latitude_tls::Options {
         files: latitude_tls::Files::of_node(certs)?,
-        node_name: options.node_cert_name.clone(),
-        allow_plaintext: options.allow_plaintext,
+        node_name: settings.node_cert_name.clone(),
+        allow_plaintext: settings.allow_plaintext,
     })?;
     tls.check_node()?;
     Ok(Some(tls))
@@ -25,27 +25,27 @@ pub(super) fn tls(options: &StartOptions) -> anyhow::Result<Option<Tls>> {
 /// # Errors
 /// The node joins others, and its certificate is not valid for one of the addresses, so no peer could connect there.
 pub(super) fn advertised(
-    options: &StartOptions,
+    settings: &Settings,
     tls: Option<&Tls>,
 ) -> anyhow::Result<Option<directory::Address>> {
-    let default = match &options.advertise {
+    let default = match &settings.advertise {
         Some(address) => address.to_string(),
-        None => listen_address(&options.listen, tls),
+        None => listen_address(&settings.listen, tls),
     };
-    let from_region = options.advertise_from.iter();
+    let from_region = settings.advertise_from.iter();
     let from_region: Vec<_> =
         from_region.map(|(region, address)| (region.to_string(), address.to_string())).collect();
     for address in from_region.iter().map(|(_, address)| address).chain([&default]) {
         match tls.map(|tls| tls.check_address(address)) {
             // Without peers, or with peers in plaintext, the node can still serve.
-            Some(Err(error)) if options.join.is_empty() || options.allow_plaintext => {
+            Some(Err(error)) if settings.join.is_empty() || settings.allow_plaintext => {
                 tracing::warn!("{error}");
             }
             Some(Err(error)) => return Err(error.into()),
             _ => {}
         }
     }
-    let is_known = options.advertise.is_some() || options.listen.can_be_dialled();
+    let is_known = settings.advertise.is_some() || settings.listen.can_be_dialled();
     Ok((is_known || !from_region.is_empty()).then_some(directory::Address { default, from_region }))
 }
 
