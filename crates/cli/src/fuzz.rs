@@ -39,7 +39,7 @@ fn values() {
             assert_eq!(text::parse_version(&version.to_string()), Ok(version));
         }
         if let Ok(key) = text::bytes(value, true) {
-            assert_eq!(text::to_hex(&key), value.to_lowercase());
+            assert_eq!(hex::encode(&key), value.to_lowercase());
         }
         if let Ok(context) = text::parse_context(value) {
             assert_eq!(text::to_base64(&context), value);

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use latitude_types::{ClientId, Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime, Writer};
+use time::{Duration, OffsetDateTime};
 
 /// Bytes given as text or as hexadecimal digits.
 pub(crate) fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
@@ -20,28 +21,11 @@ pub(crate) fn key(text: &str, hex: bool) -> Result<Bytes, Error> {
 }
 
 fn from_hex(text: &str) -> Result<Bytes, Error> {
-    let wrong = || {
-        Error::new(
-            Reason::ArgumentInvalid,
-            format!(
-                "{text:?} is not a key in hexadecimal: write two digits 0-9, a-f for each byte"
-            ),
-        )
-    };
-    if !text.len().is_multiple_of(2) || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(wrong());
-    }
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).map_err(|_| wrong()))
-        .collect()
-}
-
-/// Bytes as hexadecimal digits.
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes everything");
-        text
+    hex::decode(text).map(Bytes::from).map_err(|_| {
+        let message = format!(
+            "{text:?} is not a key in hexadecimal: write two digits 0-9, a-f for each byte"
+        );
+        Error::new(Reason::ArgumentInvalid, message)
     })
 }
 
@@ -88,24 +72,11 @@ pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
 }
 
 /// A time of the Unix epoch, in UTC, as RFC 3339 writes it: `2024-01-01T00:00:00.070Z`.
-///
-/// Source of the calendar: Howard Hinnant, *chrono-Compatible Low-Level Date Algorithms* (civil_from_days).
-/// Years begin in March there, so that the leap day is the last of its year.
 pub(crate) fn date(unix_ms: u64) -> String {
-    let (seconds, ms) = (unix_ms / 1000, unix_ms % 1000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    // Days since 0000-03-01; an era is 400 years of 146 097 days.
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    // Of March: five months of 153 days repeat.
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = 400 * era + year_of_era + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let since_epoch = Duration::milliseconds(unix_ms.try_into().unwrap_or(i64::MAX));
+    let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
+    let (year, month, day) = (utc.year(), u8::from(utc.month()), utc.day());
+    let (hour, minute, second, ms) = utc.to_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
@@ -226,7 +197,7 @@ mod tests {
 
         #[test]
         fn printed_hexadecimal_reads_back(bytes: Vec<u8>) {
-            prop_assert_eq!(from_hex(&to_hex(&bytes)), Ok(Bytes::from(bytes)));
+            prop_assert_eq!(from_hex(&hex::encode(&bytes)), Ok(Bytes::from(bytes)));
         }
 
         #[test]

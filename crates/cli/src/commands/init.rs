@@ -14,7 +14,6 @@ use crate::flags::tls::TlsArgs;
 use crate::flags::url::UrlArg;
 use crate::flags::{OutputArgs, seeds};
 use crate::output::{Format, Output};
-use crate::text::to_hex;
 use crate::units::duration;
 use crate::waiting;
 
@@ -57,7 +56,7 @@ pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit,
 
 /// What `latitude init` says when it is done.
 fn cluster_made(reply: &InitReply) -> String {
-    let id = to_hex(&reply.cluster_id);
+    let id = hex::encode(&reply.cluster_id);
     let first = match (reply.created, reply.nodes.len()) {
         (true, 1) => format!("Made cluster {id} of 1 node."),
         (true, count) => format!("Made cluster {id} of {count} nodes."),
@@ -69,7 +68,7 @@ fn cluster_made(reply: &InitReply) -> String {
 /// What `latitude init` says when it is done, as JSON.
 fn cluster_made_json(reply: &InitReply) -> Json {
     json!({
-        "cluster": to_hex(&reply.cluster_id),
+        "cluster": hex::encode(&reply.cluster_id),
         "created": reply.created,
         "nodes": reply.nodes.iter().map(node_json).collect::<Vec<_>>(),
     })

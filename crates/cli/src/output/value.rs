@@ -17,7 +17,7 @@ use latitude_client::{Held, TypedValue, Value};
 use latitude_types::WriteTime;
 use serde_json::{Map, Value as Json, json};
 
-use crate::text::{one_line, to_base64, to_hex};
+use crate::text::{one_line, to_base64};
 
 /// How keys are printed: as they were given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +33,7 @@ impl KeyForm {
     pub(crate) fn line(self, key: &[u8]) -> String {
         match self {
             Self::Text => one_line(key),
-            Self::Hex => to_hex(key),
+            Self::Hex => hex::encode(key),
         }
     }
 
@@ -41,7 +41,7 @@ impl KeyForm {
         match self {
             Self::Text => put_bytes(object, "key", key),
             Self::Hex => {
-                object.insert("key_hex".to_string(), json!(to_hex(key)));
+                object.insert("key_hex".to_string(), json!(hex::encode(key)));
             }
         }
     }

@@ -73,8 +73,9 @@ fn escape(after: &str) -> Option<(u8, usize)> {
         [b'n', ..] => Some((b'\n', 1)),
         [b'r', ..] => Some((b'\r', 1)),
         [b'x', high, low, ..] => {
-            let digit = |byte: &u8| char::from(*byte).to_digit(16);
-            Some(((digit(high)? * 16 + digit(low)?) as u8, 3))
+            let mut byte = [0];
+            hex::decode_to_slice([*high, *low], &mut byte).ok()?;
+            Some((byte[0], 3))
         }
         _ => None,
     }

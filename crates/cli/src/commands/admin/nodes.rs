@@ -9,7 +9,6 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::output::table::{print_all, table, yes};
-use crate::text::to_hex;
 
 pub(super) async fn run(admin: &Admin, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let nodes = admin.nodes().await?;
@@ -60,7 +59,7 @@ pub(crate) fn node_json(node: &NodeStatus) -> Json {
         "replicas": node.replicas,
         "round_trip_us": (node.round_trip_us != 0).then_some(node.round_trip_us),
         "clock_offset_ms": node.clock_offset_ms,
-        "store": to_hex(&node.store_id),
+        "store": hex::encode(&node.store_id),
     })
 }
 

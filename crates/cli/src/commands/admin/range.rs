@@ -99,7 +99,7 @@ pub(super) async fn run(
         RangeCommand::Split { key, keyspace, hex } => {
             // The commands beside this one take a range, and a split cannot be undone.
             if !hex && key.starts_with('r') && parse_range(&key).is_ok() {
-                let hex = text::to_hex(key.as_bytes());
+                let hex = hex::encode(&key);
                 return Err(Failure::Usage(format!(
                     "{key} looks like a range: name a key in it, or `--hex {hex}` for the key {key:?}"
                 )));

@@ -17,7 +17,6 @@ use crate::failure::Failure;
 use crate::flags::ConnectArgs;
 use crate::output::human::count;
 use crate::output::{Format, Output};
-use crate::text::to_hex;
 use crate::units::{ByteCount, duration};
 
 /// The arguments of `latitude admin status`.
@@ -169,10 +168,10 @@ fn status_text(status: &StatusReply) -> String {
     } else if status.cluster_id.is_empty() {
         "none yet: make one with `latitude init`".to_string()
     } else {
-        format!("{} (incarnation {})", to_hex(&status.cluster_id), status.cluster_incarnation)
+        format!("{} (incarnation {})", hex::encode(&status.cluster_id), status.cluster_incarnation)
     };
     let place = format!("{} (zone {})", status.region, status.zone);
-    let store = format!("{} (start {})", to_hex(&status.store_id), status.store_starts);
+    let store = format!("{} (start {})", hex::encode(&status.store_id), status.store_starts);
     let replicas = format!("{}, leading {}", status.replicas, status.leaders);
     let mut free = format!("{} MiB", ByteCount(status.free_bytes).0 >> 20);
     if status.writes_refused {
@@ -222,13 +221,13 @@ fn status_text(status: &StatusReply) -> String {
 /// A node's status as JSON.
 fn status_json(status: &StatusReply) -> Json {
     json!({
-        "cluster": (!status.cluster_id.is_empty()).then(|| to_hex(&status.cluster_id)),
+        "cluster": (!status.cluster_id.is_empty()).then(|| hex::encode(&status.cluster_id)),
         "cluster_incarnation": status.cluster_incarnation,
         "node": status.node,
         "region": status.region,
         "zone": status.zone,
         "version": status.version,
-        "store": to_hex(&status.store_id),
+        "store": hex::encode(&status.store_id),
         "store_starts": status.store_starts,
         "replicas": status.replicas,
         "leaders": status.leaders,

@@ -44,9 +44,8 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         // While a cluster changes its authority it trusts two, and some TLS libraries tell them apart only by name.
-        let tag: String =
-            key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
-        let name = format!("Latitude certificate authority {tag}");
+        let tag: Vec<u8> = key.public_key_raw().iter().rev().take(4).copied().collect();
+        let name = format!("Latitude certificate authority {}", hex::encode(tag));
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = params.self_signed(&key)?;
         Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })

@@ -100,16 +100,15 @@ fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificat
 
 /// Parses a serial number as OpenSSL prints it, with or without colons.
 fn serial(text: &str) -> Result<Vec<u8>, Failure> {
-    let digits: Option<Vec<u32>> =
-        text.chars().filter(|c| *c != ':').map(|c| c.to_digit(16)).collect();
-    let digits: Vec<u32> = digits.into_iter().flatten().skip_while(|digit| *digit == 0).collect();
-    if !(1..=SERIAL_DIGITS_MAX).contains(&digits.len()) {
-        return Err(Failure::Usage(format!(
+    let digits = text.replace(':', "");
+    let digits = digits.trim_start_matches('0');
+    let padding = "0".repeat(digits.len() % 2);
+    match hex::decode(padding + digits) {
+        Ok(serial) if (1..=SERIAL_DIGITS_MAX).contains(&digits.len()) => Ok(serial),
+        _ => Err(Failure::Usage(format!(
             "{text:?} is not a serial number: write 1 to {SERIAL_DIGITS_MAX} hexadecimal digits"
-        )));
+        ))),
     }
-    let byte = |pair: &[u32]| pair.iter().fold(0, |byte, digit| byte * 16 + digit) as u8;
-    Ok(digits.rchunks(2).rev().map(byte).collect())
 }
 
 #[cfg(test)]
