@@ -1,5 +1,4 @@
-//! A node of the cluster, in this process: what it is told, and its life from the first log line to
-//! the last.
+//! Runs a node in this process: opens its store, starts it with the real clock and network, and shuts it down.
 
 mod network;
 mod open_files;
@@ -47,7 +46,7 @@ impl From<ReadMode> for latitude_node::ReadMode {
     }
 }
 
-/// Runs the node until it is told to stop, by SIGTERM, by SIGINT, or by a fault it cannot go on with.
+/// Runs the node until SIGTERM, SIGINT or a fatal error.
 pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     crate::telemetry::init(options.settings.log_format, &options.settings.log_level)?;
     crate::telemetry::abort_on_panic();
@@ -57,20 +56,20 @@ pub(crate) fn run(options: StartOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let mut engine = None;
     let result = runtime.block_on(serve(options, &mut engine));
-    // What still runs hears nothing of the outside any more; waiting for it would only be late.
+    // The remaining tasks receive no more input, so waiting for them would only delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(200));
     // On this thread: closing the store flushes it, and RocksDB aborts if the process ends during that.
     drop(engine);
     result
 }
 
-/// What to do about a node that did not start, if that is known.
+/// Returns the remedy for a failed start, if one is known.
 pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     match error.downcast_ref::<latitude_storage::Error>().map(|error| error.kind) {
         Some(latitude_storage::Kind::InUse) => {
             return Some(
-                "a node runs on it already: ask it with `latitude admin status`; another node needs a directory of \
-                 its own, with --store, and an address of its own, with --listen",
+                "another node is using this store: check it with `latitude admin status`; a second node needs its own --store \
+                 and --listen",
             );
         }
         Some(latitude_storage::Kind::Corrupt) => {
@@ -83,8 +82,8 @@ pub(crate) fn hint(error: &anyhow::Error) -> Option<&'static str> {
     }
     match error.downcast_ref::<StartError>() {
         Some(StartError::Listen { source, .. }) if source.kind() == ErrorKind::AddrInUse => Some(
-            "is a node running there already? `latitude admin status` asks it; another one needs an address of its \
-             own, with --listen",
+            "is a node running there already? check with `latitude admin status`; a second node needs its own \
+             --listen",
         ),
         _ => None,
     }
@@ -130,7 +129,7 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
     Ok(())
 }
 
-/// Logs what an operator should know about the safety of the node, now and every day.
+/// Logs the node's safety warnings at the start, and then daily.
 async fn warn_daily(node: &Node) -> Infallible {
     loop {
         for warning in node.warnings() {
@@ -140,7 +139,7 @@ async fn warn_daily(node: &Node) -> Infallible {
     }
 }
 
-/// Opens the store and the rest of the real world.
+/// Opens the store, and builds the configuration and the ports of the node.
 fn open(options: &StartOptions, tls: Option<&Tls>) -> anyhow::Result<(NodeConfig, Ports)> {
     let settings = &options.settings;
     if options.adversary {
@@ -239,7 +238,7 @@ fn region(options: &StartOptions, engine: &dyn Engine, store: StoreId) -> String
     }
 }
 
-/// Runs what may block for long so that the other tasks of its thread go on elsewhere.
+/// Runs a call that may block for long. The other tasks of its thread move to another thread.
 fn aside(run: &mut dyn FnMut()) {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {
@@ -248,15 +247,15 @@ fn aside(run: &mut dyn FnMut()) {
     }
 }
 
-/// How many connections others may open, of the files that this process may have open: half are the store's,
-/// and an eighth is for the connections that the node opens itself, and for the rest.
+/// The limit on incoming connections. The store takes half of the open-file limit, and an eighth is reserved for
+/// outgoing connections and other files.
 fn connections_max() -> usize {
     let files = open_files::limit();
     usize::try_from(files / 2 - files / 8).unwrap_or(usize::MAX)
 }
 
 /// For tests: the environment variable `LATITUDE_ABORT_AT` names the step of a snapshot at which the
-/// process is to end, as if it were killed there. Without it every step passes.
+/// process aborts.
 fn failpoints() -> anyhow::Result<Arc<dyn Failpoints>> {
     match std::env::var("LATITUDE_ABORT_AT") {
         Ok(step) if !step.is_empty() => {

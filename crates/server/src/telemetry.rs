@@ -1,5 +1,4 @@
-//! What the process says of itself while it runs: log lines on stderr, as text for people or as JSON
-//! for machines.
+//! The log of the process: lines on stderr, as text or as JSON.
 
 mod log_writer;
 
@@ -15,10 +14,10 @@ use tracing_subscriber::EnvFilter;
 
 use self::log_writer::LogWriter;
 
-/// Where this process's log lines go.
+/// The writer for this process's log lines.
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LogFormat {
@@ -37,11 +36,10 @@ impl fmt::Display for LogFormat {
     }
 }
 
-/// Which log lines are written: a level, and levels for single parts (`info,latitude_node=debug`).
+/// The log filter: a level, and levels for single modules (`info,latitude_node=debug`).
 ///
-/// A level alone is for Latitude's own lines. The libraries below it speak from `warn` on, openraft from
-/// `error` on: a node holds thousands of Raft groups, and each would tell of every message that a dead
-/// peer did not get.
+/// A level alone applies to Latitude's crates. Libraries log at `warn`, and openraft at `error`: a node has thousands
+/// of Raft groups, and each would log every failed message to a dead peer.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct LogFilter(String);
@@ -71,10 +69,10 @@ impl fmt::Display for LogFilter {
     }
 }
 
-/// A text was not a log filter.
+/// The error for an invalid log filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a log level: use off, error, warn, info, debug or trace, or levels by part, like info,latitude_node=debug"
+    "{0:?} is not a log level: use off, error, warn, info, debug or trace, or levels per module, like info,latitude_node=debug"
 )]
 pub(crate) struct ParseLogFilterError(String);
 
@@ -82,8 +80,8 @@ impl FromStr for LogFilter {
     type Err = ParseLogFilterError;
 
     fn from_str(text: &str) -> Result<Self, ParseLogFilterError> {
-        // The library would take a misspelt level for the name of a part, and log that part's every
-        // word. It panics on some letters that are no ASCII, which no part has in its name.
+        // `EnvFilter` would read a misspelt level as a module name. It also panics on some non-ASCII letters, which no
+        // module name has.
         let spelt = text.is_ascii()
             && text.split(',').all(|directive| {
                 let level = directive.rsplit_once('=').map_or(directive, |(_, level)| level);
@@ -112,7 +110,7 @@ impl From<LogFilter> for String {
     }
 }
 
-/// Sends everything the process logs to stderr from here on. Fails if that was done before.
+/// Installs the global logger, which writes to stderr. Fails if one is installed already.
 pub(crate) fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> {
     let writer = WRITER.get_or_init(|| LogWriter::start(io::stderr()));
     let builder = tracing_subscriber::fmt()
@@ -126,7 +124,7 @@ pub(crate) fn init(format: LogFormat, filter: &LogFilter) -> anyhow::Result<()> 
     installed.map_err(|error| anyhow!("the log cannot be set up: {error}"))
 }
 
-/// Waits until what was logged so far is written; not for long, if it cannot be.
+/// Waits until the queued lines are written, or for a short timeout.
 pub(crate) fn flush() {
     if let Some(writer) = WRITER.get() {
         writer.flush_lines();

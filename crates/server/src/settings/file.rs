@@ -1,4 +1,4 @@
-//! The configuration file of a node: TOML, every name that of a flag, in five sections.
+//! Reads the TOML configuration file of a node. Its sections and keys come from the table of settings.
 //!
 //! ```toml
 //! [node]
@@ -20,9 +20,8 @@
 //! format = "json"
 //! ```
 //!
-//! A file that cannot be used is refused with its name, the line and what is allowed. Values keep their
-//! place in the file ([`toml::Spanned`]), so that a value that is wrong only beside another is named with its
-//! line too.
+//! An error names the file, the line and the allowed values. Each value keeps its position ([`toml::Spanned`]), so an
+//! error about a conflict between two settings has a line too.
 
 use std::fmt;
 use std::ops::Range;
@@ -38,7 +37,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct ConfigFile {
     path: PathBuf,
     text: String,
-    /// What it says.
+    /// The settings in the file.
     pub(super) sections: Sections,
 }
 
@@ -68,18 +67,18 @@ impl ConfigFile {
         }
     }
 
-    /// Where the file is.
+    /// The path of the file.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// An error about what stands at `span`.
+    /// An error about the text at `span`.
     pub(crate) fn error_at(&self, span: Range<usize>, message: String) -> ConfigError {
         ConfigError::in_file(&self.path, &self.text, Some(span), message)
     }
 }
 
-/// The section that has the setting which an error calls unknown.
+/// The section of the key in an "unknown field" error, if another section has that key.
 fn section_of_unknown(message: &str) -> Option<&'static str> {
     let (name, _) = message.strip_prefix("unknown field `")?.split_once('`')?;
     ROWS.iter().find(|row| row.key() == name).map(|row| row.section)
@@ -90,9 +89,9 @@ fn section_of_unknown(message: &str) -> Option<&'static str> {
 pub(crate) struct ConfigError {
     /// `file, line n`; `None` for a flag, which the message names.
     place: Option<String>,
-    /// The line as it stands in the file.
+    /// The text of the line.
     excerpt: Option<String>,
-    /// What is wrong, and what is allowed.
+    /// The problem, and the allowed values.
     message: String,
 }
 

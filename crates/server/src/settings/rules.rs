@@ -50,7 +50,7 @@ fn check_addresses(settings: &Settings, sources: &Sources<'_>) -> Result<(), Con
         }
         None if listen.is_wildcard() => {
             let message = format!(
-                "is {listen}, which no other machine can dial: say with advertise how others reach this node"
+                "is {listen}, which no other machine can dial: set advertise to the address of this node"
             );
             Err(sources.error("listen", message))
         }
@@ -74,9 +74,9 @@ fn check_raft_timeouts(settings: &Settings, sources: &Sources<'_>) -> Result<(),
     let (round_trip, heartbeat) = (settings.round_trip_max, settings.heartbeat_interval);
     let (min, max) = (settings.election_timeout_min, settings.election_timeout_max);
     if heartbeat < round_trip.times(2) {
-        let filled_in = if sources.is_set("round_trip_max") { "" } else { " unless set" };
+        let filled_in = if sources.is_set("round_trip_max") { "" } else { " by default" };
         let message = format!(
-            "is {heartbeat}, less than twice round_trip_max ({round_trip}{filled_in}), so heartbeats would not be answered in time: make it at least {}, or plan for a smaller round trip",
+            "is {heartbeat}, less than twice round_trip_max ({round_trip}{filled_in}), so heartbeats would not be answered in time: make it at least {}, or lower round_trip_max",
             round_trip.times(2)
         );
         return Err(sources.error("heartbeat_interval", message));
@@ -90,7 +90,7 @@ fn check_raft_timeouts(settings: &Settings, sources: &Sources<'_>) -> Result<(),
     }
     if max <= min {
         let message = format!(
-            "is {max}, not above election_timeout_min ({min}): make it larger, so that candidates seldom stand at the same time"
+            "is {max}, not above election_timeout_min ({min}): make it larger, so that candidates seldom start an election at the same time"
         );
         return Err(sources.error("election_timeout_max", message));
     }
@@ -101,7 +101,7 @@ fn check_raft_timeouts(settings: &Settings, sources: &Sources<'_>) -> Result<(),
             false => ("heartbeat_interval", heartbeat),
         };
         let message = format!(
-            "is {value}, from which an election_timeout_max of {max} follows: the longest is {}",
+            "is {value}, which gives an election_timeout_max of {max}: the longest is {}",
             Millis::MAX
         );
         return Err(sources.error(name, message));

@@ -1,13 +1,13 @@
-//! How many files the process may have open: connections and the store's files alike.
+//! The open-file limit of the process, which covers connections and the store's files.
 
 use std::sync::OnceLock;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// More than this no node has use for.
+/// No node needs more open files than this.
 const ENOUGH: u64 = 1 << 20;
 
-/// The limit, raised as far as the system lets this process.
+/// The limit, raised as far as the system allows.
 pub(crate) fn limit() -> u64 {
     static LIMIT: OnceLock<u64> = OnceLock::new();
     *LIMIT.get_or_init(|| {

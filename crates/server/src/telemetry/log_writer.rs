@@ -1,4 +1,4 @@
-//! Writes log lines from a thread of its own, and loses those that cannot be written.
+//! Writes log lines on a dedicated thread, and drops lines that cannot be written.
 //!
 //! ```text
 //!   any thread ── line ─▶ queue, bounded ─▶ thread ─▶ stderr
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The log of a node may be a file on a full disk, a terminal that was closed or stopped with Ctrl-S, or a
-//! pipe that is not read. None of them is a reason to end, or to wait.
+//! pipe that is not read. None of these may stop or block the node.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-/// Lines that wait to be written; more are lost.
+/// The capacity of the queue. Further lines are dropped.
 const LINES_MAX: usize = 4096;
-/// How long a process that ends waits for its last lines.
+/// How long an exiting process waits for its last lines.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Takes log lines. Never fails and never waits. Clones write to the same place.
@@ -46,11 +46,11 @@ impl LogWriter {
         Self { queue, lost }
     }
 
-    /// Waits until what was logged so far is written; not for long, if it cannot be.
+    /// Waits until the queued lines are written, or for a short timeout.
     pub(crate) fn flush_lines(&self) {
         let (written, is_written) = sync_channel(0);
         if self.queue.try_send(Item::Flush(written)).is_ok() {
-            // An error in both cases: it was dropped, or time is up.
+            // Both outcomes are errors: the sender was dropped, or the wait timed out.
             let _ = is_written.recv_timeout(FLUSH_PATIENCE);
         }
     }
@@ -139,7 +139,7 @@ mod tests {
             log.write_all(b"line\n").unwrap();
         }
         drop(stuck);
-        // What had its place in the queue is written.
+        // The lines that fit into the queue are written.
         while disk.holds.lock().unwrap().len() < LINES_MAX * b"line\n".len() {
             log.flush_lines();
         }
