@@ -1,16 +1,16 @@
-//! openraft's own storage suite against our log and state machine.
+//! Runs openraft's storage test suite against our log and state machine.
 //!
-//! The suite makes replica ids from numbers, so it runs under its own configuration, whose ids are numbers;
-//! an adapter only translates them to ours and back.
+//! The suite builds replica ids from numbers, so it runs under its own type configuration. An adapter
+//! translates those ids to ours and back, and does nothing else.
 //!
-//! Not all of `test_store` can pass, so the tests that can are listed one by one. Left out are
+//! Some tests of `test_store` cannot pass, so the others are listed one by one. These are left out:
 //!
-//! * `last_applied_state`, `transfer_snapshot`: they apply entry 3 after entry 1 or 5 after 3, which our
-//!   state machine refuses;
-//! * those `get_initial_state_*` whose state machine is ahead of the log (`last_log_lt_sm`,
-//!   `membership_from_*`, `log_ids`): openraft purges the log up to what is applied. Such a replica has lost
-//!   part of its log, and we refuse to open it (`tests/durability.rs`), unless it was installing a snapshot,
-//!   which ends before openraft sees it (`tests/snapshots.rs`).
+//! * `last_applied_state`, `transfer_snapshot`: they apply entry 3 after entry 1, or 5 after 3, which our
+//!   state machine rejects.
+//! * The `get_initial_state_*` tests whose state machine is ahead of the log (`last_log_lt_sm`,
+//!   `membership_from_*`, `log_ids`): openraft purges the log up to the applied index. Such a replica has
+//!   lost part of its log, and we refuse to open it (`tests/durability.rs`). The exception is an interrupted
+//!   snapshot installation, which completes before openraft starts (`tests/snapshots.rs`).
 
 use std::fmt;
 use std::io;
@@ -42,7 +42,7 @@ use crate::snapshot::install::Place;
 use crate::snapshot::{NoFailpoints, SnapshotData, SnapshotSettings, Snapshots};
 use crate::types::{self, Proposal, TypeConfig};
 
-/// A replica id as the suite makes them.
+/// A numeric replica id, as the suite requires.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
 )]
@@ -61,7 +61,7 @@ impl fmt::Display for Number {
 }
 
 openraft::declare_raft_types!(
-    /// The suite's configuration: ours, but for the replica ids.
+    /// The suite's type configuration. It differs from ours only in the replica ids.
     Numbered:
         D = Proposal,
         R = Applied,
@@ -261,7 +261,8 @@ impl RaftStateMachine<Numbered> for Machine {
         _: &SnapshotMetaOf<Numbered>,
         _: SnapshotData,
     ) -> io::Result<()> {
-        // The suite passes snapshots that were built, but only received ones can be installed here.
+        // The suite passes snapshots that it built locally, but our state machine installs only received
+        // ones.
         Err(io::Error::other("nothing was received"))
     }
 

@@ -1,13 +1,14 @@
-//! One timer for all replicas of a node. Each heartbeat interval it visits those that are [awake](crate::quiet).
+//! One timer for all replicas of a node. It visits the [awake](crate::quiet) replicas once per heartbeat
+//! interval.
 //!
 //! | replica | the driver |
 //! | --- | --- |
-//! | leader | sends its heartbeat, in one frame with the others; or makes it quiet |
-//! | follower that hears its leader | does nothing |
+//! | leader | sends its heartbeat, in one frame with those of other ranges; or makes it quiet |
+//! | follower that receives heartbeats | does nothing |
 //! | any other | wakes its leader, and starts openraft's ticker |
 //!
-//! That ticker wakes a replica five times in each interval, so it runs only while an election may be due. Elections
-//! stay openraft's task, with its leases, its random timeouts and the silence after a start.
+//! That ticker wakes a replica five times per interval, so it runs only while an election may be due.
+//! openraft still runs the elections, with its leases, its random timeouts and the silence after a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,19 +27,20 @@ use crate::quiet::{State, is_within};
 use crate::registry::Registry;
 use crate::settings::Settings;
 
-/// A leader may become quiet after this many heartbeat intervals without use.
+/// A leader may become quiet after it has been idle for this many heartbeat intervals.
 const QUIET_AFTER: u32 = 10;
-/// Each quiet follower checks its leader once in this many intervals ...
+/// Each quiet follower checks its leader once in this many heartbeat intervals.
 const CHECK_EVERY: u64 = 128;
-/// ... in one of this many batches.
+/// The number of batches that those checks are spread over.
 const CHECK_BATCHES: u64 = 8;
 
 type Asked = FuturesUnordered<BoxFuture<'static, ()>>;
 
 impl Registry {
-    /// Drives the replicas, and never ends. The node must run this.
+    /// Drives the replicas. Never returns. The node must run this.
     ///
-    /// The `kept_awake` leaders that were used last do not become quiet, which saves their next write a round trip.
+    /// The `kept_awake` most recently used leaders do not become quiet, which saves their next write a round
+    /// trip.
     pub async fn drive(self, settings: Settings, kept_awake: usize) {
         let mut rounds = interval(settings.heartbeat_interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -86,8 +88,8 @@ impl Registry {
 }
 
 impl Group {
-    /// Whether this replica leads, and no quorum has acknowledged its messages for a whole lease. A quiet time and a
-    /// transfer do not count, because the leader sends no heartbeats then.
+    /// Whether this replica is the leader, and no quorum has acknowledged its messages for a whole lease.
+    /// Quiet periods and leader transfers do not count, because the leader sends no heartbeats during them.
     pub fn leads_without_quorum(&self) -> bool {
         let Some((token, elected)) = *self.leads_since() else { return false };
         let lease = self.settings().election_timeout_max;
@@ -113,7 +115,7 @@ impl Group {
         drop(state);
         let unanswered = self.since_quorum().map_or(asks_for, |age| age.min(asks_for));
         if self.handed_over_to(token).is_some() {
-            // If the transfer was lost, the members must notice that there are no heartbeats.
+            // If the transfer message was lost, the members must be awake to detect the missing heartbeats.
             self.wake_members();
         } else if may_send_heartbeat(unanswered, self.settings().election_timeout_max)
             || self.raft.voter_ids().eq([self.replica()])
@@ -152,11 +154,12 @@ impl Group {
     }
 }
 
-/// Whether a leader sends heartbeats that no quorum has answered for so long.
+/// Whether a leader should send a heartbeat, given how long no quorum has acknowledged one.
 ///
-/// The followers that it still reaches vote for no other replica, so two halves of a partial partition could wait for
-/// each other for ever (openraft issue 2080). After its lease it therefore pauses and sends in turns, each long enough
-/// for an election. openraft's `quorum_loss_probe_interval` does the same, but would count a quiet time as unanswered.
+/// The followers that it still reaches vote for no other replica, so the two sides of a partial partition
+/// could block each other forever (openraft issue 2080). After its lease, the leader therefore alternates
+/// between pausing and sending, each long enough for an election. openraft's `quorum_loss_probe_interval`
+/// does the same, but would count a quiet period as unacknowledged.
 fn may_send_heartbeat(unanswered: Duration, lease: Duration) -> bool {
     matches!(unanswered.as_nanos() / lease.as_nanos() % 4, 0 | 3)
 }

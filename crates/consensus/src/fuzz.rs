@@ -1,4 +1,4 @@
-//! Messages of other replicas, and rows of a damaged log.
+//! Fuzz tests of the decoders for peer messages, log rows and snapshot headers.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ fn entries() -> Vec<Entry> {
     payloads.into_iter().map(|payload| Entry::new(id(), payload)).collect()
 }
 
-/// Bytes as the tests of our encodings have them.
+/// Decodes a seed, given in hex as in the encoding tests.
 fn bytes(hex: &str) -> Vec<u8> {
     hex::decode(hex).unwrap()
 }

@@ -39,7 +39,7 @@ use crate::snapshot::install::{self, Place};
 use crate::snapshot::receive::Receiver;
 use crate::types::{LeaderToken, LogId, TypeConfig};
 
-/// Shared by all groups of a node.
+/// The resources and settings that all groups of a node share.
 #[derive(Clone)]
 pub struct GroupContext {
     /// The node's store.
@@ -50,14 +50,15 @@ pub struct GroupContext {
     pub transport: Arc<dyn Transport>,
     /// Raft's timing, the same on every node.
     pub settings: Settings,
-    /// Shared by its snapshots.
+    /// The shared state of its snapshot transfers.
     pub snapshots: Snapshots,
-    /// Set while the node must keep silent after its start, because leases may depend on what it promised
-    /// before: until then its replicas that have ever voted neither vote, nor campaign, nor take over.
+    /// The end of the node's silence after a restart. Leases may depend on promises of its previous
+    /// incarnation. Until then, its replicas that have ever voted do not vote, campaign or accept a leader
+    /// transfer.
     pub silent_until: Option<TokioInstant>,
 }
 
-/// A place in a range's log.
+/// A position in a range's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct LogPosition {
     /// The leader's term.
@@ -101,11 +102,11 @@ pub struct Group {
     settings: Settings,
     pub(crate) snapshots: Snapshots,
     pub(crate) receiver: Receiver,
-    /// Until then it keeps silent: see [`GroupContext::silent_until`].
+    /// See [`GroupContext::silent_until`].
     pub(crate) silent_until: Option<TokioInstant>,
     pub(crate) network: Network,
     pub(crate) activity: Arc<Activity>,
-    /// The leadership last seen here, and since when.
+    /// This replica's leadership, and the time at which it was first observed.
     leads_since: Arc<Mutex<Option<(LeaderToken, TokioInstant)>>>,
     /// The leadership that was last transferred, and the target.
     pub(crate) handed_over: Arc<Mutex<Option<(LeaderToken, ReplicaId)>>>,
@@ -116,11 +117,11 @@ pub struct Group {
 impl Group {
     /// Opens a replica whose rows are in the store, and starts it.
     ///
-    /// The rows must be durable: they are those of a store just opened, of a [`Birth`] just written, or of a
-    /// replica that was [stopped](Group::stop).
+    /// The rows must be durable: they come from a store that was just opened, a [`Birth`] that was just
+    /// written, or a replica that was [stopped](Group::stop).
     ///
     /// # Errors
-    /// Something the replica may have acknowledged is damaged or missing.
+    /// Data that the replica may have acknowledged is damaged or missing.
     pub async fn open(
         context: &GroupContext,
         range: RangeId,
@@ -167,7 +168,7 @@ impl Group {
             known_logs: KnownLogs::default(),
             spares: Spares::default(),
         };
-        // A replica that never voted never made a promise: a new range gets a leader at once.
+        // A replica that never voted never promised a lease, so a new range can elect a leader at once.
         let has_voted = log.has_voted().map_err(fail)?;
         let silent_until = silent_until.filter(|until| has_voted && TokioInstant::now() < *until);
         let config = settings.raft_config(silent_until.is_none());
@@ -213,7 +214,8 @@ impl Group {
         self.origins.borrow().span.clone()
     }
 
-    /// The range's origins, and how far each is folded in what is applied here. Updated once it can be read.
+    /// Watches the range's origins and their fold progress at this replica. Updated once a change is
+    /// readable.
     pub fn origins(&self) -> watch::Receiver<Arc<Origins>> {
         self.origins.clone()
     }
@@ -228,20 +230,21 @@ impl Group {
         &self.settings
     }
 
-    /// The outcome here of the audit at `index` of the log; `None` if it is not applied yet, or was not
-    /// applied since the replica was opened: a later snapshot may have been installed instead.
+    /// The outcome of the audit at log index `index` on this replica. `None` if the replica has not applied
+    /// that entry since it was opened: it may be behind, or may have installed a later snapshot.
     pub fn audit(&self, index: u64) -> Option<AuditOutcome> {
         self.audits.outcome(index)
     }
 
-    /// Makes the checksums that audits ask for. The node must run this for every replica.
+    /// Computes the checksums for audit entries. The node must run this for every replica.
     pub fn make_audits(&self) -> impl Future<Output = ()> + Send + use<> {
         self.audits.clone().run()
     }
 
-    /// Resolves when the group stops by itself, with the reason: a fault of its store or of ours.
+    /// Resolves with the reason if the group fails, because of a storage error or a bug.
     pub async fn failed(&self) -> String {
-        // These change rarely, and end with the group. The others change with every message.
+        // Wait on the server metrics, which rarely change and close with the group. The full metrics change
+        // with every message.
         let mut rare = self.raft.server_metrics();
         while rare.changed().await.is_ok() {}
         let mut metrics = self.raft.metrics();
@@ -258,14 +261,14 @@ impl Group {
         }
     }
 
-    /// Stops the replica. It receives and sends nothing more; once this returns it also writes nothing, and
-    /// what it has written is durable, so it can be opened again.
+    /// Stops the replica, which then sends and receives no messages. Once this returns, it writes nothing
+    /// more and all its writes are durable, so it can be opened again.
     pub async fn stop(&self) {
         self.wake_members();
-        // A group that is gone has stopped.
+        // An error means that the group has already stopped.
         let _ = self.raft.shutdown().await;
-        // openraft does not wait for its state machine, which may be applying a last batch: the sender of the
-        // progress is dropped with it.
+        // openraft does not wait for its state machine, which may be applying a last batch. The progress
+        // channel closes when the state machine is dropped.
         let mut progress = self.progress.clone();
         while progress.changed().await.is_ok() {}
         // The committer reports a failure, and the node stops.

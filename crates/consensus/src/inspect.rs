@@ -1,6 +1,7 @@
 //! Decodes the rows of a replica for simulations and tools, which read a store from outside.
 //!
-//! Rows are named in `latitude_storage::key`. The node does not use this: it asks openraft.
+//! `latitude_storage::key` defines the row keys. The node does not use this module: it gets the same state
+//! from openraft.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,47 +13,47 @@ use openraft::EntryPayload;
 use crate::types::{self, LeaderToken};
 use crate::wire;
 
-/// A place in a log: two entries of one range with the same place are the same entry.
+/// The id of a log entry. Two entries of one range with the same id are the same entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EntryId {
-    /// The leadership that made it.
+    /// The leadership that created the entry.
     pub leader: LeaderToken,
     /// Its index.
     pub index: u64,
 }
 
-/// A vote: for one leadership, whose order is that of (term, replica).
+/// A vote for one leadership. Votes are ordered by term, then by replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Vote {
     /// The leadership voted for.
     pub leader: LeaderToken,
-    /// Whether a quorum is known to have voted the same: then it leads.
+    /// Whether a quorum is known to have granted this vote, so that the candidate is the leader.
     pub committed: bool,
 }
 
 /// An entry of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
-    /// Its place.
+    /// Its id.
     pub id: EntryId,
-    /// The range's entry in it (`latitude_range::Entry`); `None`: an entry only for Raft.
+    /// The encoded `latitude_range::Entry`. `None` for a blank or membership entry.
     pub command: Option<Bytes>,
     /// The new members, if it changes them.
     pub members: Option<BTreeSet<ReplicaId>>,
 }
 
-/// How far a log is applied.
+/// The applied state of a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
     /// The last entry that was applied; `None`: none was.
     pub last: Option<EntryId>,
     /// The voters of the configuration applied last: two sets while they change.
     pub voters: Vec<BTreeSet<ReplicaId>>,
-    /// All its members, and the index of its entry.
+    /// The members of that configuration, and the index of its entry.
     pub members: (BTreeSet<ReplicaId>, u64),
 }
 
-/// The row of a vote.
+/// Decodes a vote row.
 ///
 /// # Errors
 /// The row was not written by this version.
@@ -61,18 +62,18 @@ pub fn vote(row: &[u8]) -> io::Result<Vote> {
     Ok(Vote { leader: LeaderToken::of(vote.leader_id), committed: vote.committed })
 }
 
-/// The row of a log's state: the last entry that was purged.
+/// Decodes a log's state row, which holds the id of the last purged entry.
 ///
 /// # Errors
-/// As above.
+/// The row was not written by this version.
 pub fn purged(row: &[u8]) -> io::Result<EntryId> {
     wire::decode_log_id(row).map(|id| entry_id(&id))
 }
 
-/// The row of an entry.
+/// Decodes a log entry row.
 ///
 /// # Errors
-/// As above, or it is damaged.
+/// The row is damaged, or was not written by this version.
 pub fn entry(row: &[u8]) -> io::Result<LogEntry> {
     let entry = wire::decode_entry(row)?;
     let (command, members) = match entry.payload {
@@ -85,10 +86,10 @@ pub fn entry(row: &[u8]) -> io::Result<LogEntry> {
     Ok(LogEntry { id: entry_id(&entry.log_id), command, members })
 }
 
-/// The row of the base with the applied position of a log.
+/// Decodes the row of the base that holds the applied position.
 ///
 /// # Errors
-/// As above.
+/// The row was not written by this version.
 pub fn applied(row: &[u8]) -> io::Result<Applied> {
     let (last, membership) = wire::decode::<wire::AppliedRow>(row)?.into_parts();
     let voters = membership.membership().get_joint_config().clone();

@@ -1,4 +1,4 @@
-//! Raft for many ranges: openraft and everything around it, behind one crate.
+//! Multi-Raft: one openraft group for each range, with our own log, state machine, network and runtime.
 //!
 //! ```text
 //!                    Registry ──(range, generation)──▶ Group ── propose, read_index, transfer
@@ -9,23 +9,24 @@
 //!                                                  Committer ──▶ Engine (one store, one sync)
 //! ```
 //!
-//! The rest of Latitude sees [`Group`], [`Registry`], [`Committer`] and the [`Transport`] port; no
-//! openraft type leaves this crate, and neither its disk nor its wire forms are used: both are ours
-//! ([`wire`]).
+//! The rest of Latitude uses [`Group`], [`Registry`], [`Committer`] and the [`Transport`] port. No openraft
+//! type leaves this crate. The disk and wire formats are ours, not openraft's ([`wire`]).
 //!
-//! Invariants kept here:
+//! Invariants:
 //!
-//! * A replica's Raft id is `(node, generation)` and is never used again.
-//! * Everything reported to openraft as durable has been synced: every acknowledgement passes the [`Committer`].
-//! * Applied rows and the applied position are one batch, and a snapshot replaces them in one step.
-//! * A replica is not opened if it lacks its vote, the entry after the last purged one, one between others, or one that
-//!   it has applied; unless a crash interrupted the installation of a snapshot. Only the engine can notice missing last
-//!   entries.
-//! * A replication stream to an unreachable peer takes its first request before it reports an error: openraft's backoff
-//!   is in that request stream, and a stream that failed at once would be made again at once.
+//! * A replica's Raft id is `(node, generation)` and is never reused.
+//! * Every write that is reported to openraft as durable has been synced: each acknowledgement goes through
+//!   the [`Committer`].
+//! * Applied rows and the applied position are one batch, and a snapshot replaces them atomically.
+//! * A replica does not open if it lacks its vote, the entry after the last purged one, an entry in the
+//!   middle of its log, or an entry that it has applied. The exception is a snapshot installation that a
+//!   crash interrupted. Only the engine can detect that the end of a log is missing.
+//! * A replication stream to an unreachable peer takes its first request before it reports an error. openraft
+//!   applies its backoff in the request stream, so a stream that failed earlier would be recreated in a busy
+//!   loop.
 //! * One task sends the heartbeats of all ranges and decides which of them tick: [`Registry::drive`].
 //!
-//! This crate knows nothing of gRPC, of what operations do, or of clients.
+//! This crate does not depend on gRPC, on the meaning of operations, or on clients.
 
 mod apply;
 #[cfg(test)]

@@ -4,8 +4,8 @@
 //!   purged ≤ ... rows of Column::Log ... ≤ last          cache: a tail of it, decoded
 //! ```
 //!
-//! Writes go to the engine unsynced and are readable at once. They are durable after the [`Committer`]'s next
-//! sync, and only then openraft is told so.
+//! Writes go to the engine unsynced and are readable at once. They become durable with the [`Committer`]'s
+//! next sync, and only then are they reported to openraft as flushed.
 //!
 //! The submodules hold the group commit, the memory budget of the cache, and log truncation.
 
@@ -33,13 +33,13 @@ use crate::log::sizes::Sizes;
 use crate::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 use crate::wire;
 
-/// Decoded entries kept in memory, by the size of their payloads: replication and apply read what was
-/// just appended. This limits one log; a [`CacheBudget`] limits their sum.
+/// The size limit of one log's cache of decoded entries, in payload bytes. The cache serves replication and
+/// apply, which read recently appended entries. A [`CacheBudget`] limits the sum of all caches.
 const CACHE_BYTES_MAX: usize = 1 << 20;
 /// The largest size of a replication request, unless a single entry is larger.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// How often the size of the log is remembered in a log that is just too large.
+/// The number of size marks (see [`Sizes`]) in a log that has reached its size limit.
 const MARKS_PER_LIMIT: u64 = 64;
 
 /// The log of one replica. Cheap to clone; clones share the log.
@@ -65,11 +65,11 @@ struct State {
     /// The index of the first entry, or of the next one if the log is empty.
     first: u64,
     last: Option<LogId>,
-    /// How often entries were cut off.
+    /// The number of truncations since the log was opened.
     truncations: u64,
-    /// Rows from here on were cut off, and are deleted with the next append.
+    /// The rows from this index on were truncated in memory. The next append deletes them.
     stale_from: Option<u64>,
-    /// The largest commit timestamp ever appended; not lowered by a truncation.
+    /// The highest commit timestamp ever appended. A truncation does not lower it.
     stamp_max: CommitTimestamp,
     /// A contiguous tail of the log.
     cache: VecDeque<Entry>,
@@ -80,7 +80,7 @@ struct State {
 }
 
 impl RangeLog {
-    /// Opens the log from the store. From about `bytes_max` bytes on it asks to be shortened ([`RangeLog::grown`]).
+    /// Opens the log from the store. [`RangeLog::grown`] signals when it exceeds about `bytes_max` bytes.
     ///
     /// # Errors
     /// An entry is damaged, or entries are missing between the purged and the last one: the replica has lost entries
@@ -118,7 +118,7 @@ impl RangeLog {
             let (_, row) = row.map_err(io::Error::other)?;
             let entry = wire::decode_entry(&row)?;
             if entry.log_id.index < expected {
-                // A purge was written but its rows are not deleted yet: rows below it count as deleted.
+                // This row is at or below the purged index, so it counts as deleted.
                 continue;
             }
             if entry.log_id.index != expected {
@@ -141,35 +141,34 @@ impl RangeLog {
         })
     }
 
-    /// The largest commit timestamp that this log holds or held: a new leader's clock must be above it before it
-    /// stamps.
+    /// The highest commit timestamp that this log holds or has held. A new leader's clock must pass it before
+    /// the leader assigns commit timestamps.
     pub(crate) fn stamp_max(&self) -> CommitTimestamp {
         self.state().stamp_max
     }
 
-    /// Counts `stamp` as one that the log held: only the base knows those of purged entries.
+    /// Raises the highest commit timestamp to one from the base, which covers the purged entries.
     pub(crate) fn raise_stamp_max(&self, stamp: CommitTimestamp) {
         let mut state = self.state();
         state.stamp_max = state.stamp_max.max(stamp);
     }
 
-    /// About how many bytes of entries the log holds.
+    /// The approximate size of the log's entries, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.state().sizes.held()
     }
 
-    /// Resolves after an append that left the log too large, since the last call.
+    /// Resolves once an append since the last call has left the log above its size limit.
     pub(crate) async fn grown(&self) {
         self.shared.grown.notified().await;
     }
 
-    /// The greatest index up to and including `applied` that can be purged and still leaves about
-    /// `keep_bytes` after it.
+    /// The highest index at or below `applied` whose purge leaves about `keep_bytes` in the log.
     pub(crate) fn purgeable(&self, applied: u64, keep_bytes: u64) -> Option<u64> {
         self.state().sizes.purgeable(applied, keep_bytes)
     }
 
-    /// Adds the purge of everything up to `upto` to a batch, whether it was there or not.
+    /// Adds a purge up to and including `upto` to a batch. The log need not contain that entry.
     pub(crate) fn stage_purge(
         range: RangeId,
         generation: Generation,
@@ -187,7 +186,7 @@ impl RangeLog {
         self.state().first
     }
 
-    /// Notes that a batch of [`RangeLog::stage_purge`] was written.
+    /// Updates the state in memory after a batch from [`RangeLog::stage_purge`] was written.
     pub(crate) fn note_purged(&self, upto: LogId) {
         let mut state = self.state();
         if state.purged.as_ref().is_some_and(|purged| purged.index >= upto.index) {
@@ -204,13 +203,13 @@ impl RangeLog {
         state.sizes.purge(upto.index);
     }
 
-    /// Whether the replica has ever voted or heard of a vote.
+    /// Whether the replica has ever stored a vote, its own or a leader's.
     pub(crate) fn has_voted(&self) -> io::Result<bool> {
         Ok(self.read_vote_row()?.is_some())
     }
 
-    /// Checks that the replica has not lost anything it cannot do without: the first entry, which it was
-    /// created with, the last one it `applied`, and a vote for the term of its last one.
+    /// Checks that the replica has the state that it needs: a log that is not empty, the last entry that it
+    /// `applied`, and a vote for at least the term of its last entry.
     pub(crate) fn check_complete(&self, applied: u64) -> io::Result<()> {
         let range = self.shared.range;
         let lost = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
@@ -241,8 +240,8 @@ impl RangeLog {
         self.shared.committer.durable().await
     }
 
-    /// The first entry of a range, the same on every founding replica, so that none of them has to
-    /// initialize the others.
+    /// Adds the first entry of a range to a batch. All founding replicas write the same entry, so none has to
+    /// initialize another.
     pub(crate) fn stage_birth(
         range: RangeId,
         generation: Generation,
@@ -266,8 +265,8 @@ impl RangeLog {
         self.shared.engine.write(batch).map_err(io::Error::other)
     }
 
-    /// Entries `start..end`, as many as fit into `bytes_max`, at least one if there is one. Indexes outside
-    /// the log are left out.
+    /// Reads the entries `start..end` that fit into `bytes_max`, and at least the first one. Ignores indexes
+    /// outside the log.
     ///
     /// # Errors
     /// An entry is damaged or missing: the replica has lost entries that it may have acknowledged.
@@ -281,7 +280,7 @@ impl RangeLog {
             let cached_from = {
                 let state = self.state();
                 if state.truncations != truncations {
-                    // The leadership that asked is over, and the log has other entries now.
+                    // The leadership that requested this read has ended, and the log has different entries.
                     break;
                 }
                 let cached_from = state.cached_from();
@@ -291,12 +290,12 @@ impl RangeLog {
                 }
                 cached_from
             };
-            // Entries before the cache come from the store. The next round continues with the cache, or with
-            // entries that were pushed out of it in the meantime.
+            // Entries before the cache come from the store. The next iteration continues with the cache, or
+            // with entries that were evicted in the meantime.
             match self.take_stored(next, end.min(cached_from), &mut taken) {
                 Ok(Ended::Full) => break,
                 Ok(Ended::Whole) => next = end.min(cached_from),
-                // Entries cut off while they were being read are not missing.
+                // Entries that were truncated during the read are not a hole.
                 Err(_) if self.state().truncations != truncations => break,
                 Err(error) => return Err(error),
             }
@@ -323,11 +322,11 @@ impl RangeLog {
     }
 }
 
-/// How taking entries ended.
+/// Why a read from the store ended.
 enum Ended {
-    /// Every entry asked for was taken.
+    /// All requested entries were read.
     Whole,
-    /// No more fit.
+    /// The size limit was reached.
     Full,
 }
 
@@ -338,7 +337,7 @@ fn hole(range: RangeId, missing: u64) -> io::Error {
     )
 }
 
-/// Entries taken for one read.
+/// The entries that one read has collected.
 struct Taken {
     entries: Vec<Entry>,
     bytes: usize,
@@ -346,7 +345,7 @@ struct Taken {
 }
 
 impl Taken {
-    /// Takes the entry, unless the read would become too large.
+    /// Adds the entry, unless the read would exceed its size limit.
     fn take(&mut self, entry: &Entry) -> bool {
         let size = payload_len(entry);
         if !self.entries.is_empty() && self.bytes + size > self.bytes_max {
@@ -419,7 +418,7 @@ pub(crate) fn payload_len(entry: &Entry) -> usize {
         }
 }
 
-/// First index, and the index after the last.
+/// Converts a range of indexes to its first index and the index after its last.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(index) => *index,
@@ -443,7 +442,8 @@ impl RaftLogReader<TypeConfig> for RangeLog {
         self.read(start, end, usize::MAX)
     }
 
-    /// In pieces: a replica that was away for long applies everything it missed from one stream.
+    /// Reads in bounded pieces, because a replica that was down for long applies all missed entries from one
+    /// stream.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -463,7 +463,7 @@ impl RaftLogReader<TypeConfig> for RangeLog {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         if start < self.state().first {
-            // These entries were purged. Later ones do not follow what the other replica has.
+            // These entries were purged, and later ones would not connect to the follower's log.
             return Ok(Vec::new());
         }
         self.read(start, end, REQUEST_BYTES_MAX)
@@ -506,8 +506,8 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
         if let (Some(entry), Some(last)) = (entries.first(), self.state().last)
             && entry.log_id.index > last.index + 1
         {
-            // With a hole the store could not be opened again. Entries that follow a snapshot come when it is
-            // installed: openraft first purges the log, which waits for that, and executes in order.
+            // A log with a hole could not be opened again. Entries after a snapshot cause no hole: openraft
+            // runs its commands in order, and first purges the log, which waits for the installation.
             return Err(hole(self.shared.range, last.index + 1));
         }
         let mut batch = Batch::new();
@@ -536,10 +536,12 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
         Ok(())
     }
 
-    /// Cuts entries off in memory: their rows are deleted in one batch with the entries that replace them.
+    /// Truncates the log in memory only. The rows are deleted in one batch with the entries that replace
+    /// them.
     ///
-    /// Before openraft installs a snapshot it cuts off everything that is not known to be committed here, and
-    /// others may have committed some of it. A power loss between the two must not lose these copies.
+    /// Before openraft installs a snapshot, it truncates all entries that this replica does not know to be
+    /// committed. Some of them may be committed. A power loss between truncation and installation must not
+    /// lose these copies.
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.as_ref().map_or(0, |id| id.index + 1);
         let mut state = self.state();

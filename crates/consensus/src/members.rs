@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   leader ── snapshot ──▶ a replica that its node expects (`creation`) ── learner ──▶ voter
-//!      └── log from there on is kept until the replica is a member
+//!      └── keeps the log after the snapshot until the replica is a member
 //! ```
 //!
-//! A replica has the range's data before it becomes a member, so no replica is fed from entry 0, and an old
-//! configuration elects no empty replica.
+//! A replica receives the range's data before it becomes a member. So no replica replays the log from entry
+//! 0, and an old configuration cannot elect an empty replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,10 +28,10 @@ use crate::replication::network::Class;
 use crate::snapshot::send;
 use crate::types::{LeaderToken, LogId, Membership, StoredMembership, Vote};
 
-/// How long at most the log is kept for a replica that was made and is no member yet.
+/// The longest time for which the leader keeps its log for a new replica that is not a member yet.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
-/// The members of a range by an entry of its log.
+/// The members of a range, as set by one log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Configuration {
     pub(crate) id: Option<LogId>,
@@ -62,7 +62,7 @@ impl Configuration {
     }
 }
 
-/// The origins of a range, and how far each is folded for which keys, after an entry of its log.
+/// The origins of a range, their fold progress and the range's keys, as of one log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origins {
     /// The index of the entry; a larger one is newer.
@@ -87,12 +87,13 @@ impl Deref for Origins {
     }
 }
 
-/// The members were not changed, or the leader that was to change them does not know whether they were.
+/// A membership change failed, or its outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the members are not changed: {0}")]
 pub struct MembersError(String);
 
-/// Replicas that were made by a snapshot and are no members yet, and the index from which they need the log.
+/// Replicas that a snapshot has created and that are not members yet, each with the index after which it
+/// needs the log.
 #[derive(Clone, Default)]
 pub(crate) struct Made(Arc<Mutex<BTreeMap<ReplicaId, (u64, Instant)>>>);
 
@@ -101,7 +102,7 @@ impl Made {
         self.0.lock()
     }
 
-    /// The last entry that none of them needs. `is_member` tells which have become members.
+    /// The last entry that none of these replicas needs. Drops those that have become members or timed out.
     pub(crate) fn spare(&self, is_member: impl Fn(&ReplicaId) -> bool) -> Option<u64> {
         let mut made = self.lock();
         made.retain(|replica, (_, since)| since.elapsed() < KEPT_FOR && !is_member(replica));
@@ -110,19 +111,19 @@ impl Made {
 }
 
 impl Group {
-    /// The members by the last configuration applied here.
+    /// Watches the last configuration that this replica has applied.
     pub fn configuration(&self) -> watch::Receiver<Arc<Configuration>> {
         self.configuration.clone()
     }
 
-    /// Appends a configuration, if `seen` is still the last one and this replica still has the same
-    /// leadership. Resolves once it is applied here.
+    /// Appends a configuration, if `seen` is still the latest one and `leadership` is still current. Resolves
+    /// once this replica has applied it.
     ///
-    /// It must have a set of voters in common with the last one: a change of voters is two entries, of which the first
-    /// has both sets.
+    /// It must share a voter set with the previous configuration. So a change of voters takes two entries,
+    /// and the first has both sets (joint consensus).
     ///
     /// # Errors
-    /// It was not appended; or another leader took over, and it may still be committed.
+    /// The entry was not appended. Or the leader changed, and the entry may still be committed.
     pub async fn change_members(
         &self,
         leadership: LeaderToken,
@@ -146,10 +147,11 @@ impl Group {
     }
 
     /// Sends this leader's base to a node that [expects](crate::Creation) a replica of the range, and
-    /// resolves once the replica exists. From then on the log is kept for it, within the limit of its size.
+    /// resolves once the replica exists. The leader then keeps its log for that replica, up to the log's size
+    /// limit.
     ///
     /// # Errors
-    /// The node could not be reached, or refused it; or this replica no longer leads.
+    /// The node is unreachable or rejected the snapshot, or this replica is no longer the leader.
     pub async fn make_replica(
         &self,
         leadership: LeaderToken,
@@ -169,7 +171,7 @@ impl Group {
         made
     }
 
-    /// On the leader: the entry up to which another member's log is known to equal the leader's.
+    /// On the leader: the index up to which another member's log is known to match the leader's.
     pub fn matched(&self, replica: ReplicaId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,17 +1,18 @@
-//! Quiet ranges: an unused range sends no heartbeats, and its replicas rely on the liveness of each other's nodes.
+//! Quiescence: an idle range becomes *quiet*. It sends no heartbeats, and its replicas rely on node liveness
+//! instead.
 //!
 //! ```text
-//!            the leader is unused, and each member on a live node has applied its whole log
+//!            the leader is idle, and each member on a live node has applied its whole log
 //!   awake ───────────────────────────────────────────────────────────────────────────────▶ quiet
 //!         ◀───────────────────────────────────────────────────────────────────────────────
-//!            a request, a message of Raft, or a node that is lost, returns or restarts
+//!            a request, a Raft message, or a node that fails, returns or restarts
 //! ```
 //!
 //! Safety does not depend on this module. It delays heartbeats and campaigns, and refuses pre-votes. Leases, read
 //! indexes and closed timestamps count only acknowledged appends.
 //!
-//! Raft's lease ends while a range is quiet, so one replica that is cut off could depose a healthy leader. Therefore a
-//! replica that wakes *trusts* its leader, as if a heartbeat had just arrived.
+//! Raft's lease expires while a range is quiet, so one partitioned replica could depose a healthy leader.
+//! Therefore a replica that wakes *trusts* its leader, as if a heartbeat had just arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -27,13 +28,14 @@ use crate::group::Group;
 use crate::replication::network::Class;
 use crate::wire::{self, Request, Response};
 
-/// The other nodes that are live, each with the number of its starts.
+/// The other live nodes, each with its start count, which identifies its incarnation.
 pub type LiveNodes = BTreeMap<NodeId, u32>;
 
-/// Shared by the replicas of a node. The order of locks: `live`, a replica's state, `awake`.
+/// The live nodes and the awake ranges, shared by the replicas of a node. Lock order: `live`, a replica's
+/// state, `awake`.
 #[derive(Default)]
 pub(crate) struct Roster {
-    /// Held while a replica becomes quiet, so that it misses no change.
+    /// Locked while a replica becomes quiet, so that it misses no change.
     live: Mutex<LiveNodes>,
     awake: Mutex<BTreeSet<RangeId>>,
 }
@@ -48,7 +50,7 @@ impl Roster {
     }
 }
 
-/// Whether one replica is in use.
+/// Tracks whether one replica is awake or quiet.
 pub(crate) struct Activity {
     /// Set once the replica is in a registry. Before that it stays awake.
     roster: OnceLock<Arc<Roster>>,
@@ -57,17 +59,17 @@ pub(crate) struct Activity {
 
 pub(crate) struct State {
     pub(crate) is_quiet: bool,
-    /// The last request or message.
+    /// The time of the last request or message.
     pub(crate) used: Instant,
-    /// The last append that was accepted from a leader.
+    /// The time of the last append that was accepted from a leader.
     pub(crate) heard: Option<Instant>,
-    /// The end of the last quiet time.
+    /// The end of the last quiet period.
     pub(crate) woke: Option<Instant>,
-    /// The same, until an append or an election restarts Raft's own timers.
+    /// Equal to `woke`, until an append or an election restarts Raft's own timers.
     pub(crate) trusted: Option<Instant>,
     /// Whether openraft's ticker runs.
     pub(crate) ticks: bool,
-    /// On the leader: the members whose nodes were not live in the last quiet time.
+    /// On the leader: the members whose nodes were not live during the last quiet period.
     absent: BTreeSet<ReplicaId>,
 }
 
@@ -89,20 +91,21 @@ impl Activity {
         self.state.lock()
     }
 
-    /// Notes that an append was accepted.
+    /// Records that an append was accepted.
     pub(crate) fn heard_leader(&self) {
         let mut state = self.state();
         (state.heard, state.trusted) = (Some(Instant::now()), None);
     }
 
-    /// Whether a member is silent only because the leader has not asked it, or only within `patience`.
+    /// Whether quiescence explains a member's missing replies: its node is live, and the range is quiet or
+    /// woke less than `timeout` ago.
     pub(crate) fn excuses(&self, member: ReplicaId, patience: Duration) -> bool {
         let state = self.state();
         (state.is_quiet || is_within(state.woke, patience)) && !state.absent.contains(&member)
     }
 }
 
-/// Whether something happened less than `span` ago.
+/// Whether an event happened less than `span` ago.
 pub(crate) fn is_within(happened: Option<Instant>, span: Duration) -> bool {
     happened.is_some_and(|at| at.elapsed() < span)
 }
@@ -113,7 +116,7 @@ impl Group {
         self.activity.state().is_quiet
     }
 
-    /// Notes that the replica is in use, and ends its quiet time. The driver then wakes the other replicas.
+    /// Records a use of the replica, and ends its quiet period. The driver then wakes the other replicas.
     pub fn wake(&self) {
         let now = Instant::now();
         let mut state = self.activity.state();
@@ -136,7 +139,8 @@ impl Group {
         self.activity.state().trusted = None;
     }
 
-    /// Wakes the leader for an entry. openraft refuses entries without a lease, so the first one waits for a heartbeat.
+    /// Wakes the leader for a proposal. openraft rejects entries without a lease, so the first one waits for
+    /// a heartbeat round.
     pub(crate) async fn wake_to_append(&self) {
         self.wake();
         let lease = self.settings().election_timeout_max;
@@ -146,17 +150,18 @@ impl Group {
             return;
         }
         let option = LinearizerOption::new(Some(lease / 2), true).with_wait_timeout(wait);
-        // If this fails, the entry is refused with the reason.
+        // If this fails, openraft rejects the entry and reports the reason.
         let _ = Box::pin(self.raft.get_read_linearizer(option)).await;
     }
 
-    /// Whether the replica refuses pre-votes, because its leader has had no time to send a heartbeat.
+    /// Whether the replica rejects pre-votes, because it has just woken and its leader has had no time to
+    /// send a heartbeat.
     pub(crate) fn trusts_leader(&self) -> bool {
         is_within(self.activity.state().trusted, self.settings().election_timeout_max)
     }
 
-    /// Makes this leader quiet, unless it has work left or was used after `used`. The future collects the answers of
-    /// the members, and wakes the leader if one does not agree. A node of an older version never agrees.
+    /// Makes this leader quiet, unless it has work left or was used after `used`. The future collects the
+    /// members' replies, and wakes the leader if one does not agree. A node of an older version never agrees.
     pub(crate) fn begin_quiet(&self, used: Instant) -> Option<impl Future<Output = ()> + use<>> {
         let status = self.status();
         let token =
@@ -189,7 +194,8 @@ impl Group {
         })
     }
 
-    /// Makes this follower quiet, if it follows that leader, has applied its log, and would notice its loss.
+    /// Makes this follower quiet if it follows that leader, has applied its whole log, and sees the leader's
+    /// node as live, so that it would detect its failure.
     pub(crate) fn accept_quiet(&self, vote: wire::Vote, last_index: u64) -> bool {
         let Some(roster) = self.activity.roster.get() else { return false };
         let own = self.raft.metrics().borrow_watched().vote;
@@ -210,7 +216,7 @@ impl Group {
         roster.awake().remove(&self.range());
     }
 
-    /// Wakes a quiet replica that a change of the live nodes concerns.
+    /// Wakes a quiet replica if the change in the live nodes affects it.
     pub(crate) fn follow_nodes(&self, before: &LiveNodes, now: &LiveNodes) {
         let has_changed = |member: &ReplicaId| before.get(&member.node) != now.get(&member.node);
         let leadership = self.leadership();
@@ -228,7 +234,8 @@ impl Group {
         }
     }
 
-    /// Wakes a quiet follower whose leader no longer leads. Its node may be live, and the message about it lost.
+    /// Wakes a quiet follower whose leader has stepped down. The leader's node may still be live, and its
+    /// wake message lost.
     pub(crate) async fn check_leader(&self) {
         let vote = self.raft.metrics().borrow_watched().vote;
         let (leader, vote) = (vote.leader_id.node_id, wire::Vote::from(&vote));
@@ -241,13 +248,14 @@ impl Group {
         }
     }
 
-    /// Whether this replica leads by that vote, and has begun no transfer.
+    /// Whether this replica is the leader under that vote, and has not started a transfer.
     pub(crate) fn leads_by(&self, vote: wire::Vote) -> bool {
         let token = self.leadership().token.filter(|token| self.handed_over_to(*token).is_none());
         token.map(wire::Vote::from) == Some(vote)
     }
 
-    /// Wakes the other members, if this leader may have left them quiet. Unlike a heartbeat it delays no election.
+    /// Wakes the other members, if this leader may have left them quiet. Unlike a heartbeat, this delays no
+    /// election.
     pub(crate) fn wake_members(&self) {
         let state = self.activity.state();
         let was_quiet = state.is_quiet || state.woke.is_some();
@@ -265,7 +273,8 @@ impl Group {
         }
     }
 
-    /// Sends at once. A missing answer is a refusal.
+    /// Sends the request at once, and resolves with whether the replica agreed. No reply counts as a
+    /// rejection.
     fn agrees(&self, other: ReplicaId, request: &Request) -> impl Future<Output = bool> + use<> {
         let (class, wait) = (Class::Heartbeat, self.settings().vote_timeout());
         let answer =

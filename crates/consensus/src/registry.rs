@@ -16,7 +16,7 @@ use crate::group::Group;
 use crate::quiet::{LiveNodes, Roster};
 use crate::snapshot::creation::Creation;
 
-/// How long the request for a child's first vote waits for the replica.
+/// How long the first vote request of a child range waits for its replica to open.
 const OPENED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The replicas of a node, by range. Cheap to clone; clones share the registry.
@@ -24,7 +24,7 @@ const OPENED_WITHIN: Duration = Duration::from_millis(500);
 pub struct Registry {
     groups: Arc<RwLock<BTreeMap<RangeId, Arc<Group>>>>,
     roster: Arc<Roster>,
-    /// Replicas that snapshots are to create here.
+    /// The replicas that this node expects snapshots to create.
     expected: Arc<RwLock<BTreeMap<RangeId, Creation>>>,
     inserted: Arc<Notify>,
 }
@@ -49,7 +49,7 @@ impl Registry {
         before.map(Arc::unwrap_or_clone)
     }
 
-    /// Calls `find` now and after each new replica, until it finds something.
+    /// Calls `find` at once and after each inserted replica, until it returns a value.
     pub async fn wait_for<T>(&self, find: impl Fn() -> Option<T>) -> T {
         loop {
             let inserted = self.inserted.notified();
@@ -71,7 +71,7 @@ impl Registry {
         self.shared(range).map(Arc::unwrap_or_clone)
     }
 
-    /// The same, without a clone of each of its parts.
+    /// Like [`Self::get`], but clones one `Arc` instead of every field of the group.
     pub(crate) fn shared(&self, range: RangeId) -> Option<Arc<Group>> {
         self.groups.read().get(&range).cloned()
     }
@@ -81,19 +81,19 @@ impl Registry {
         self.groups.read().values().map(|group| Group::clone(group)).collect()
     }
 
-    /// The ranges whose replicas are not quiet, in order. One may have been removed.
+    /// The ranges whose replicas are awake, in order. The list may include a replica that was just removed.
     pub fn awake(&self) -> Vec<RangeId> {
         self.roster.awake().iter().copied().collect()
     }
 
-    /// The quiet replicas of the wanted ranges.
+    /// The quiet replicas of the ranges that `is_wanted` selects.
     pub(crate) fn quiet(&self, is_wanted: impl Fn(RangeId) -> bool) -> Vec<Arc<Group>> {
         let groups = self.groups.read();
         let quiet = groups.iter().filter(|(range, group)| is_wanted(**range) && group.is_quiet());
         quiet.map(|(_, group)| Arc::clone(group)).collect()
     }
 
-    /// Notes which other nodes are live, and wakes the replicas that a change concerns.
+    /// Records which other nodes are live, and wakes the replicas that the change affects.
     pub fn set_live(&self, now: LiveNodes) {
         let before = std::mem::replace(&mut *self.roster.live(), now.clone());
         if before != now {
@@ -122,8 +122,8 @@ impl Registry {
         }
     }
 
-    /// Answers a message to a replica. The futures of one connection must first be polled in the order of its
-    /// messages: the first poll gives the message its place in Raft's queue.
+    /// Delivers a message to a replica, and returns the future of the reply. The first poll puts the message
+    /// in Raft's queue, so the futures of one connection must first be polled in the order of its messages.
     pub fn dispatch(
         &self,
         sender: NodeId,
@@ -132,7 +132,7 @@ impl Registry {
         body: &[u8],
     ) -> Result<impl Future<Output = Result<Bytes, DispatchError>> + Send + use<>, DispatchError>
     {
-        // A message to an earlier or later replica of this node is not for the one that is here.
+        // Do not deliver a message that is addressed to another generation of this node's replica.
         let group = self.shared(range).filter(|group| group.replica().generation == generation);
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
         let answer = match group {
@@ -208,7 +208,7 @@ mod tests {
         ReplicaId { node: NodeId(node), generation: Generation(1) }
     }
 
-    /// The only replica of a range of three that is up.
+    /// Opens one replica of a range with three voters. The other two are down.
     async fn follower() -> Group {
         let engine: Arc<dyn Engine> =
             Arc::new(MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here"));
@@ -243,8 +243,8 @@ mod tests {
         }))
     }
 
-    /// More messages than a task of tokio may handle in one go. Each extends the log by one entry, so a
-    /// message that was overtaken would conflict.
+    /// Sends more messages than tokio's task budget allows in one poll. Each extends the log by one entry, so
+    /// a reordered message would conflict.
     #[tokio::test(start_paused = true)]
     async fn messages_keep_the_order_in_which_they_are_first_polled() {
         let registry = Registry::default();

@@ -21,7 +21,7 @@ thread_local! {
     static RNG: RefCell<SmallRng> = RefCell::new(rand::make_rng());
 }
 
-/// Makes everything openraft draws on this thread from now on a function of `seed`.
+/// Seeds the random numbers that openraft draws on this thread.
 pub fn seed_thread_rng(seed: u64) {
     RNG.with_borrow_mut(|rng| *rng = SmallRng::seed_from_u64(seed));
 }

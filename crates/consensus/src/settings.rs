@@ -1,12 +1,13 @@
-//! Timing of Raft, derived from round trips.
+//! Raft's timing, derived from the round-trip time.
 //!
 //! ```text
 //!   round trip ──×2──▶ heartbeat interval ──×4──▶ shortest election timeout ──×1.75──▶ longest (= lease)
 //! ```
 //!
-//! openraft also uses the heartbeat interval as the deadline of each heartbeat: with an interval below the round trip
-//! no heartbeat is ever acknowledged, the leader has no quorum, and it refuses writes whenever it is idle. Hence the
-//! factor two. The longest election timeout is the leader's lease and a constant of the cluster.
+//! openraft also uses the heartbeat interval as the timeout of each heartbeat. With an interval below the
+//! round trip, no heartbeat is ever acknowledged, so an idle leader loses its quorum and rejects writes.
+//! Hence the factor of two. The longest election timeout is the leader's lease, and is the same across the
+//! cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,13 +19,13 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 pub struct Settings {
     /// Time between heartbeats of an idle leader; also the timeout of one.
     pub heartbeat_interval: Duration,
-    /// A follower campaigns no sooner than this after it last heard from the leader ...
+    /// The minimum time from the leader's last message until a follower campaigns.
     pub election_timeout_min: Duration,
-    /// ... and a follower that heard from the leader votes for no other replica for this long.
+    /// The lease: after a message from the leader, a follower votes for no other replica for this long.
     pub election_timeout_max: Duration,
 }
 
-/// Settings contradict each other or what the network can do.
+/// The settings contradict each other, or are too short for the round-trip time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidSettings(String);
@@ -66,13 +67,13 @@ impl Settings {
         Ok(self)
     }
 
-    /// How long a replication request may take before the stream is restarted. This is not the heartbeat
-    /// interval: megabytes take longer than a heartbeat.
+    /// The timeout of a replication request, after which the stream restarts. It is longer than the heartbeat
+    /// interval, because a request may carry megabytes.
     pub(crate) fn append_timeout(&self) -> Duration {
         (2 * self.election_timeout_max).max(Duration::from_secs(2))
     }
 
-    /// How long a vote or a leader transfer may take.
+    /// The timeout of a vote request or a leader transfer message.
     pub(crate) fn vote_timeout(&self) -> Duration {
         self.election_timeout_min
     }
@@ -83,23 +84,23 @@ impl Settings {
         Arc::new(Config {
             cluster_name: "latitude".to_string(),
             heartbeat_interval: ms(self.heartbeat_interval),
-            // The followers of a leader that replicates hear from it anyway.
+            // Skip heartbeats to followers that have just received entries.
             heartbeat_min_interval: Some(ms(self.heartbeat_interval) * 4 / 5),
             election_timeout_min: ms(self.election_timeout_min),
             election_timeout_max: ms(self.election_timeout_max),
             enable_pre_vote: Some(true),
             enable_elect: may_campaign,
-            // A restarted leader would forget a transfer that it had begun, and continue to lead: the marked
-            // votes of that transfer bypass all leases (pitfall 9).
+            // A restarted leader would forget a transfer that it had started, and continue to lead, while the
+            // vote requests of that transfer bypass all leases (pitfall 9).
             enable_leader_restore: Some(false),
             // The driver pauses the heartbeats of a leader without a quorum.
             quorum_loss_probe_interval: None,
             removed_leader_step_down: StepDownPolicy::Never,
-            // Both count entries, but bytes matter. See `trim`.
+            // Both settings count entries, but our limit is in bytes. See `log::trim`.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 512,
-            // Avoids unused histograms and rings for each range, of which there may be many.
+            // Avoids unused histograms and ring buffers for each range, of which there may be many.
             log_stage_capacity: Some(1),
             ..Config::default()
         })

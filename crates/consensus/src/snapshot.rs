@@ -1,21 +1,22 @@
-//! Snapshots: a range's base, streamed to a replica that the leader's log no longer reaches.
+//! Snapshots: streams a range's base to a replica that needs entries that the leader has purged.
 //!
 //! ```text
 //!   leader                                            follower
 //!   ──────                                            ────────
-//!   log too large: purge ─▶ "snapshot, please"
+//!   follower needs purged entries
 //!   waits for its turn on this node (one at a time)
 //!   engine snapshot: header, rows in order
-//!        │  begin ──────────────────────────────────▶ stage a set of rows beside the store
-//!        │  chunk, chunk, ... (paced, 4 under way) ──▶   ... checked one by one
-//!        └─ end, checksum ──────────────────────────▶ whole? ─▶ Raft ─▶ install (redo-able) ─▶ "installed"
+//!        │  begin ──────────────────────────────────▶ stage a set of rows outside the store
+//!        │  chunk, chunk, ... (paced, 4 in flight) ──▶   ... each one verified
+//!        └─ end, checksum ──────────────────────────▶ complete? ─▶ Raft ─▶ install (repeatable) ─▶ "installed"
 //! ```
 //!
-//! Building one costs nothing. Raft gets only a promise: the engine's snapshot is taken when the transfer begins, and
-//! its own applied row has its position in the log. That may be later than what Raft was told, never earlier; and
-//! nothing is pinned while a transfer waits for its turn.
+//! Building a snapshot costs nothing, because Raft only gets a placeholder. The engine snapshot is taken when
+//! the transfer starts, and its applied row gives its log position. That position may be later than the
+//! placeholder's, but never earlier. A transfer pins no data while it waits for its turn.
 //!
-//! A broken transfer leaves nothing behind and starts over. [`install`] explains how an installation survives a crash.
+//! A failed transfer leaves no data behind and starts over. [`install`] explains how an installation survives
+//! a crash.
 
 mod header;
 pub(crate) mod install;
@@ -45,14 +46,15 @@ use crate::apply::spans::Bases;
 use crate::log::CacheBudget;
 use crate::wire;
 
-/// The size of a chunk, unless a single row is larger: an eighth of a second's worth, within these limits.
+/// The bounds of the chunk size, unless a single row is larger. Within them, a chunk takes an eighth of a
+/// second to send.
 const CHUNK_BYTES: (u64, u64) = (4 << 10, 1 << 20);
 
-/// How much of the logs is kept, and how fast snapshots are sent.
+/// The size limits of the logs, and the rate limit of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotSettings {
-    /// A range's log is shortened once it holds about this many bytes. Half of that stays, so that a replica
-    /// that was away for a short time needs no snapshot.
+    /// A range's log is purged once it holds about this many bytes. Half of that stays, so that a replica
+    /// needs no snapshot after a short outage.
     pub log_bytes_max: u64,
     /// The memory for the latest log entries of all ranges together, in bytes.
     pub log_cache_bytes: usize,
@@ -67,23 +69,23 @@ impl Default for SnapshotSettings {
 }
 
 impl SnapshotSettings {
-    /// The size of a log after it was shortened.
+    /// The size of a log after a purge.
     pub(crate) fn log_bytes_kept(&self) -> u64 {
         self.log_bytes_max / 2
     }
 
-    /// The size of chunks. They are small if snapshots are sent slowly, so that none takes long.
+    /// The size of a chunk. It is small at a low rate limit, so that no chunk takes long.
     pub(crate) fn chunk_bytes(&self) -> usize {
         (self.bytes_per_second / 8).clamp(CHUNK_BYTES.0, CHUNK_BYTES.1) as usize
     }
 
-    /// From this size on a log is shortened even if a slow follower still reads it.
+    /// Above this size a log is purged even if a slow follower still needs its entries.
     pub(crate) fn log_bytes_hard_max(&self) -> u64 {
         self.log_bytes_max.saturating_mul(4)
     }
 }
 
-/// Counts since the start, of one node.
+/// The snapshot counters of one node, since it started.
 #[derive(Debug, Default)]
 pub struct SnapshotStats {
     pub(crate) sent: AtomicU64,
@@ -101,7 +103,7 @@ impl SnapshotStats {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Bytes of rows sent, including those of broken transfers.
+    /// Bytes of rows sent, including those of failed transfers.
     pub fn bytes_sent(&self) -> u64 {
         self.bytes_sent.load(Ordering::Relaxed)
     }
@@ -111,7 +113,7 @@ impl SnapshotStats {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Bytes of rows received, including those of broken transfers.
+    /// Bytes of rows received, including those of failed transfers.
     pub fn bytes_received(&self) -> u64 {
         self.bytes_received.load(Ordering::Relaxed)
     }
@@ -121,12 +123,12 @@ impl SnapshotStats {
         self.installed.load(Ordering::Relaxed)
     }
 
-    /// Transfers from or to this node that broke.
+    /// Transfers from or to this node that failed.
     pub fn broken(&self) -> u64 {
         self.broken.load(Ordering::Relaxed)
     }
 
-    /// How often a log was shortened.
+    /// The number of log purges.
     pub fn purges(&self) -> u64 {
         self.purges.load(Ordering::Relaxed)
     }
@@ -136,26 +138,26 @@ impl SnapshotStats {
     }
 }
 
-/// Shared by the snapshots of all groups of a node. Cheap to clone.
+/// The state that the snapshots of all groups of a node share. Cheap to clone.
 #[derive(Clone)]
 pub struct Snapshots {
     pub(crate) settings: SnapshotSettings,
     pub(crate) stats: Arc<SnapshotStats>,
     pub(crate) failpoints: Arc<dyn Failpoints>,
-    /// Held by the one running transfer from this node.
+    /// Limits the node to one outgoing transfer at a time.
     pub(crate) outgoing: Arc<Semaphore>,
     pub(crate) pace: Arc<Pace>,
     bases: Bases,
-    /// A replica takes a new part of it with each snapshot.
+    /// The fold cache of all replicas. A replica starts a new section of it whenever it installs a snapshot.
     pub(crate) recent: Arc<latitude_range::RecentTable>,
     pub(crate) log_cache: Arc<CacheBudget>,
     pub(crate) recipients: recipients::Recipients,
-    /// Numbers sets and transfers.
+    /// The next number for a staged set or a transfer.
     next: Arc<AtomicU64>,
 }
 
 impl Snapshots {
-    /// Call this on a store just opened: it removes the remains of unfinished transfers.
+    /// Deletes the staged sets of unfinished transfers. Call this right after the store is opened.
     ///
     /// # Errors
     /// The store fails.
@@ -195,12 +197,12 @@ impl Snapshots {
         &self.bases
     }
 
-    /// The counts.
+    /// The counters.
     pub fn stats(&self) -> &SnapshotStats {
         &self.stats
     }
 
-    /// A number that was not returned since the start, and is not in use on the disk.
+    /// Returns a number that is unique since the node started, and that no staged set on the disk uses.
     pub(crate) fn next(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
@@ -214,7 +216,7 @@ impl Snapshots {
     }
 }
 
-/// The row that marks a set as being installed, regardless of other rows of the range.
+/// The marker row of an installation in progress. It does not depend on any other row of the range.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Installing {
     set: u64,
@@ -239,7 +241,7 @@ impl StagedSet {
         Self { engine, set: Some(set) }
     }
 
-    /// Keeps the set.
+    /// Returns the set's name, and keeps the set from being discarded.
     pub(crate) fn take(mut self) -> Option<SetName> {
         self.set.take()
     }
@@ -254,11 +256,11 @@ impl Drop for StagedSet {
     }
 }
 
-/// The data of a snapshot, as Raft passes it on.
+/// The snapshot data that passes through openraft.
 pub(crate) enum SnapshotData {
     /// The base of this replica, to be read when it is sent.
     Base,
-    /// Rows that were received completely and are durable, beside the store.
+    /// Rows that were received completely, and are staged durably outside the store.
     Staged {
         /// The snapshot's header.
         header: Box<Header>,
@@ -267,7 +269,7 @@ pub(crate) enum SnapshotData {
     },
 }
 
-/// Waits for an operation that reports its end through a callback.
+/// Waits for an operation that reports its result through a callback.
 pub(crate) async fn ended(call: impl FnOnce(latitude_storage::Done)) -> io::Result<()> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     call(Box::new(move |result| {

@@ -1,4 +1,4 @@
-//! The types with which openraft is used here.
+//! The type configuration of openraft.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use latitude_types::{CommitTimestamp, ReplicaId};
 use crate::runtime::NodeRuntime;
 
 openraft::declare_raft_types!(
-    /// openraft's view of a range.
+    /// The types that openraft uses for a range.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Applied,
@@ -47,13 +47,13 @@ impl fmt::Debug for Proposal {
     }
 }
 
-/// One leadership of one replica. Proposals carry it, so that a proposal made under an earlier leadership is
-/// refused instead of appended.
+/// Identifies one term of leadership of one replica. Proposals carry it, so that a proposal from an earlier
+/// leadership is rejected instead of appended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LeaderToken {
     /// The term.
     pub term: u64,
-    /// The replica that leads in it.
+    /// The leader in that term.
     pub replica: ReplicaId,
 }
 

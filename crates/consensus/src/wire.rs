@@ -1,7 +1,7 @@
-//! Our own encodings of what openraft sends and stores, in the log and between nodes.
+//! Our encodings of Raft's messages and stored state.
 //!
-//! openraft's serde encodings are explicitly not stable. These are: one version byte, then postcard, with
-//! fields in an order that never changes within a version.
+//! openraft's serde encodings are explicitly unstable. Ours are stable: one version byte, then postcard, with
+//! a field order that never changes within a version.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -48,19 +48,19 @@ pub(crate) enum Payload {
     Blank,
     Normal(Bytes),
     Membership(Membership),
-    /// Only in messages, and only to nodes whose greeting allows it.
+    /// A thin entry. It is never stored, and is sent only to nodes whose greeting allows it.
     Named(NamedEntry),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    /// One voter set; two while a change is under way.
+    /// One voter set, or two during joint consensus.
     configs: Vec<Vec<ReplicaId>>,
-    /// Every replica, learners too.
+    /// All replicas, including learners.
     replicas: Vec<ReplicaId>,
 }
 
-/// The applied position of a replica, written in one batch with what it applied.
+/// The applied position of a replica, written in one batch with the applied rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct AppliedRow {
     pub(crate) last: Option<LogId>,
@@ -68,7 +68,7 @@ pub(crate) struct AppliedRow {
     pub(crate) membership: Membership,
 }
 
-/// A request of one replica to another.
+/// A request from one replica to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     Append { vote: Vote, prev: Option<LogId>, entries: Vec<Entry>, leader_commit: Option<LogId> },
@@ -78,9 +78,9 @@ pub(crate) enum Request {
     Snapshot(SnapshotPart),
     // The leader sends no more heartbeats. Older versions cannot decode this request and the next two.
     Quiet { vote: Vote, last_index: u64 },
-    // Ends the receiver's quiet time.
+    // Ends the receiver's quiet period.
     Wake,
-    // Asks whether the receiver still leads, and does not wake it.
+    // Checks whether the receiver is still the leader, without waking it.
     Leads { vote: Vote },
 }
 
@@ -143,7 +143,7 @@ impl Request {
         entries.iter_mut().map(|entry| &mut entry.payload)
     }
 
-    /// The leadership under which it was sent, if it is a message of a leader to its followers.
+    /// The sender's leadership, if the reply to this request counts as an acknowledgement of it.
     pub(crate) fn leadership(&self) -> Option<types::LeaderToken> {
         match self {
             Self::Append { vote, .. } => Some(vote.leadership()),
@@ -156,7 +156,7 @@ impl Request {
     }
 }
 
-/// The answer to a request.
+/// The reply to a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Append(AppendAnswer),
@@ -164,25 +164,25 @@ pub(crate) enum Response {
     TransferLeader(Result<(), TransferRefused>),
     Snapshot(SnapshotAnswer),
     Agreed(bool),
-    // A named entry could not be restored, so Raft has not seen the append.
+    // A thin entry could not be restored, so Raft has not seen the append.
     LacksDeltas,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotAnswer {
-    /// The part is staged, and the next one may come.
+    /// The part is staged, and the next one may follow.
     Taken,
-    /// The replica has everything that the snapshot holds.
+    /// The replica has applied all entries that the snapshot covers.
     Installed(Vote),
     /// The sender has been deposed.
     HigherVote(Vote),
-    /// The transfer is over; a new one may succeed.
+    /// The transfer is aborted. A new one may succeed.
     Refused(String),
 }
 
 impl Response {
-    /// Whether it answers a leader's message without naming a higher vote: the replica that sent it accepts
-    /// the leader, even if it could not accept the entries.
+    /// Whether this is a reply to an append that reports no higher vote. The follower then accepts the
+    /// leader, even if it rejected the entries.
     pub(crate) fn acknowledges(&self) -> bool {
         match self {
             Self::Append(AppendAnswer::HigherVote(_)) => InjectedBug::AckWithoutVote.is_on(),
@@ -226,7 +226,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     }
 }
 
-/// A log entry as it is stored: its checksum, then the entry.
+/// Encodes a log entry for storage: its checksum, then the entry.
 pub(crate) fn encode_entry(entry: &types::Entry) -> Vec<u8> {
     let mut row = encode_between(&[0, 0, 0, 0, VERSION], &Entry::from(entry), 0);
     let (checksum, body) = row.split_at_mut(4);
@@ -234,7 +234,7 @@ pub(crate) fn encode_entry(entry: &types::Entry) -> Vec<u8> {
     row
 }
 
-/// The log entry of a row, if its checksum is right.
+/// Decodes a stored log entry, and verifies its checksum.
 pub(crate) fn decode_entry(row: &[u8]) -> io::Result<types::Entry> {
     let (checksum, body) = row.split_first_chunk::<4>().ok_or_else(|| corrupt("cut short"))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
@@ -324,7 +324,7 @@ impl From<&types::Entry> for Entry {
 }
 
 impl Entry {
-    /// openraft's form of the entry, unless it is named.
+    /// Converts the entry to openraft's type. `None` for a thin entry.
     fn whole(self) -> Option<types::Entry> {
         let payload = match self.payload {
             Payload::Named(_) => return None,
@@ -436,7 +436,7 @@ impl From<TransferRefused> for TransferLeaderError<TypeConfig> {
     }
 }
 
-/// An append in openraft's form, unless an entry is named.
+/// Converts an append to openraft's type. `None` if it has a thin entry.
 pub(crate) fn append_request(
     vote: Vote,
     prev: Option<LogId>,
@@ -451,7 +451,7 @@ pub(crate) fn append_request(
     })
 }
 
-/// A leader transfer in openraft's form.
+/// Converts a leader transfer to openraft's type.
 pub(crate) fn transfer_request(
     from: Vote,
     to: ReplicaId,
@@ -460,7 +460,7 @@ pub(crate) fn transfer_request(
     TransferLeaderRequest::new(from.into(), to, into_log_id(last))
 }
 
-/// The answer to a vote in openraft's form.
+/// Converts a vote reply to openraft's type.
 pub(crate) fn vote_response(
     vote: Vote,
     granted: bool,

@@ -1,4 +1,5 @@
-//! Audits: every replica checks exactly the state right after the entry, also if its batch has other entries.
+//! Audits: every replica checks the state right after the audit entry, even if it applies other entries in
+//! the same batch.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,7 @@ async fn replicas_are_compared_right_after_the_entry_whatever_is_applied_with_it
     let (mut cluster, _) = Cluster::led().await;
     cluster.crash(3).await;
     let indexes = audit_among_writes(&cluster).await;
-    // It receives all of them at once, with the entries after them.
+    // Node 3 receives all audits at once, with the entries after them.
     cluster.start(3).await.expect("what was synced is there");
     cluster.applied_everywhere(*indexes.last().expect("there are three")).await;
     let mut compared = Vec::new();

@@ -1,4 +1,4 @@
-//! Three replicas together: elections, proposals, reads, transfers, cuts.
+//! Tests with three replicas: elections, proposals, reads, leader transfers and partitions.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ async fn a_first_campaign_that_reached_no_replica_is_repeated() {
 #[tokio::test(start_paused = true)]
 async fn a_campaign_at_birth_of_one_that_missed_the_election_deposes_nobody() {
     let cluster = Cluster::new().await;
-    // Node 3 receives nothing, but the others receive what it sends.
+    // Node 3 receives no messages, but the other nodes receive its messages.
     cluster.net.cut(1, 3);
     cluster.net.cut(2, 3);
     cluster.group(1).campaign_at_birth().await;
@@ -135,7 +135,7 @@ async fn a_leader_cut_off_confirms_nothing_and_its_successor_decides() {
     let (cluster, token) = Cluster::led().await;
     cluster.put(1, token, "k", "before").await.expect("all are up");
     cluster.net.isolate(1);
-    // Accepted, since the last answers are still fresh; but no quorum can confirm it.
+    // The leader accepts the entry, because its last acknowledgements are recent. No quorum can commit it.
     let (_, entry) = cluster.entry("k", "cut off");
     let pending = cluster.group(1).propose(token, entry).await.expect("it leads");
     let mut pending = Box::pin(pending);
@@ -167,7 +167,7 @@ async fn a_leader_cut_off_confirms_nothing_and_its_successor_decides() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_nobody_answers_any_more_says_so_at_once() {
     let (cluster, token) = Cluster::led().await;
-    // No other replica hears it, and their votes do not reach it, so no election deposes it.
+    // No message reaches the leader, so it does not learn of any election.
     cluster.net.isolate(1);
     tokio::time::sleep(cluster.settings.election_timeout_max).await;
     assert_eq!(cluster.group(1).leadership().token, Some(token));
@@ -238,9 +238,8 @@ async fn leadership_is_transferred_while_entries_are_always_in_flight() {
     tokio::join!(writes, transfer);
 }
 
-/// Found by a simulated run (a leader transfers its leadership while connections break, and clients read all
-/// the time): the messages that confirmed the leader for its reads kept the others from electing a new one,
-/// for as long as there were reads.
+/// A regression test from the simulation: a leader starts a transfer while connections break and clients keep
+/// reading. Its read-index messages must not keep the other replicas from electing a new leader.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhile() {
     let (cluster, token) = Cluster::led().await;
@@ -316,7 +315,7 @@ async fn a_dead_peer_costs_a_few_messages_a_second_busy_or_idle() {
     // There is no connection: every call fails at once, so a loop without a pause would be fastest.
     cluster.net.cut(1, 3);
     let minute = Duration::from_secs(60);
-    // A heartbeat and a replication attempt per interval, and half as many in addition.
+    // Allow one heartbeat and one replication attempt per interval, plus 50%.
     let bound =
         3 * minute.as_millis() as usize / cluster.settings.heartbeat_interval.as_millis() as usize;
     for busy in [false, true] {
@@ -373,7 +372,7 @@ async fn reads_ask_only_a_prompt_quorum_and_the_others_when_it_fails() {
     read().await;
 }
 
-/// Three voters, of which node 3 answers 3 ms after node 2, and writes have followed each other for a while.
+/// Three voters after a run of writes. Node 3 replies 3 ms later than node 2.
 async fn with_a_spare_follower() -> (Cluster, LeaderToken) {
     let (cluster, token) = Cluster::with_delay(Duration::from_millis(1)).await.lead().await;
     cluster.net.set_detour(3, Duration::from_millis(3));
@@ -381,7 +380,7 @@ async fn with_a_spare_follower() -> (Cluster, LeaderToken) {
     (cluster, token)
 }
 
-/// Writes one after the other. Returns the last index, and the calls to nodes 2 and 3.
+/// Writes sequentially. Returns the last index, and the number of calls to nodes 2 and 3.
 async fn put_many(cluster: &Cluster, token: LeaderToken, count: usize) -> (u64, [usize; 2]) {
     let calls = || [2, 3].map(|node| cluster.net.calls(1, node));
     let (before, mut last) = (calls(), 0);
@@ -432,7 +431,7 @@ async fn a_spare_follower_takes_the_place_of_one_that_fails() {
     cluster.net.isolate(2);
     let began = Instant::now();
     put_many(&cluster, token, 100).await;
-    // A round trip for each, and one wait for the gathering.
+    // Allow one round trip per write, and one wait for a batch.
     assert!(began.elapsed() <= Duration::from_millis(100 * 5 + 20), "{:?}", began.elapsed());
 }
 
@@ -470,7 +469,7 @@ async fn log_writes_count_as_folds_only_after_a_restart() {
     let summary = cluster.group(2).summary().expect("it runs");
     assert!(summary.folded_up_to == before && before < summary.meta.last_stamp.time);
 
-    // The base does not say what origins that have been removed had folded.
+    // The base does not record how far removed origins were folded.
     cluster.shut_down(2).await;
     cluster.start(2).await.expect("its store is whole");
     let summary = cluster.group(2).summary().expect("it runs");

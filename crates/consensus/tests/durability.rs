@@ -1,4 +1,4 @@
-//! What replicas still have after a power loss, a stop, or a disk that lost something.
+//! The state that replicas keep after a power loss, a clean stop, or data loss on the disk.
 
 use std::time::Duration;
 
@@ -117,7 +117,8 @@ async fn a_store_that_lost_synced_writes_says_so_before_any_replica_votes() {
     assert!(matches!(engine.damage(), Some(Damage::WritesMissing { .. })), "{:?}", engine.damage());
 }
 
-/// Opens node 3 after some of its rows were lost without the engine noticing.
+/// Deletes rows of node 3 in a way that the engine cannot detect, and returns the error of opening the
+/// replica.
 async fn open_without(lost: &[Vec<u8>]) -> String {
     let (mut cluster, token) = Cluster::led().await;
     for i in 0..3 {
@@ -171,7 +172,7 @@ async fn a_sync_that_fails_stops_the_replica_and_is_told_to_the_node() {
     assert!(node.committer.failed().await.contains("sync failed"));
     node.group.failed().await;
     assert_eq!(node.group.leadership().token, None);
-    // The others may have committed it, but this node did not report that.
+    // The other nodes may have committed the write, but this node must not acknowledge it.
     assert!(failed.is_err(), "{failed:?}");
     let (leader, token) = cluster.leader_other_than(1).await;
     cluster.group(leader).read_index(WAIT).await.expect("two are up");

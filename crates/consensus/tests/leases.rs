@@ -1,8 +1,8 @@
 //! Leases across restarts: the executions of pitfall 9, and the behaviour of a silent node.
 //!
-//! In each of them a leader that may still read by lease is cut off, or restarts, while voters that had
-//! promised to be silent restart. It must never happen that a lease holds on one replica while another one
-//! has committed something that the first does not know.
+//! In each execution, a leader that may still read under its lease is partitioned or restarts, and voters
+//! that promised that lease restart. A lease must never be valid on one replica while another replica has
+//! committed an entry that the first lacks.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn with_leases() -> (Cluster, LeaderToken) {
     (cluster, token)
 }
 
-/// The entry from which a node may read by its lease, if it may.
+/// The node's read index under its lease, if the lease is valid.
 async fn leased(cluster: &Cluster, node: u32) -> Option<u64> {
     match cluster.group(node).lease_index(age_max(cluster)).await {
         Ok(index) => index,
@@ -37,14 +37,14 @@ async fn leased(cluster: &Cluster, node: u32) -> Option<u64> {
     }
 }
 
-/// What happened while a former leader may have held its lease.
+/// Observations from the period in which a former leader may have held its lease.
 #[derive(Default, Debug)]
 struct Watched {
-    /// How often the former leader's lease was seen to hold.
+    /// The number of checks that found the former leader's lease valid.
     held: usize,
-    /// How many calls the other nodes made to each other while it held, for votes or anything else.
+    /// The number of calls of any kind between the other nodes while the lease was valid.
     calls_while_held: usize,
-    /// The node that led after it and committed a value.
+    /// The next leader, once it has committed a value.
     successor: Option<u32>,
 }
 
@@ -80,9 +80,9 @@ async fn watch_succession(cluster: &Cluster, within: Duration) -> Watched {
     watched
 }
 
-/// Execution 1: the voter that acknowledged forgets its promise in a restart, and another one, long cut off
-/// from the leader, asks it for its vote. Execution 2: the voter that acknowledged restarts and campaigns
-/// itself, before its promise would have ended.
+/// Execution 1: the voter that acknowledged the leader restarts and forgets its promise. Another voter, long
+/// cut off from the leader, requests its vote. Execution 2: the voter that acknowledged the leader restarts
+/// and campaigns before its promise would have expired.
 async fn a_voter_restarts(voter: u32, other: u32, down_for: Duration) {
     let mut asked = 0;
     for turn in 0..8 {
@@ -90,7 +90,7 @@ async fn a_voter_restarts(voter: u32, other: u32, down_for: Duration) {
         let lease = cluster.settings.election_timeout_max;
         cluster.net.cut(1, other);
         cluster.net.cut(other, 1);
-        // So that the other one campaigns at different moments.
+        // Vary the moment at which the other voter campaigns.
         sleep(2 * lease + turn * lease / 8).await;
         assert!(leased(&cluster, 1).await.is_some(), "one voter acknowledges the leader");
         cluster.net.cut(1, voter);
@@ -113,7 +113,7 @@ async fn pitfall_9_1_a_voter_that_restarts_does_not_vote_while_its_forgotten_pro
 
 #[tokio::test(start_paused = true)]
 async fn pitfall_9_2_a_voter_that_restarts_does_not_campaign_while_its_forgotten_promise_lasts() {
-    // The other one's log is behind, so only the one that restarts can win.
+    // Node 3's log is behind, so only the restarted node can win.
     for turn in 0..8 {
         let (mut cluster, token) = with_leases().await;
         let lease = cluster.settings.election_timeout_max;
@@ -138,7 +138,7 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
     let (mut cluster, token) = with_leases().await;
     let lease = cluster.settings.election_timeout_max;
     let begun = Instant::now();
-    // The message takes long to arrive.
+    // Delay the transfer message.
     cluster.net.set_delay(lease * 6 / 10);
     cluster.group(1).hand_over(replica(2)).await.expect("node 2 has everything");
     sleep(Duration::from_millis(1)).await;
@@ -147,7 +147,7 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
     cluster.start(1).await.expect("its disk is whole");
     sleep(lease / 2).await;
     assert_ne!(cluster.group(1).leadership().token, Some(token), "it does not lead on");
-    // Node 1 does not hear at once what node 2 does then.
+    // Node 1 must not learn of node 2's campaign at once.
     cluster.net.cut(2, 1);
     let watched = watch_succession(&cluster, lease / 2).await;
     assert_eq!(watched.successor, Some(2), "the transfer arrived: {watched:?}");
@@ -226,7 +226,7 @@ async fn a_lease_needs_no_message_and_ends_with_the_acknowledgements() {
 }
 
 /// Node 3 promises no lease and does not know that node 2 does, like a node of an older version. It campaigns itself,
-/// or asks node 2 to campaign if its own log is shorter.
+/// or makes node 2 campaign if its own log is shorter.
 #[tokio::test(start_paused = true)]
 async fn pitfall_33_a_voter_that_promises_a_lease_refuses_an_early_election() {
     for log_is_shorter in [false, true] {

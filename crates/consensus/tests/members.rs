@@ -1,4 +1,5 @@
-//! Changes of members: a snapshot creates a replica, which follows, votes and leads; another one leaves.
+//! Membership changes: a snapshot creates a replica, which becomes a learner, a voter and the leader. Another
+//! replica leaves.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -65,7 +66,7 @@ async fn a_voter_is_replaced_by_a_replica_that_a_snapshot_makes_and_that_can_lea
     make(&mut cluster, token, expecting).await;
     let noted = cluster.node(4).engine.get(Column::Node, &key::node::replica(RANGE));
     assert_eq!(noted.expect("the store reads").as_deref(), Some(&b"noted"[..]));
-    // It is no member yet. It needs the following writes from the log, which is kept for it.
+    // The replica is not a member yet. The leader must keep the following writes in its log for it.
     fill(&cluster, 1, token, "between", 60).await;
     let [one, two, three] = [1, 2, 3].map(replica);
     configure(&cluster, token, &[&[one, two, three]], &[NEW]).await;

@@ -1,4 +1,4 @@
-//! A replica behind a purged log catches up by a snapshot, despite all faults on the way.
+//! A replica that is behind the purged log catches up from a snapshot, despite faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn value(key: &str) -> String {
     format!("{key}:{}", "x".repeat(2_000))
 }
 
-/// Puts this many keys at a node, all of which must be acknowledged.
+/// Writes this many keys at a node. Every write must be acknowledged.
 async fn fill(cluster: &Cluster, node: u32, token: LeaderToken, prefix: &str, keys: usize) {
     for i in 0..keys {
         let key = format!("{prefix}{i}");
@@ -48,7 +48,7 @@ async fn purged(cluster: &Cluster, node: u32, index: u64) {
     cluster.wait("the log is purged", begins_later).await;
 }
 
-/// Cuts node 3 off until the logs of the others no longer reach back to it.
+/// Isolates node 3 until the other nodes have purged entries that it needs.
 async fn behind(cluster: &Cluster, token: LeaderToken) {
     fill(cluster, 1, token, "before", 5).await;
     cluster.net.isolate(3);
@@ -168,7 +168,7 @@ async fn a_snapshot_is_sent_no_faster_than_it_may_be() {
 /// The acknowledged keys, with their values.
 type Acknowledged = BTreeMap<String, String>;
 
-/// Writes for as long as it can. A key whose write is refused or lost is not acknowledged.
+/// Tries four writes while there is a leader, and records those that are acknowledged.
 async fn write_some(cluster: &Cluster, acknowledged: &mut Acknowledged, round: usize) {
     for i in 0..4 {
         let leader = cluster
@@ -187,7 +187,7 @@ async fn write_some(cluster: &Cluster, acknowledged: &mut Acknowledged, round: u
     }
 }
 
-/// A node that reaches the step loses power, twice in a row. Then every acknowledged write must be there.
+/// Cuts the power of a node at this step, twice in a row. Every acknowledged write must survive.
 async fn crash_twice_at(step: Step) {
     let (mut cluster, token) = cluster().await;
     let mut acknowledged = Acknowledged::new();
@@ -237,7 +237,7 @@ async fn a_crash_at_any_step_twice_in_a_row_loses_nothing_and_ends_equal() {
     }
 }
 
-/// Compares the read of one register with what the store has.
+/// Compares a point read of one register with a direct read of the store.
 fn assert_reads_as_stored(cluster: &Cluster, node: u32) {
     let (group, key) = (cluster.group(node), Key::new(b"key7").expect("it is a key"));
     let read = |reader: Reader<'_>| {

@@ -1,16 +1,17 @@
-//! Audits of one replica: the checksum of its base at one index of the log.
+//! Audits of one replica: the checksum of its base at one log index.
 //!
 //! ```text
-//!   apply: ..., entry 7 [Audit] │ written ─▶ snapshot taken ─▶ [ waits ] ─▶ read in slices ─▶ kept for later requests
-//!                               │                              one place                      the last few
-//!          entry 8, ...         ▼ goes on at once
+//!   apply: ..., entry 7 [Audit] │ written ─▶ snapshot taken ─▶ [ queued ] ─▶ read in slices ─▶ outcome kept
+//!                               │                              at most one                     the last few
+//!          entry 8, ...         ▼ continues at once
 //! ```
 //!
 //! The snapshot is taken while the entry is applied, before the next one, so all replicas are audited at exactly the
 //! same index, however far each has applied. The rows are read later, outside of apply, by [`Audits::run`].
 //!
-//! A snapshot pins what it shows, so at most one audit waits while another one is read, and a newer one replaces it. A
-//! replica that restarts, or catches up with a long log, applies old audits again and skips most of them.
+//! A snapshot pins the rows that it shows. So at most one audit is queued while another one runs, and a newer
+//! audit replaces the queued one. A replica that restarts, or catches up with a long log, applies old audit
+//! entries again and skips most of them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +27,7 @@ use tokio::sync::Notify;
 
 use crate::snapshot::Pace;
 
-/// How many rows and bytes are read at once, before other tasks get a turn.
+/// The rows and the bytes that an audit reads before it yields to other tasks.
 const SLICE: (usize, usize) = (1024, 256 << 10);
 /// The number of outcomes kept.
 const KEPT: usize = 8;
@@ -34,13 +35,13 @@ const KEPT: usize = 8;
 /// The outcome of an audit at one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AuditOutcome {
-    /// The checksum is being made, or is about to be.
+    /// The audit is queued or running.
     UnderWay,
     /// The checksum of the base.
     Done(Audited),
     /// The base cannot be read: it is damaged.
     Unreadable(String),
-    /// The audit was not made, and why.
+    /// The audit was skipped, for this reason.
     NotMade(String),
 }
 
@@ -56,19 +57,19 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    /// By index.
+    /// The outcomes, by log index.
     outcomes: BTreeMap<u64, AuditOutcome>,
-    /// The audit that is read next.
+    /// The queued audit, with its log index.
     next: Option<(u64, BoxFuture<'static, AuditOutcome>)>,
 }
 
 impl Audits {
-    /// `pace`: how fast rows are read.
+    /// `pace` limits the rate at which audits read rows.
     pub(crate) fn new(pace: Arc<Pace>) -> Self {
         Self(Arc::new(Inner { pace, state: Mutex::default(), waiting: Notify::new() }))
     }
 
-    /// Begins an audit of the base as it is in `engine` now, right after the entry at `index`.
+    /// Starts an audit of the current base in `engine`. Call it right after the entry at `index` is applied.
     pub(crate) fn begin(&self, engine: &Arc<dyn Engine>, range: RangeId, index: u64, audit: Audit) {
         let Audit { format } = audit;
         let mut state = self.state();
@@ -98,7 +99,7 @@ impl Audits {
         self.state().outcomes.get(&index).cloned()
     }
 
-    /// Makes checksums, one after the other, while it is polled.
+    /// Runs the queued audits, one at a time. Never returns.
     pub(crate) async fn run(self) {
         loop {
             let next = self.state().next.take();
@@ -126,7 +127,7 @@ impl State {
     }
 }
 
-/// Reads a range's base as it is when this is first polled.
+/// Computes the checksum of a range's base, from a snapshot that the first poll takes.
 async fn make(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>) -> AuditOutcome {
     let view = engine.snapshot();
     futures::pending!();
@@ -187,7 +188,7 @@ mod tests {
         key::local::id_window(RANGE, ClientId(id))
     }
 
-    /// Runs until there is nothing left to do.
+    /// Runs all queued audits.
     async fn settled(audits: &Audits) {
         let run = audits.clone().run();
         assert!(tokio::time::timeout(std::time::Duration::from_secs(60), run).await.is_err());

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   state machine:  announce a change ─▶ write the base ─▶ publish metadata and applied position
-//!   reader:         take what is published ─▶ read the row ─▶ still published? ─ no ─▶ snapshot
+//!   reader:         load the published state ─▶ read the row ─▶ still published? ─ no ─▶ snapshot
 //! ```
 //!
-//! Between a publication and the next announcement the range's base does not change. So a row that was read in that
-//! time and the published metadata are what a snapshot would have shown.
+//! The range's base does not change between a publication and the next announcement. So a row that was read
+//! in that interval is consistent with the published metadata, as if both came from one snapshot.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use latitude_storage::{Column, Engine, Error, Kind, Rows, Scan, View, key};
 use latitude_types::{Key, RangeId, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 
-/// What a replica knows of its base without a read of the store.
+/// The facts about a replica's base that are available without a read of the store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Summary {
     /// The range's metadata.
     pub meta: Arc<RangeMeta>,
-    /// No folded delta has a higher origin timestamp, even of an origin that has been removed.
+    /// An upper bound on the origin timestamps of all folded deltas, including those of removed origins.
     pub folded_up_to: Timestamp,
 }
 
-/// A range's own rows between two changes of its base.
+/// The range's metadata and applied row, valid between two changes of its base.
 struct Head {
     summary: Summary,
     applied_row: Bytes,
@@ -37,12 +37,13 @@ struct State {
     is_changing: bool,
 }
 
-/// What a state machine publishes for readers. Clones share it.
+/// The state that a state machine publishes for readers. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Published(Arc<Mutex<State>>);
 
 impl Published {
-    /// The base has these rows, and does not change before [`Self::announce_change`] or [`Self::withdraw`].
+    /// Publishes the current rows. The base must not change before [`Self::announce_change`] or
+    /// [`Self::withdraw`].
     pub(crate) fn publish(&self, summary: Summary, applied_row: Bytes) {
         let head = Some(Arc::new(Head { summary, applied_row }));
         *self.state() = State { head, is_changing: false };
@@ -74,7 +75,8 @@ impl Published {
         })
     }
 
-    /// `None` if a snapshot is needed. Values of other types have rows of ids beside them.
+    /// Reads a register's row. `None` if the read needs a snapshot, as for other value types, which also have
+    /// id rows.
     fn register(&self, store: &dyn View, key: &Key) -> Option<Register> {
         let head = self.head().filter(|it| it.summary.meta.value_type == ValueType::Register)?;
         let row_key = key::base::value_key(head.summary.meta.keyspace, key);
@@ -94,7 +96,7 @@ impl Published {
     }
 }
 
-/// A range's base at one place in its log: see [`Group::base`](crate::Group::base).
+/// A range's base at one log position: see [`Group::base`](crate::Group::base).
 pub struct Base<'a>(Source<'a>);
 
 enum Source<'a> {
@@ -103,7 +105,7 @@ enum Source<'a> {
 }
 
 impl Base<'_> {
-    /// A reader of it.
+    /// Returns a reader of the base.
     ///
     /// # Errors
     /// The range's metadata is missing or cannot be read.
@@ -150,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    /// An empty store, in which something happens during each read.
+    /// An empty store that runs a callback during each read.
     struct During<F>(F);
 
     impl<F: Fn() + Send + Sync> View for During<F> {

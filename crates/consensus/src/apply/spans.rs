@@ -1,10 +1,12 @@
-//! The keys that the bases of one store hold. No key is in two of them (INV-10).
+//! The key spans of the bases in one store. No two of them overlap (INV-10).
 //!
-//! Spans only shrink, so only a new replica can break this: it is refused while another base has one of its keys.
+//! Spans only shrink, so only a new replica can cause an overlap. It is rejected while another base holds one
+//! of its keys.
 //!
-//! A replica that receives a snapshot from after a split gives keys away without creating the child. So does one that
-//! was no member at the split. These keys are a *gap*. A row notes it, with the parent's last metadata, until the child
-//! arrives or the directory says that it belongs elsewhere. The old rows of the keys stay as long, and are never read.
+//! A replica can lose keys in a split without creating the child: it installs a snapshot from after the
+//! split, or it was not a member at the split. These keys form a *gap*. A row records the gap, with the
+//! parent's last metadata, until the child arrives or the directory places it on other nodes. The old rows of
+//! the keys stay until then, and are never read.
 
 use std::io;
 use std::sync::Arc;
@@ -26,17 +28,17 @@ pub struct Bases {
 }
 
 impl Bases {
-    /// Resolves once a base has given keys away since the last call.
+    /// Resolves once a base has lost keys to a split since the last call.
     pub async fn divided(&self) {
         self.divided.notified().await;
     }
 
-    /// No snapshot creates a base while the guard lives.
+    /// Prevents snapshots from creating a base until the guard is dropped.
     pub async fn lock(&self) -> MutexGuard<'_, ()> {
         self.changing.lock().await
     }
 
-    /// The metadata and the applied configuration of a replica that need not be open.
+    /// Reads the metadata and the applied configuration of a replica, which need not be open.
     ///
     /// # Errors
     /// The store has no such base, or cannot be read.
@@ -45,7 +47,7 @@ impl Bases {
         Ok((meta, Configuration::of(&read_applied(view, range)?.1)))
     }
 
-    /// The gaps: the last metadata of each parent, with the span that it gave away.
+    /// Reads the gaps. Each is the parent's last metadata, with the span that the parent lost.
     ///
     /// # Errors
     /// The store cannot be read.
@@ -57,7 +59,7 @@ impl Bases {
         .collect()
     }
 
-    /// Deletes the gaps for which no replica is due, with the rows of their keys.
+    /// Deletes the gaps for which this node expects no replica, and the rows of their keys.
     ///
     /// # Errors
     /// The store fails.
@@ -83,13 +85,14 @@ impl Bases {
     }
 }
 
-/// A replica of the store that has one of these keys, or is being created with one.
+/// Finds a replica in the store that holds one of these keys, or is being created with one.
 pub(crate) fn holder(view: &dyn View, keys: &RangeMeta) -> io::Result<Option<RangeId>> {
     for row in view.scan(Column::Node, key::node::replicas().scan()) {
         let Some(range) = key::node::decode_replica(&row.map_err(io::Error::other)?.0) else {
             continue;
         };
-        // A replica with damaged metadata never opens, and no rows of keys are deleted with it.
+        // A replica with damaged metadata holds no keys: it never opens, and deleting it deletes no data
+        // rows.
         let meta = match view.get(Column::Base, &key::local::meta(range)) {
             Ok(Some(row)) => RangeMeta::decode(&row).ok(),
             Ok(None) => install::interrupted(view, range)?.map(|(header, _)| header.meta),
@@ -103,7 +106,7 @@ pub(crate) fn holder(view: &dyn View, keys: &RangeMeta) -> io::Result<Option<Ran
     Ok(None)
 }
 
-/// Notes the keys of `before` outside of `kept` as gaps.
+/// Records the keys of `before` outside of `kept` as gaps.
 pub(crate) fn stage_gaps(before: &RangeMeta, kept: &KeySpan, batch: &mut Batch) {
     for span in before.span.without(kept) {
         let row = key::node::gap(before.keyspace, span.start());

@@ -1,7 +1,7 @@
 //! The Raft group of a range that a split creates.
 //!
-//! Every member of the parent writes the same first rows, in the batch that applies the split. A member that misses
-//! that entry gets its replica from another member.
+//! Every member of the parent writes the same initial rows, in the batch that applies the split. A member
+//! that misses that entry receives its replica from another member.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,10 +20,12 @@ use crate::snapshot::send;
 use crate::types::{Entry, LeaderId, LogId, Membership, StoredMembership, Vote};
 use crate::wire;
 
-/// The generation of a child's first replicas. Generation 1 would begin empty, from the range's record.
+/// The generation of a child's first replicas. A replica of generation 1 would start empty, from the range's
+/// record.
 pub const CHILD_GENERATION: Generation = Generation(2);
 
-/// Adds the first rows of a child's replica to a batch. Its entry 0 names the parent's members, and is applied.
+/// Adds the initial rows of a child's replica to a batch. Its entry 0 lists the parent's members, and counts
+/// as applied.
 pub(crate) fn stage(mut child: Range, parent: &Configuration, store: &dyn View, batch: &mut Batch) {
     let id = child.meta().id;
     let mut staged = Staged::new(store);
@@ -51,15 +53,17 @@ pub(crate) fn stage(mut child: Range, parent: &Configuration, store: &dyn View, 
     batch.put(Column::Node, key::node::replica(id), CHILD_GENERATION.0.to_be_bytes().to_vec());
 }
 
-/// Whether a message asks for the first vote of a child's replica. It may arrive just before the split is applied.
+/// Whether a message is the first vote request for a child's replica. It may arrive just before the split is
+/// applied.
 pub(crate) fn asks_first_vote(generation: Generation, body: &[u8]) -> bool {
     generation == CHILD_GENERATION
         && matches!(wire::decode(body), Ok(wire::Request::Vote(asked)) if asked.term() == 1)
 }
 
 impl Group {
-    /// Campaigns in a child in which this replica has not voted yet. For the node that leads the parent: it applies
-    /// the split first, so it saves the round trip of a pre-vote. Writes of the child's keys wait for this election.
+    /// Campaigns in a child range, unless this replica has voted in it. Call it on the parent's leader, which
+    /// applies the split first. It skips the round trip of a pre-vote, because writes to the child's keys
+    /// wait for this election.
     pub async fn campaign_after_split(&self) {
         if self.knows_no_vote() {
             // A group that has stopped needs no leader.
@@ -69,11 +73,12 @@ impl Group {
 
     /// Sends the base to a member whose node [expects](crate::Creation) its replica.
     ///
-    /// This replica need not lead: without that member the range may have no quorum. The base holds only committed
-    /// entries, and the member has never voted. So it begins like a slow follower of the last entry's leader.
+    /// This replica need not be the leader, because the range may have no quorum without that member. This is
+    /// safe: the base holds only committed entries, and the member has never voted. So the member starts like
+    /// a slow follower of the leader that wrote the last entry.
     ///
     /// # Errors
-    /// The node could not be reached, or refused it.
+    /// The node is unreachable, or rejected the snapshot.
     pub async fn seed(&self, member: ReplicaId) -> io::Result<()> {
         let (last, _) = read_applied(&*self.network.place.engine, self.range())?;
         let last = last.ok_or_else(|| io::Error::other("nothing is applied yet"))?;

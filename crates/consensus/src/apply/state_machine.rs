@@ -1,13 +1,13 @@
 //! A range's state machine under openraft: applies committed entries, and writes rows of the base.
 //!
 //! ```text
-//!   committed entries ──▶ as many as are ready ──▶ Range::apply ... ──▶ one batch, with the applied row
+//!   committed entries ──▶ all that are ready ─────▶ Range::apply ... ──▶ one batch, with the applied row
 //!                                                                             │ unsynced
 //!                                                    watchers, proposers ◀────┘
 //! ```
 //!
-//! The batch is not synced: it can be made again from the log, which is synced. After a crash the store may
-//! be some entries behind the log, and openraft applies them again.
+//! The batch is not synced, because it can be rebuilt from the log, which is. After a crash the base may be
+//! some entries behind the log, and openraft applies them again.
 
 use std::io;
 use std::sync::Arc;
@@ -34,14 +34,14 @@ use crate::snapshot::install::{self, Place};
 use crate::types::{LogId, Proposal, StoredMembership, TypeConfig};
 use crate::wire;
 
-/// The largest batch of entries that are applied together, by count and by the bytes they write.
+/// The limits of one apply batch: the number of entries, and the bytes of their payloads.
 const BATCH_ENTRIES_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// How far a replica has applied its log.
+/// The applied position of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Progress {
-    /// The last applied entry; 0 before the first (which is the range's birth, entry 0).
+    /// The index of the last applied entry. It is 0 until an entry after the birth entry is applied.
     pub(crate) index: u64,
     /// Its term.
     pub(crate) term: u64,
@@ -49,7 +49,8 @@ pub(crate) struct Progress {
     pub(crate) stamp: CommitTimestamp,
 }
 
-/// The largest closed timestamp that reads of a replica have relied on: every later entry must be above it.
+/// The highest closed timestamp that a read at this replica has relied on. Every later entry must be above
+/// it.
 #[derive(Default, Debug)]
 pub(crate) struct ClosedUsed(AtomicU64);
 
@@ -71,7 +72,8 @@ pub(crate) struct StateMachine {
     log: RangeLog,
     range: Range,
     recent: Recent,
-    /// See [`Summary`]. Of a base that was read from the store, only the last commit timestamp is known to bound it.
+    /// See [`Summary`]. After the base is loaded from the store, the last commit timestamp is the only known
+    /// bound.
     folded_up_to: Timestamp,
     id: RangeId,
     replica: ReplicaId,
@@ -96,7 +98,7 @@ impl Drop for StateMachine {
 #[derive(Clone)]
 pub(crate) struct Watched {
     pub(crate) progress: watch::Receiver<Progress>,
-    /// The range's origins, and how far each is folded. Updated once that can be read in the base.
+    /// The range's origins and their fold progress. Updated once the change is readable in the base.
     pub(crate) origins: watch::Receiver<Arc<Origins>>,
     /// The range's members.
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
@@ -104,7 +106,7 @@ pub(crate) struct Watched {
 }
 
 impl StateMachine {
-    /// Opens the state machine from the store. Also returns the means to watch it.
+    /// Loads the state machine from the store. Also returns the receivers that watch it.
     pub(crate) fn open(
         place: Place,
         replica: ReplicaId,
@@ -114,7 +116,7 @@ impl StateMachine {
     ) -> io::Result<(Self, Watched)> {
         let (engine, id) = (Arc::clone(&place.engine), place.range);
         let (range, applied, membership) = read(&*engine, id)?;
-        // The commit timestamps of purged entries are known only here.
+        // Only the base records the commit timestamps of purged entries.
         log.raise_stamp_max(range.last_stamp().max(range.meta().floor));
         log.limit_cache(&place.snapshots.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
@@ -157,10 +159,10 @@ impl StateMachine {
         self.published.publish(Summary { meta, folded_up_to: self.folded_up_to }, applied_row);
     }
 
-    /// Publishes the position of the state machine, once it can be read in the base.
+    /// Notifies the watchers. Call it once the applied entries are readable in the base.
     fn tell(&self) {
-        // First the members, then the origins: a watcher that sees that a node was admitted must count it as
-        // a member. The applied position comes last, because a watcher may then ask for the others.
+        // Members come before origins: a watcher that sees a new origin must also see it as a member. The
+        // applied position comes last, because its watchers may then read the other two.
         self.configuration.send_if_modified(|configuration| {
             let changed = configuration.id != *self.membership.log_id();
             if changed {
@@ -181,7 +183,7 @@ impl StateMachine {
         }
     }
 
-    /// A snapshot of the store, in a form that costs nothing until it is sent.
+    /// A placeholder for a snapshot of the base. It costs nothing until it is sent.
     fn snapshot(&self) -> Option<SnapshotOf<TypeConfig, SnapshotData>> {
         let meta = SnapshotMetaOf::<TypeConfig> {
             last_log_id: Some(self.applied?),
@@ -190,7 +192,8 @@ impl StateMachine {
         Some(Snapshot { meta, snapshot: SnapshotData::Base })
     }
 
-    /// Applies entries as one batch and answers their proposers. An audit or a split is the last of its batch.
+    /// Applies entries as one batch and replies to their proposers. An audit or a split must be the last
+    /// entry.
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut staged = Staged::new(&*self.engine).with(&self.recent);
         let (mut audit, mut child) = (None, None);
@@ -224,7 +227,7 @@ impl StateMachine {
                 }
             };
             self.applied = Some(entry.log_id);
-            // After each entry: the next may remove an origin.
+            // Update the bound after each entry, because the next one may remove an origin.
             let folded = self.range.meta().origins.iter().map(|origin| origin.folded);
             self.folded_up_to = folded.fold(self.folded_up_to, Timestamp::max);
             child = applied.child.take();
@@ -264,13 +267,13 @@ impl StateMachine {
         let parent = Configuration::of(&self.membership);
         match parent.members().contains(&self.replica) {
             true => split::stage(child, &parent, &*self.engine, batch),
-            // This replica joins the parent by a later entry.
+            // This replica becomes a member of the parent only in a later entry.
             false => spans::stage_gaps(child.meta(), &self.range.meta().span, batch),
         }
     }
 
-    /// Asserts INV-4: no entry comes at or below a time that was taken as closed here. A read has relied on
-    /// that time without the entry's changes, so this replica must not go on as if nothing had happened.
+    /// Checks INV-4: no entry is at or below a closed timestamp that a read here has relied on. Such a read
+    /// has missed the entry's changes, so the replica must stop.
     fn check_closed(&self, entry: &RangeEntry) -> io::Result<()> {
         let used = self.closed_used.get();
         if entry.stamp.time > used {
@@ -308,7 +311,7 @@ fn read(engine: &dyn Engine, id: RangeId) -> io::Result<(Range, Option<LogId>, S
     Ok((range, applied, membership))
 }
 
-/// The last entry whose effects a view shows, and the membership at that time.
+/// Reads the last applied entry from a view, and the membership at that entry.
 pub(crate) fn read_applied(
     view: &dyn View,
     id: RangeId,
@@ -354,7 +357,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(first) = entries.next().await {
             let first = first?;
             let delay = self.place.snapshots.apply_delay(self.id);
-            // The one that proposed an entry waits for it.
+            // Never delay an entry that a proposer on this node waits for.
             if first.1.is_none() && !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
@@ -409,7 +412,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// A snapshot that exists already: the base at the time of the request.
+/// A snapshot builder with no work to do: it holds the applied position at the time of the request.
 pub(crate) struct Built(Option<SnapshotOf<TypeConfig, SnapshotData>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Built {

@@ -7,11 +7,12 @@ use crate::group::Group;
 use crate::settings::Settings;
 
 impl Group {
-    /// Campaigns if no replica has ever voted in this group; otherwise does nothing.
+    /// Campaigns if this replica has never seen a vote in its group. Otherwise does nothing.
     ///
-    /// Elections are openraft's task, and triggering another one would break leases. But before the first vote there is
-    /// no leader and no lease, and waiting for an election timeout has no use. The others are first asked whether they
-    /// would vote: this replica may be the one that has not heard yet of the leader they have.
+    /// openraft runs all other elections, and triggering an extra one would break leases. Before the first
+    /// vote there is no leader and no lease, so there is no reason to wait for an election timeout. The
+    /// campaign starts with a pre-vote, because the other replicas may already have a leader that this one
+    /// does not know.
     pub async fn campaign_at_birth(&self) {
         if self.knows_no_vote() {
             // A group that has stopped needs no leader.
@@ -34,7 +35,8 @@ impl Group {
         self.leadership().term == 0 && matches!(self.log.has_voted(), Ok(false))
     }
 
-    /// Whether the replica keeps silent: see [`GroupContext::silent_until`](crate::GroupContext::silent_until).
+    /// Whether the replica must not vote or campaign yet: see
+    /// [`GroupContext::silent_until`](crate::GroupContext::silent_until).
     pub fn is_silent(&self) -> bool {
         self.silent_until.is_some_and(|until| TokioInstant::now() < until)
     }

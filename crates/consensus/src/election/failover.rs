@@ -1,12 +1,13 @@
-//! The election in the place of a lost leader, without a wait for its lease.
+//! Failover: elects a successor for a lost leader without waiting for its lease to expire.
 //!
-//! A voter with a shorter log must not campaign. It cannot win, and within a term the vote of the higher node id prevails,
-//! so it can also defeat the voter that could. Under load logs differ: the [spare](crate::replication::spare) follower lacks what the
-//! leader had gathered for it. So the voters of a written range first compare their logs, by a pre-vote.
+//! A voter with a shorter log must not campaign. It cannot win. It can also defeat the voter that could,
+//! because within a term the vote for the higher node id prevails. Logs differ under load: the
+//! [spare](crate::replication::spare) follower lacks the entries that the leader had batched for it. So the
+//! voters of a range with recent writes first compare their logs, with a pre-vote.
 //!
-//! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost leader may
-//! still answer reads by that lease. So a voter that promises one accepts a transfer only from the leader itself
-//! (pitfall 33).
+//! An early election uses the messages of a leader transfer, which make voters ignore their lease. The lost
+//! leader may still serve reads under that lease. So a voter that promises a lease accepts a transfer only
+//! from the leader itself (pitfall 33).
 
 use std::io;
 
@@ -24,14 +25,14 @@ use crate::types::{LeaderToken, LogId, TypeConfig, Vote};
 use crate::wire::{Request, Response};
 
 impl Group {
-    /// Has a voter campaign at once in the place of a leader that most voters have lost, instead of after its lease and
-    /// an election timeout. No effect if that leader has been replaced.
+    /// Starts an election at once to replace a leader that most voters cannot reach. This saves its lease and
+    /// an election timeout. Does nothing if that leader has been replaced.
     ///
-    /// That voter is this one, unless `logs_may_differ` and another one has a longer log. The comparison takes a round
-    /// trip.
+    /// This replica campaigns, unless `logs_may_differ` is set and another voter has a longer log. The
+    /// comparison takes a round trip.
     ///
-    /// Voters that promise a lease take no part. Do not call this if there is one: the campaign would only raise the
-    /// term.
+    /// Voters that promise a lease do not take part. Do not call this if any voter does: the campaign would
+    /// only raise the term.
     pub async fn succeed(&self, lost: ReplicaId, logs_may_differ: bool) -> io::Result<()> {
         if self.is_silent() || self.promises_lease() {
             return Ok(());
@@ -48,12 +49,12 @@ impl Group {
             true => self.longest_log(vote, last).await,
             false => self.replica(),
         };
-        // It has no effect on a voter whose vote has changed since.
+        // A voter ignores this request if its vote has changed in the meantime.
         let request = TransferLeaderRequest::new(vote, successor, last);
         if successor != self.replica() {
             let (peer, wait) =
                 (self.network.peer(successor, Class::Raft), self.settings().vote_timeout());
-            // If the message is lost, that voter campaigns at its own turn.
+            // If the message is lost, that voter still campaigns when its own turn comes.
             drop(peer.call(RPCTypes::TransferLeader, Class::Raft, &(&request).into(), wait));
             return Ok(());
         }
@@ -65,7 +66,8 @@ impl Group {
         self.network.transport.promises_lease()
     }
 
-    /// Checks a request of the node `sender` to transfer `leadership`, and records it if the leader sent it.
+    /// Checks a request from the node `sender` to transfer `leadership`, and records it if the leader sent
+    /// it.
     pub(crate) fn admit_transfer(
         &self,
         sender: NodeId,
@@ -101,7 +103,7 @@ impl Group {
         timeout(self.settings().heartbeat_interval, confirmed).await.unwrap_or(false)
     }
 
-    /// The voter with the longest log among the first quorum that answers; this one if none is longer.
+    /// Finds the voter with the longest log in the first quorum that replies. This replica wins a tie.
     async fn longest_log(&self, vote: Vote, last: Option<LogId>) -> ReplicaId {
         let (own, lost, voters) = (self.replica(), vote.leader_id.node_id, self.voters());
         let next = Vote::new(vote.leader_id.term + 1, own);
@@ -122,7 +124,7 @@ impl Group {
         while heard <= voters.len() / 2
             && let Some((voter, answer)) = answers.next().await
         {
-            // A refusal names the end of the log too.
+            // A rejected pre-vote also carries the voter's last log id.
             let Ok(Response::Vote { last, .. }) = answer else { continue };
             let last = last.map(LogId::from);
             heard += 1;

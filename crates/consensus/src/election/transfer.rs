@@ -1,8 +1,8 @@
-//! Leader transfer: when a voter may be given the leadership.
+//! Leader transfer, and the conditions that its target must meet.
 //!
-//! A failed transfer leaves the range without a leader for an election timeout, so the target must keep up with the
-//! log. It need not have every entry: under load some are always in flight. The range accepts no writes until they
-//! have arrived.
+//! A failed transfer leaves the range without a leader for an election timeout, so the target must keep up
+//! with the log. It need not have every entry, because under load some are always in flight. The range
+//! accepts no writes until the target has received them.
 
 use latitude_probe::Mark;
 use latitude_types::{NodeId, ReplicaId};
@@ -13,24 +13,25 @@ use tokio::time::timeout;
 use crate::group::{Group, GroupStatus};
 use crate::types::LeaderToken;
 
-/// A replica that lacks at most this many entries has them within a moment.
+/// A replica keeps up if it lacks at most this many entries, which are probably in flight.
 const ON_THE_WAY_MAX: u64 = 256;
-/// A transfer waits so many heartbeat intervals for its target's answer. A voter that takes longer counts as silent.
+/// A transfer waits this many heartbeat intervals for its target's reply. A slower voter counts as
+/// unresponsive.
 const HEARTBEATS_WAITED: u32 = 2;
 
 /// Why leadership was not transferred.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TransferError {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     #[error("this replica does not lead the range")]
     NotLeader,
-    /// The target is no voter.
+    /// The target is not a voter.
     #[error("{0} holds no voter of the range")]
     NotVoter(NodeId),
     /// The target's log is behind: the range would be without a leader until it caught up.
     #[error("{0} has not caught up")]
     Behind(NodeId),
-    /// The voters are being changed.
+    /// A change of voters is in progress.
     #[error("the range's voters are being changed")]
     Joint,
     /// The group stopped.
@@ -39,14 +40,15 @@ pub enum TransferError {
 }
 
 impl Group {
-    /// Transfers leadership to the voter on `to`, once it has answered and has the entries that the log has now.
+    /// Transfers leadership to the voter on node `to`, once it has replied and has all entries that the log
+    /// has now.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let status = self.status();
         let (leadership, target) = parties(&status, to)?;
         if target == self.replica() {
             return Ok(());
         }
-        // A leader whose transfer has begun must stay silent.
+        // A leader must send no appends once its transfer has started.
         let may_ask = self.handed_over_to(leadership).is_none();
         if !self.keeps_up(&status, target)
             || may_ask && !self.confirms(target, leadership, status.last_index).await
@@ -58,7 +60,7 @@ impl Group {
         self.hand_over(parties(&self.status(), to)?.1).await
     }
 
-    /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without a wait.
+    /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without waiting for a reply from it.
     pub async fn hand_over(&self, to: ReplicaId) -> Result<(), TransferError> {
         let status = self.status();
         let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
@@ -68,14 +70,15 @@ impl Group {
         if !self.keeps_up(&status, to) {
             return Err(TransferError::Behind(to.node));
         }
-        // Noted before the transfer begins: after that openraft's leader accepts nothing and must become silent.
+        // Record the transfer before it starts: from then on openraft's leader accepts nothing and must send
+        // no heartbeats.
         *self.handed_over() = Some((leadership, to));
         self.wake_to_elect();
         self.hurry();
         self.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Stopped)
     }
 
-    /// On the leader: whether another replica answers, and lacks only entries that may be in flight.
+    /// On the leader: whether another replica is responsive, and lacks only entries that may be in flight.
     pub fn keeps_up(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
         let is_near = || {
             status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= ON_THE_WAY_MAX
@@ -83,8 +86,9 @@ impl Group {
         !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
     }
 
-    /// Whether a voter soon answers a new message, and has the log up to `index`. [`Self::keeps_up`] does not prove that:
-    /// the voter may have just fallen silent, and a few entries may be large or need a snapshot.
+    /// Whether a voter replies to a new message in time, and has the log up to `index`. [`Self::keeps_up`]
+    /// does not prove that: the voter may have just failed, and a few entries may be large or need a
+    /// snapshot.
     async fn confirms(&self, voter: ReplicaId, leadership: LeaderToken, index: u64) -> bool {
         self.wake();
         self.hurry();
@@ -98,8 +102,8 @@ impl Group {
         timeout(patience, confirmed).await.unwrap_or(false)
     }
 
-    /// The target of this leadership's transfer, if there was one. openraft never cancels a transfer: if it
-    /// fails, the leader must stay silent until another one is elected.
+    /// The target of this leadership's transfer, if one has started. openraft never cancels a transfer: if it
+    /// fails, the leader must send no heartbeats until another leader is elected.
     pub fn handed_over_to(&self, leadership: LeaderToken) -> Option<ReplicaId> {
         let handed_over = *self.handed_over();
         handed_over.filter(|(given, _)| *given == leadership).map(|(_, to)| to)
@@ -110,7 +114,7 @@ impl Group {
     }
 }
 
-/// The leadership and the voter on a node, if the group's state allows a transfer.
+/// Returns the leadership and the voter on `node`, if the group's state allows a transfer.
 fn parties(status: &GroupStatus, node: NodeId) -> Result<(LeaderToken, ReplicaId), TransferError> {
     let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
     if status.joint {

@@ -1,4 +1,4 @@
-//! The first rows of a new range.
+//! The initial rows of a new range.
 
 use latitude_range::{Range, RangeMeta, Staged};
 use latitude_storage::{Batch, Engine};
@@ -8,21 +8,21 @@ use openraft::entry::RaftEntry;
 use crate::log::RangeLog;
 use crate::types::{Entry, LeaderId, LogId, Membership};
 
-/// The first rows of a range. All founding replicas write the same ones, so that none has to initialize the
-/// others, and a late one fits in.
+/// The initial rows of a range. All founding replicas write the same rows, so none has to initialize another,
+/// and a replica that is created late still matches.
 #[derive(Clone, Debug)]
 pub struct Birth {
     /// The range's metadata.
     pub meta: RangeMeta,
     /// Its voters.
     pub voters: Vec<ReplicaId>,
-    /// Its replicas without a vote.
+    /// Its learners.
     pub learners: Vec<ReplicaId>,
 }
 
 impl Birth {
-    /// Adds the first rows of a replica to a batch: the metadata, and the log's entry 0, which names the
-    /// voters and the learners.
+    /// Adds the initial rows of a replica to a batch: the metadata, and log entry 0, which lists the voters
+    /// and learners.
     pub fn stage(&self, replica: ReplicaId, engine: &dyn Engine, batch: &mut Batch) {
         let mut staged = Staged::new(engine);
         Range::create(&self.meta, &mut staged);

@@ -17,10 +17,10 @@ use crate::types::TypeConfig;
 use crate::wire::{self, Request, Response};
 
 impl Group {
-    /// Answers the message of a replica on the node `sender`.
+    /// Handles a message from a replica on the node `sender`, and returns the future of the reply.
     ///
-    /// The message takes its place in Raft's queue when the future is first polled, so the order of first
-    /// polls is the order of messages.
+    /// The message enters Raft's queue when the future is first polled, so the first polls determine the
+    /// order of messages.
     pub(crate) fn handle(
         self: &Arc<Self>,
         sender: NodeId,
@@ -44,8 +44,8 @@ impl Group {
                 Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {
                     Response::Agreed(agreed)
                 }
-                // This includes the vote of a transfer: it makes voters break their promise to the leader
-                // that began it, which may have been another incarnation of that leader (pitfall 9).
+                // This includes the vote request of a transfer. It makes voters break their promise to the
+                // leader, and an earlier incarnation of that leader may have started it (pitfall 9).
                 Request::Vote(_) | Request::PreVote(_) if silent => {
                     Mark::SilentVoteRefused.hit();
                     refuse_vote(raft).await?
@@ -64,7 +64,7 @@ impl Group {
                 }
                 Request::Vote(body) => {
                     let mut request: VoteRequest<TypeConfig> = body.into();
-                    // Boxed, or every message would carry the room for it.
+                    // Boxed, so that this rare case does not enlarge the future of every message.
                     request.leadership_transfer = request.leadership_transfer
                         && Box::pin(group.may_bypass_lease(request.vote.leader_id.node_id)).await;
                     Response::from(&raft.vote(request).await.map_err(stopped)?)
@@ -78,7 +78,7 @@ impl Group {
                         raft.handle_transfer_leader(wire::transfer_request(from, to, last)).await;
                     Response::TransferLeader(result.map_err(io::Error::other)?.map_err(Into::into))
                 }
-                // Boxed, or every message would carry the room for it.
+                // Boxed for the same reason.
                 Request::Snapshot(part) => {
                     Response::Snapshot(Box::pin(receiver.take(raft, part)).await?)
                 }
@@ -88,14 +88,14 @@ impl Group {
             }
             Ok(wire::encode(&response))
         };
-        // Outside tokio's budget: if the first poll were delayed because the task that reads the connection
-        // has already done much, the next message would overtake this one.
+        // Bypass tokio's task budget. If the connection's task had used up its budget, the first poll would
+        // be delayed, and the next message would overtake this one.
         Ok(tokio::task::unconstrained(answer).boxed())
     }
 }
 
-/// The answer of a silent replica to a request for its vote: a refusal with its own vote and last log id, so
-/// that the candidate learns of a higher term or a longer log.
+/// Rejects a vote request. The reply carries this replica's vote and last log id, so that the candidate
+/// learns of a higher term or a longer log.
 async fn refuse_vote(raft: &Raft<TypeConfig, StateMachine>) -> io::Result<Response> {
     let refused = raft.with_raft_state(|state| {
         VoteResponse::new(state.vote_ref(), state.log_ids.last().cloned(), false)

@@ -13,37 +13,38 @@ use crate::types::{LeaderToken, Proposal, TypeConfig};
 /// A proposal that was committed and applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Appended {
-    /// Its place in the log.
+    /// Its position in the log.
     pub at: LogPosition,
-    /// Its answers.
+    /// The result of applying it.
     pub applied: Applied,
 }
 
 /// Why a proposal was not applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProposeError {
-    /// Certainly not appended: this replica does not lead, or not any more.
+    /// Not appended: this replica is not the leader, or no longer is.
     NotLeader(Option<ReplicaId>),
-    /// Certainly not appended: the leader has not heard from a quorum recently, or, newly elected, not yet.
-    /// [`Group::read_index`] waits until it has.
+    /// Not appended: no quorum has acknowledged the leader recently, or since its election.
+    /// [`Group::read_index`] waits for a quorum.
     NoQuorum,
-    /// It was appended, and another leader took over: it may be committed.
+    /// The entry was appended, and then the leader changed. It may be committed.
     Unknown,
-    /// The group stopped; it may be committed.
+    /// The group stopped. The entry may be committed.
     Stopped,
 }
 
 impl Group {
-    /// The largest commit timestamp in this replica's log, applied or not: the clock of a new leader must be above it
-    /// before it stamps (INV-3).
+    /// The highest commit timestamp in this replica's log, applied or not. A new leader's clock must pass it
+    /// before the leader assigns commit timestamps (INV-3).
     pub fn stamp_max(&self) -> CommitTimestamp {
         self.log.stamp_max()
     }
 
     /// Proposes an encoded entry to Raft under the given leadership.
     ///
-    /// The entry has its place in the queue when this returns; the returned future resolves when the entry is
-    /// applied here, or will not be. Must be called by one task per range, in the order of commit timestamps.
+    /// The entry is queued when this returns. The returned future resolves when this replica has applied the
+    /// entry, or with the reason for the failure. Only one task per range may call this, in the order of
+    /// commit timestamps.
     pub async fn propose(
         &self,
         token: LeaderToken,
@@ -57,7 +58,7 @@ impl Group {
             .with_leader(token.leader_id())
             .responder(responder)
             .await
-            // The group had stopped before it took the proposal.
+            // The group stopped before it accepted the proposal.
             .map_err(|_| ProposeError::NotLeader(None))?;
         Ok(async move {
             match complete.await {
@@ -70,7 +71,8 @@ impl Group {
         })
     }
 
-    /// A request waits until entries have reached followers outside the quorum: this leader sends them at once.
+    /// Sends entries to all followers without batching for a while. Call it when a request waits for
+    /// followers outside the quorum.
     pub fn hurry(&self) {
         self.network.spares.hurry();
     }
@@ -86,7 +88,7 @@ fn propose_error(error: ClientWriteError<TypeConfig>) -> ProposeError {
             ProposeError::NoQuorum
         }
         ClientWriteError::ForwardToLeader(forward) => ProposeError::NotLeader(forward.leader_id),
-        // Refused before it was appended: the leadership it was proposed under is over.
+        // Rejected before it was appended: the proposal's leadership has ended.
         ClientWriteError::PreconditionFailed(_) => ProposeError::NotLeader(None),
         ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::ChangeMembershipError(_) => {
             Mark::ProposalLost.hit();

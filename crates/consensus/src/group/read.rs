@@ -16,11 +16,11 @@ use crate::apply::state_machine::{self, Progress};
 /// Why there is no read index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadError {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     NotLeader(Option<ReplicaId>),
-    /// Too few other voters answered; these replicas did.
+    /// Too few other voters replied.
     NoQuorum {
-        /// Their nodes.
+        /// The nodes of the replicas that did reply.
         heard: Vec<NodeId>,
     },
     /// The group stopped.
@@ -28,10 +28,11 @@ pub enum ReadError {
 }
 
 impl Group {
-    /// The index that must be applied for a linearizable read which began before this call, if a quorum has
-    /// acknowledged a message that this leader sent less than `age_max` ago; `None` otherwise. Waits for no message.
+    /// Returns the read index under the leader's lease, without sending a message. A linearizable read that
+    /// began before this call must wait until that index is applied. `None` unless a quorum has acknowledged
+    /// a message that this leader sent less than `age_max` ago.
     ///
-    /// The caller must make sure that `age_max` is less than what the voters keep (see the rule of leases in
+    /// `age_max` must be shorter than the lease that the voters promise (see the lease rule in
     /// `latitude-consistency`).
     pub async fn lease_index(&self, age_max: Duration) -> Result<Option<u64>, ReadError> {
         let leadership = self.leadership();
@@ -54,7 +55,7 @@ impl Group {
         let Some(standing) = standing.filter(|standing| standing.leadership == token) else {
             return Err(ReadError::NotLeader(self.leadership().leader));
         };
-        // This is checked after the index was read: what is fresh now was fresh then.
+        // Check the lease after reading the index: if it is valid now, it was valid then.
         let held = self.network.acks.are_fresh(token, &standing.configs, age_max);
         Ok(held.then_some(standing.index))
     }
@@ -66,14 +67,14 @@ impl Group {
         reached.map(drop).map_err(|_| ReadError::Stopped)
     }
 
-    /// How far this replica has applied its log, and the last commit timestamp it applied.
+    /// The position and the commit timestamp of the last entry that this replica has applied.
     pub fn applied_position(&self) -> (LogPosition, CommitTimestamp) {
         let Progress { index, term, stamp, .. } = *self.progress.borrow();
         (LogPosition { term, index }, stamp)
     }
 
-    /// The range's base as it is now. If a key is named, nothing else may be read from it; a register then mostly costs
-    /// one read of the store and no snapshot.
+    /// The range's current base. With a `key`, the caller may read only that key. A register then usually
+    /// costs one read of the store and no snapshot.
     pub fn base(&self, key: Option<&Key>) -> Base<'_> {
         self.published.base(&*self.network.place.engine, self.range, key)
     }
@@ -84,8 +85,8 @@ impl Group {
         self.published.summary()
     }
 
-    /// The last entry whose effects `view` shows. Other rows read from `view` are from exactly this place in
-    /// the log, while [`Group::applied_position`] may lag behind the rows for a moment.
+    /// The last entry that is applied in `view`. The other rows of `view` are from exactly this log position,
+    /// while [`Group::applied_position`] may briefly lag behind the rows.
     ///
     /// # Errors
     /// The store cannot be read, or its row was not written by this version.
@@ -94,13 +95,13 @@ impl Group {
         Ok(applied.map(LogPosition::of).unwrap_or_default())
     }
 
-    /// Notes that a read relied on everything up to `time` being applied here. A later entry at or below it
-    /// stops the replica (INV-4).
+    /// Records that a read assumed that all entries up to `time` are applied here. A later entry at or below
+    /// `time` stops the replica (INV-4).
     pub fn rely_on_closed(&self, time: Timestamp) {
         self.closed_used.note(time);
     }
 
-    /// Watches entries being applied: resolves with each change.
+    /// Yields the applied index whenever it changes.
     pub fn watch_applied(&self) -> impl futures::Stream<Item = u64> + Send + 'static {
         futures::stream::unfold(self.progress.clone(), |mut progress| async move {
             progress.changed().await.ok()?;

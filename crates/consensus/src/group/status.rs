@@ -11,14 +11,14 @@ use tokio::time::Instant as TokioInstant;
 use super::{Group, LogPosition, ReadError};
 use crate::types::{LeaderToken, LogId, TypeConfig};
 
-/// The part a replica plays in its group.
+/// The role of a replica in its group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Leads.
+    /// The leader.
     Leader,
-    /// Votes, and follows.
+    /// A voter that is not the leader.
     Follower,
-    /// Follows without a vote.
+    /// A replica without a vote.
     Learner,
 }
 
@@ -29,18 +29,18 @@ pub struct Leadership {
     pub term: u64,
     /// The leader, if one is known.
     pub leader: Option<ReplicaId>,
-    /// Set if this replica leads: must be passed with each proposal.
+    /// Set if this replica is the leader. Each proposal must carry it.
     pub token: Option<LeaderToken>,
 }
 
-/// What a replica knows of its group.
+/// The state of a group, as seen by one replica.
 #[derive(Clone, Debug)]
 pub struct GroupStatus {
-    /// Who leads.
+    /// The term and the leader.
     pub leadership: Leadership,
     /// The voters of the effective configuration.
     pub voters: BTreeSet<ReplicaId>,
-    /// Whether a change of the voters is under way.
+    /// Whether a change of voters is in progress (joint consensus).
     pub joint: bool,
     /// The last entry in the log.
     pub last_index: u64,
@@ -48,25 +48,26 @@ pub struct GroupStatus {
     pub applied_index: u64,
     /// The first entry that is still in the log, or the next one if the log is empty.
     pub first_index: u64,
-    /// About how many bytes the log holds.
+    /// The approximate size of the log, in bytes.
     pub log_bytes: u64,
-    /// On the leader: the replicas whose log is known to equal the leader's, but for entries that it gathers for them.
+    /// On the leader: the replicas whose log is known to match the leader's, except for entries that are
+    /// being batched for them.
     pub caught_up: BTreeSet<ReplicaId>,
-    /// On the leader: the other replicas, including learners, that have not answered for more than two
-    /// heartbeats, or not since this replica began to lead, if that was as long ago. While the range is quiet: those
-    /// whose nodes are not live.
+    /// On the leader: the unresponsive replicas, including learners. They have not replied for more than two
+    /// heartbeat intervals, counted at most from the start of this leadership. While the range is quiet, they
+    /// are the replicas whose nodes are not live.
     pub silent: BTreeSet<ReplicaId>,
 }
 
 impl GroupStatus {
-    /// On the leader: the nodes of voters that are silent.
+    /// On the leader: the nodes of the unresponsive voters.
     pub fn silent_voters(&self) -> Vec<NodeId> {
         self.voters.intersection(&self.silent).map(|replica| replica.node).collect()
     }
 }
 
 impl Group {
-    /// The leader, as far as this replica knows now. A group that has stopped leads nothing.
+    /// The current leader, as far as this replica knows. A stopped group reports no leader.
     pub fn leadership(&self) -> Leadership {
         let mut leadership = leadership_of(&self.raft.server_metrics().borrow_watched());
         if self.raft.metrics().borrow_watched().running_state.is_err() {
@@ -100,7 +101,7 @@ impl Group {
         }
     }
 
-    /// What this replica knows of its group.
+    /// The state of the group, as seen by this replica.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let leadership = self.leadership();
@@ -117,7 +118,7 @@ impl Group {
             }
         }
         let patience = 2 * self.settings.heartbeat_interval;
-        // A replica that has not answered this leader yet is silent only if it had time to answer.
+        // A replica that has not replied to this leader yet counts as unresponsive only after the timeout.
         let leads_long = self.leads_since().is_some_and(|(_, since)| since.elapsed() > patience);
         let mut silent = BTreeSet::new();
         for (replica, acked) in metrics.heartbeat.iter().flatten() {
@@ -139,7 +140,7 @@ impl Group {
         }
     }
 
-    /// About how many bytes this replica's log holds.
+    /// The approximate size of this replica's log, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
@@ -149,8 +150,8 @@ impl Group {
         self.raft.voter_ids().collect()
     }
 
-    /// The nodes whose logs are known, here on the leader, to hold the entry at `at` durably. There may be
-    /// more that have not reported it yet.
+    /// On the leader: the nodes that are known to have persisted the entry at `at`. Other nodes may have it
+    /// too, and not have reported it yet.
     pub fn durable_on(&self, at: LogPosition) -> Vec<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -168,7 +169,7 @@ impl Group {
         nodes
     }
 
-    /// The part this replica plays.
+    /// This replica's role.
     pub fn role(&self) -> Role {
         if self.leadership().token.is_some() {
             Role::Leader

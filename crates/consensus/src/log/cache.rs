@@ -1,7 +1,7 @@
 //! One memory budget for the cached log entries of all replicas of a node.
 //!
-//! Above the budget, the log with the oldest last append loses its whole cache. Its entries have most likely been
-//! replicated and applied, and a later read finds them in the store.
+//! When the budget is exceeded, the least recently appended log loses its whole cache. Its entries have most
+//! likely been replicated and applied, and a later read finds them in the store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -18,9 +18,9 @@ pub(crate) struct CacheBudget {
 
 #[derive(Default)]
 struct Charges {
-    /// Each log with the size of its cache after its last append, by the number of that append.
+    /// Each log and the size of its cache after its last append, keyed by the sequence number of that append.
     by_append: BTreeMap<u64, (Weak<Shared>, usize)>,
-    /// The number of the last append.
+    /// The sequence number of the last append.
     appends: u64,
     bytes: usize,
 }

@@ -1,19 +1,19 @@
-//! Group commit: one sync for everything that was written while the last one ran.
+//! Group commit: one sync covers all writes that arrived while the previous sync ran.
 //!
 //! ```text
 //!   range 1: write ─ queue ┐
 //!   range 7: write ─ queue ┼─▶ [ waiting ] ──▶ sync ──▶ complete all of them, in order
 //!   range 3: write ─ queue ┘        ▲             │
-//!                                   └─────────────┘ the next group gathers
+//!                                   └─────────────┘ the next group collects
 //! ```
 //!
-//! A writer first writes to the engine (unsynced) and then queues, so the sync that takes it from the queue
-//! began after its write, and covers it. Sources: group commit (DeWitt et al. 1984); the ordering contract of
-//! openraft's `RaftLogStorage::append`.
+//! A writer first writes to the engine, unsynced, and then joins the queue. So the sync that dequeues it
+//! starts after its write, and covers it. Sources: group commit (DeWitt et al. 1984); the ordering contract
+//! of openraft's `RaftLogStorage::append`.
 //!
-//! HAZARD: a failed sync says nothing about what is on the disk, and a second one would succeed without
-//! writing (the kernel has dropped the pages). The first failure is final: every current and later waiter
-//! gets it, and the node must stop.
+//! HAZARD: after a failed sync the contents of the disk are unknown. A second sync would succeed without
+//! writing, because the kernel has dropped the pages. So the first failure is fatal: every current and later
+//! waiter receives it, and the node must stop.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::types::TypeConfig;
 
-/// How the engine's blocking `sync` is run: on a thread of its own, or inline in a simulation.
+/// Runs the engine's blocking `sync`: on a dedicated thread, or inline in a simulation.
 pub trait Flush: Send + 'static {
     /// Makes everything written so far durable.
     fn flush(&mut self) -> BoxFuture<'_, latitude_storage::Result<()>>;
@@ -57,7 +57,7 @@ pub struct Committer {
     failure: watch::Sender<Option<String>>,
 }
 
-/// Counts since the start.
+/// Counters of group commit since the node started.
 #[derive(Debug, Default)]
 pub struct CommitStats {
     syncs: AtomicU64,
@@ -65,19 +65,19 @@ pub struct CommitStats {
 }
 
 impl CommitStats {
-    /// Syncs done.
+    /// The number of syncs.
     pub fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// Writes made durable by them.
+    /// The number of writes that those syncs completed.
     pub fn completions(&self) -> u64 {
         self.completions.load(Ordering::Relaxed)
     }
 }
 
 impl Committer {
-    /// A committer, and its loop. The caller must run the loop, or nothing is synced.
+    /// Returns a committer and its loop. The caller must run the loop, or nothing is synced.
     pub fn new(mut flush: impl Flush) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, mut waiting) = mpsc::unbounded_channel::<Waiter>();
         let failure = watch::Sender::new(None);
@@ -120,7 +120,7 @@ impl Committer {
         message.and_then(|message| message.clone()).unwrap_or_default()
     }
 
-    /// The counts.
+    /// The counters.
     pub fn stats(&self) -> &CommitStats {
         &self.stats
     }
@@ -152,13 +152,13 @@ impl Waiter {
         let result = result.clone().map_err(io::Error::other);
         match self {
             Self::Raft(callback) => callback.io_completed(result),
-            // A caller that has gone away does not need the answer.
+            // The caller may have stopped waiting.
             Self::Caller(sender) => drop(sender.send(result)),
         }
     }
 }
 
-/// Records a failure, unless an earlier one caused it.
+/// Records the first failure. Later ones are its consequences.
 fn report(failure: &watch::Sender<Option<String>>, error: &latitude_storage::Error) {
     let advice = match error.kind {
         latitude_storage::Kind::Corrupt => ". Replace the store as after a lost disk",
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk that syncs when the test tells it to, with a given result.
+    /// A disk whose syncs block until the test sends their result.
     struct Gate {
         started: mpsc::UnboundedSender<()>,
         results: Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<latitude_storage::Result<()>>>>,

@@ -1,4 +1,4 @@
-//! Estimates the size of a log, and where to cut it, in bounded memory.
+//! Estimates the size of a log, and the index to purge it to, in bounded memory.
 //!
 //! ```text
 //!   entries   ├──┬─┬────┬──┬───┬─┬──┬──────┬──┤
@@ -37,16 +37,16 @@ impl Sizes {
         }
     }
 
-    /// Removes everything from `from` on.
+    /// Removes the entries from index `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
         while self.marks.back().is_some_and(|(index, _)| *index >= from) {
             self.marks.pop_back();
         }
-        // Entries between the last mark and the cut are forgotten too: less than a step.
+        // This also drops the bytes between the last mark and `from`, which are less than a step.
         self.total = self.marks.back().map_or(self.purged, |(_, total)| *total);
     }
 
-    /// Removes everything up to and including `upto`.
+    /// Removes the entries up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: u64) {
         while let Some((index, total)) = self.marks.front().copied()
             && index <= upto
@@ -56,7 +56,7 @@ impl Sizes {
         }
     }
 
-    /// The greatest mark up to and including `upto` that leaves `keep` bytes after it.
+    /// The index of the highest mark at or below `upto` that has at least `keep` bytes after it.
     pub(crate) fn purgeable(&self, upto: u64, keep: u64) -> Option<u64> {
         let fits = |(index, total): &&(u64, u64)| {
             *index <= upto && self.total.saturating_sub(*total) >= keep

@@ -37,14 +37,14 @@ fn open_whole(disk: &MemoryDisk) -> RangeLog {
     open(disk).1.expect("the log is whole")
 }
 
-/// The log after a power loss: everything not synced is lost.
+/// Reopens the log after a power loss, which drops all unsynced writes.
 fn reopen(log: RangeLog, disk: &MemoryDisk) -> RangeLog {
     drop(log);
     disk.crash(|_| 0);
     open_whole(disk)
 }
 
-/// Appends and waits until it is durable.
+/// Appends entries and waits until they are durable.
 async fn append(log: &mut RangeLog, entries: impl IntoIterator<Item = Entry>) {
     let (sender, flushed) = TypeConfig::oneshot();
     let entries: Vec<_> = entries.into_iter().collect();
@@ -107,12 +107,12 @@ async fn a_limited_read_keeps_to_its_bytes_and_returns_at_least_one_entry() {
     append(&mut log, [entry(1, 8, 2 * REQUEST_BYTES_MAX), entry(1, 9, 10)]).await;
     let fitting = (REQUEST_BYTES_MAX / payload_len(&entry(1, 0, LARGE))) as u64;
     assert_eq!(fitting, 3);
-    // From the store, and from store and cache together; an entry that is too large comes alone.
+    // Read from the store, then from store and cache together. An oversized entry is returned alone.
     for (start, expected) in [(0, vec![0, 1, 2]), (6, vec![6, 7]), (8, vec![8]), (9, vec![9])] {
         assert_eq!(indexes(log.limited_get_log_entries(start, 10).await), expected, "from {start}");
     }
     assert_eq!(indexes(log.limited_get_log_entries(0, 2).await), [0, 1]);
-    // The same from the cache alone.
+    // Read from the cache alone.
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..3).map(|index| entry(1, index, LARGE))).await;
@@ -138,7 +138,7 @@ async fn entries_appended_after_a_truncation_replace_those_cut_off() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..8).map(|index| entry(1, index, LARGE))).await;
-    // The first cut is in the cached tail, the second one below it.
+    // The first truncation is in the cached tail, the second one below it.
     for (term, keep) in [(2, 6), (3, 2)] {
         log.truncate_after(Some(id(1, keep))).await.expect("the disk has space");
         let state = log.get_log_state().await.expect("the log is open");

@@ -1,15 +1,16 @@
-//! Keeps a replica's log short: by bytes, and on each replica separately.
+//! Log compaction: each replica purges its own log when it exceeds a size in bytes.
 //!
 //! ```text
 //!   ├─────── purged ───────┤◀──── kept: half the limit ────▶│ last entry
-//!                          cut: not above what is applied, nor above what a follower that answers lacks,
-//!                               unless the log has grown to four times the limit, plus a snapshot just sent
+//!                          cut: at most the applied index, and before the entries that a responsive follower lacks,
+//!                               unless the log exceeds four times the limit plus the size of a recently sent snapshot
 //! ```
 //!
-//! openraft purges what a snapshot holds. Building one costs nothing here, so one is built for each purge: it
-//! only has the applied position of this replica.
+//! openraft purges only entries that a snapshot covers, so each purge first builds one. That costs nothing:
+//! the snapshot only records this replica's applied position.
 //!
-//! A new leader has a cut of its own; a follower that lacks older entries gets a snapshot.
+//! Replicas purge to different indexes. A follower that needs entries that its leader has purged receives a
+//! snapshot.
 
 use std::time::Duration;
 
@@ -20,11 +21,11 @@ use openraft::async_runtime::WatchReceiver;
 use crate::group::Group;
 use crate::snapshot::{SnapshotStats, Step};
 
-/// How long to wait before a log that cannot be cut yet is checked again.
+/// The retry interval for a log that cannot be purged yet.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 impl Group {
-    /// Shortens the log whenever it has grown too large. Ends when the group has stopped.
+    /// Purges the log whenever it exceeds its size limit. Returns when the group has stopped.
     pub fn keep_log_short(&self) -> impl Future<Output = ()> + Send + use<> {
         let group = self.clone();
         async move {
@@ -47,7 +48,7 @@ impl Group {
         }
     }
 
-    /// Purges what can be purged. `None`: the group has stopped, or a test stops it here.
+    /// Purges as many entries as possible. `None`: the group has stopped, or a failpoint fired.
     async fn trim(&self) -> Option<()> {
         let Some(upto) = self.cut() else { return Some(()) };
         let mut metrics = self.raft.metrics();

@@ -1,14 +1,16 @@
-//! Which voters have acknowledged which leadership, and since when. Leases and read indexes depend on it.
+//! Tracks the last message of this leadership that each voter acknowledged. Leases and read indexes depend on
+//! it.
 //!
 //! ```text
-//!   sent at t ──▶ voter gets it at ≥ t, and votes for no other replica for a lease ──▶ answer: counts from t
+//!   sent at t ──▶ voter receives it at ≥ t, and votes for no other replica for a lease ──▶ ack: counts from t
 //! ```
 //!
-//! openraft keeps such times too, but takes the answer to one request as an answer to every request in flight that ends
-//! at the same entry (`InflightAppendQueue::drain_acked` of alpha.37). Our replication streams have many requests in
-//! flight, and a request without entries, which only carries the commit index, ends where the previous one does: it
-//! would count as acknowledged even if it is lost. So everything here that depends on who leads uses the answers as the
-//! network delivers them, each with the time and the place of its own request.
+//! openraft tracks these times too, but it counts one reply for every request in flight that ends at the same
+//! entry (`InflightAppendQueue::drain_acked` of alpha.37). Our replication streams have many requests in
+//! flight. A request without entries, which only carries the commit index, ends at the same entry as the
+//! previous one, so it would count as acknowledged even if it is lost. Every check of the leadership
+//! therefore uses the replies as the network delivers them, each with the send time and the ticket of its own
+//! request.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +26,11 @@ use tokio::time::Instant;
 
 use crate::types::LeaderToken;
 
-/// A place in the order in which this replica sends messages and begins reads.
+/// A sequence number that orders the messages that this replica sends and the reads that it starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Ticket(u64);
 
-/// When a message was sent.
+/// The time and the ticket at which a message was sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
     at: Instant,
@@ -40,7 +42,7 @@ pub(crate) struct Sent {
 pub(crate) struct Acks {
     latest: Arc<Mutex<Latest>>,
     tickets: Arc<AtomicU64>,
-    /// Notifies of new ones.
+    /// Signals each new acknowledgement.
     noted: watch::Sender<()>,
 }
 
@@ -58,17 +60,17 @@ impl Default for Acks {
 }
 
 impl Acks {
-    /// The next place. Each is given once, so it orders events where the clock does not.
+    /// The next ticket. Tickets are unique, so they order events that have the same clock reading.
     pub(crate) fn ticket(&self) -> Ticket {
         Ticket(self.tickets.fetch_add(1, Ordering::SeqCst))
     }
 
-    /// Call this before a message is sent: what an answer promises begins later.
+    /// Call this before a message is sent, so that the promise in its reply starts after the returned time.
     pub(crate) fn sending(&self) -> Sent {
         Sent { at: Instant::now(), ticket: self.ticket() }
     }
 
-    /// `replica` has answered a message of this leadership without naming a higher vote.
+    /// Records that `replica` replied to a message of this leadership without reporting a higher vote.
     pub(crate) fn note(&self, leadership: LeaderToken, replica: ReplicaId, sent: Sent) {
         let mut latest = self.lock();
         if latest.leadership < Some(leadership) {
@@ -106,7 +108,7 @@ impl Acks {
     ) {
         let mut noted = self.noted.subscribe();
         while !self.has_quorum(leadership, configs, |sent| sent.ticket > ticket) {
-            // The sender is a field of this struct, so there is always a next change.
+            // This cannot fail, because `self` holds the sender.
             let _ = noted.changed().await;
         }
     }
@@ -118,8 +120,9 @@ impl Acks {
         of_this.filter(|(_, sent)| sent.ticket > ticket).map(|(replica, _)| *replica).collect()
     }
 
-    /// The fewest other voters that make a quorum with the leader, of those that have acknowledged a message sent less
-    /// than `age_max` ago. `None`: there are too few, or the voters are changing.
+    /// The smallest set of other voters that forms a quorum with the leader, chosen from those that
+    /// acknowledged a message sent less than `age_max` ago. `None`: there are too few, or the voters are
+    /// changing.
     pub(crate) fn prompt_quorum(
         &self,
         leadership: LeaderToken,

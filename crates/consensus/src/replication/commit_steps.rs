@@ -1,7 +1,8 @@
-//! Tells a follower of a busy range the commit index in steps, so that it applies many entries as one batch.
+//! Sends the commit index to a follower of a busy range in steps, so that it applies many entries as one
+//! batch.
 //!
 //! ```text
-//!   entries      1 2 3 4 5 6 7 8 9 …     each leaves at once
+//!   entries      1 2 3 4 5 6 7 8 9 …     each is sent at once
 //!   commit index 0 0 0 0 4 4 4 4 8 …     the follower applies 1 to 4, then 5 to 8
 //! ```
 //!
@@ -17,7 +18,7 @@ use crate::types::{LogId, TypeConfig};
 
 /// The time between two steps.
 const STEP: Duration = Duration::from_millis(30);
-/// Steps begin after so many entries in a row were prompt. Followers apply single writes at once.
+/// Steps start after this many prompt appends in a row, so followers apply isolated writes at once.
 const STREAK_MIN: u32 = 4;
 
 /// The steps of one replication stream.
@@ -29,7 +30,7 @@ pub(crate) struct CommitSteps {
 }
 
 impl CommitSteps {
-    /// Counts an append with entries. It is prompt if it follows the one before closely.
+    /// Counts an append with entries. It is prompt if it closely follows the previous one.
     pub(crate) fn count(&mut self, is_prompt: bool) {
         self.streak = if is_prompt { self.streak.saturating_add(1) } else { 0 };
     }
@@ -40,8 +41,8 @@ impl CommitSteps {
 
     /// Lowers the commit index of an append to that of the last step, unless the next step is due.
     ///
-    /// HAZARD: openraft tells each commit index once. So only an append with an uncommitted entry may tell less: the
-    /// commit of that entry brings another request.
+    /// HAZARD: openraft sends each commit index only once. So only an append with an uncommitted entry may
+    /// carry a lower index: the commit of that entry triggers another request.
     pub(crate) fn hold_back(
         &mut self,
         append: &mut AppendEntriesRequest<TypeConfig>,

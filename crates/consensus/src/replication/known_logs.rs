@@ -1,11 +1,13 @@
-//! What the voters' logs held when they voted for this replica, so that it need not search for that as their leader.
+//! Remembers where each voter's log ended when it voted for this replica, so that the new leader need not
+//! probe for it.
 //!
-//! openraft's leader finds the end of each follower's log by halves, with a message for each step. Until then
-//! nothing commits: 15 round trips with half a million entries. Voters say in their answers how far their logs go, so
-//! questions about what lies below that are answered here.
+//! openraft's leader finds the end of each follower's log by binary search, with one message per step.
+//! Nothing commits until then: 15 round trips with half a million entries. Vote replies carry the voter's
+//! last log id, so this module answers the probes below that index locally.
 //!
-//! Why that is safe: a voter that has granted a vote takes entries of no earlier leader, so its log stays as it was until
-//! the elected one writes to it. Entries below that point are of earlier terms, and no count of replicas commits those.
+//! This is safe: a voter that has granted a vote accepts no entries from an earlier leader, so its log does
+//! not change until the elected leader appends to it. The entries up to that index are from earlier terms,
+//! and Raft never commits those by counting replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +18,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::types::{LeaderId, TypeConfig};
 
-/// For each voter: whom it voted for last, this replica in some term, and up to which index the two logs are the same.
+/// For each voter: the last campaign of this replica that it voted for, and the index up to which the two
+/// logs match.
 #[derive(Clone, Default)]
 pub(crate) struct KnownLogs(Arc<Mutex<BTreeMap<ReplicaId, (LeaderId, u64)>>>);
 
 impl KnownLogs {
-    /// A voter has answered this replica's request for its vote.
+    /// Records a voter's reply to this replica's vote request.
     pub(crate) fn voted(
         &self,
         voter: ReplicaId,
@@ -29,14 +32,14 @@ impl KnownLogs {
         answer: &VoteResponse<TypeConfig>,
     ) {
         let (Some(own), Some(last)) = (&asked.last_log_id, &answer.last_log_id) else { return };
-        // Two logs with an entry of one leader are the same up to it.
+        // Two logs that share an entry of one leader match up to that entry.
         let is_shared = last.leader_id == own.leader_id && last.index <= own.index;
         if answer.vote_granted && answer.vote == asked.vote && is_shared {
             self.all().insert(voter, (asked.vote.leader_id, last.index));
         }
     }
 
-    /// Whether a voter's log is known to hold these entries. `false` for a request without any.
+    /// Whether a voter's log is known to hold the request's entries. `false` for a request without entries.
     pub(crate) fn hold(
         &self,
         voter: ReplicaId,
@@ -49,7 +52,7 @@ impl KnownLogs {
         })
     }
 
-    /// A voter's own answer contradicts what is known of it.
+    /// Drops the record of a voter whose reply has contradicted it.
     pub(crate) fn forget(&self, voter: ReplicaId) {
         self.all().remove(&voter);
     }
@@ -75,7 +78,8 @@ mod tests {
         LogId { leader_id: LeaderId { term, node_id: replica(9) }, index }
     }
 
-    /// What is known of a voter whose log ends in `last`, once it has answered a candidate of term 5 whose log ends in `own`.
+    /// The state after a voter whose log ends at `last` has replied to a candidate of term 5 whose log ends
+    /// at `own`.
     fn after_vote(own: LogId, last: LogId, granted: bool) -> KnownLogs {
         let vote = Vote { leader_id: LeaderId { term: 5, node_id: replica(1) }, committed: false };
         let known = KnownLogs::default();

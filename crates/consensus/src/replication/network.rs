@@ -1,8 +1,8 @@
-//! openraft's network: one replica's messages to another, over the [`Transport`] port.
+//! openraft's network: carries messages between replicas over the [`Transport`] port.
 //!
 //! ```text
 //!   openraft ── request stream ──▶ Peer::stream_append ── many in flight ──▶ Transport::call
-//!            ◀── answers, in order ──────────┘
+//!            ◀── replies, in order ──────────┘
 //! ```
 
 use std::collections::VecDeque;
@@ -35,10 +35,11 @@ use crate::snapshot::{SnapshotData, send};
 use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::{self, Request, Response};
 
-/// The most requests of one replication stream in flight at once.
+/// The maximum number of requests in flight on one replication stream.
 const PIPELINE_MAX: usize = 32;
 
-/// The connection between two nodes that a message takes, so that one kind does not wait behind another.
+/// Selects the connection for a message. Each class has its own, so that it does not queue behind another
+/// class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Class {
     /// Small and urgent.
@@ -51,18 +52,18 @@ pub enum Class {
     Stream,
 }
 
-/// A message was not answered.
+/// A message received no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TransportError(pub String);
 
 /// Carries messages between replicas.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends `body` to a replica of a range and resolves with its answer.
+    /// Sends `body` to a replica of a range and resolves with its reply.
     ///
-    /// The message gets its place on the connection *before* this returns, so that successive messages to the
-    /// same node and class arrive in order. Without a connection the future fails, either at once or after
-    /// the attempt to connect.
+    /// The message is queued on the connection *before* this returns, so successive messages to the same node
+    /// and class arrive in order. Without a connection the future fails, either at once or after the attempt
+    /// to connect.
     fn call(
         &self,
         to: ReplicaId,
@@ -71,18 +72,19 @@ pub trait Transport: Send + Sync + 'static {
         body: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// The streams of local writes between the same nodes. Without them all entries are sent whole.
+    /// The deltas that the nodes stream to each other. With `None`, all entries are sent in full.
     fn streams(&self) -> Option<&dyn Streams> {
         None
     }
 
-    /// Whether this node promises a lease to the nodes that it connects to. Its replicas then refuse early elections.
+    /// Whether this node promises a lease to the nodes that it connects to. Its replicas then reject early
+    /// elections.
     fn promises_lease(&self) -> bool {
         false
     }
 }
 
-/// Makes the connections of one replica.
+/// Creates the connections from one replica to its peers.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) transport: Arc<dyn Transport>,
@@ -91,16 +93,16 @@ pub(crate) struct Network {
     pub(crate) settings: Settings,
     /// The source of snapshots.
     pub(crate) place: Place,
-    /// Notes the acknowledgements of what this replica sent as a leader.
+    /// The acknowledgements of the messages that this replica sent as leader.
     pub(crate) acks: Acks,
-    /// What the others' logs are known to hold.
+    /// The known ends of the voters' logs.
     pub(crate) known_logs: KnownLogs,
-    /// The followers whose appends are gathered.
+    /// The followers whose appends are batched.
     pub(crate) spares: Spares,
 }
 
 impl Network {
-    /// Another replica, reached by one class of connection.
+    /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
         Peer { network: self.clone(), target, class, naming: Naming::default() }
     }
@@ -122,7 +124,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// A connection of one replica to another.
+/// A connection from one replica to another.
 pub(crate) struct Peer {
     pub(crate) network: Network,
     pub(crate) target: ReplicaId,
@@ -130,17 +132,17 @@ pub(crate) struct Peer {
     naming: Naming,
 }
 
-/// The least throughput of a connection that is allowed for, in bytes a second: 8 Mbit/s.
+/// The lowest connection throughput that timeouts allow for, in bytes per second: 8 Mbit/s.
 const CARRIED_PER_SECOND: usize = 1 << 20;
 
-/// The additional time allowed for a message of this size. Otherwise a connection that is too slow for the
-/// timeouts would never deliver it, however often it is sent.
+/// The extra timeout for a message of this size. Without it, a large message on a slow connection would time
+/// out on every retry.
 pub fn carry_time(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes as f64 / CARRIED_PER_SECOND as f64)
 }
 
 impl Peer {
-    /// Sends at once. The answer must come within `timeout` and the time to transmit the request.
+    /// Sends a request at once. The reply must arrive within `timeout` plus the time to transmit the request.
     pub(crate) fn call(
         &self,
         kind: RPCTypes,
@@ -179,7 +181,7 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfi
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-/// An answer of the wrong kind.
+/// The error for a reply of the wrong kind.
 pub(crate) fn unexpected(response: &Response) -> RPCError<TypeConfig> {
     unreachable(&TransportError(format!("the peer answered something else: {response:?}")))
 }
@@ -214,12 +216,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         )
     }
 
-    /// Sends requests as openraft provides them, without waiting for earlier answers, and yields the answers
+    /// Sends requests as openraft provides them, without waiting for earlier replies, and yields the replies
     /// in the order of the requests.
     ///
-    /// The returned stream is always `Ok` and takes its first request before it can fail: openraft waits for
-    /// its backoff when it is asked for a request. A stream that failed without asking would be made again at
-    /// once, for ever, and use a whole core.
+    /// The returned stream is always `Ok`, and takes its first request before it can fail. openraft applies
+    /// its backoff when the next request is polled. A stream that failed without polling would be recreated
+    /// in a busy loop, and use a whole core.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -239,7 +241,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let answers = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let answer = pipeline.next_answer().await?;
-            // openraft sends nothing more on a stream after an error or a partial answer.
+            // openraft sends nothing more on a stream after an error or a partial success.
             let goes_on = matches!(&answer, Ok((Ok(_), Completeness::Whole)));
             Some((answer.map(|(result, _)| result), goes_on.then_some(pipeline)))
         });
@@ -264,7 +266,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // openraft's own version grants the vote without asking the other replica.
+        // openraft's default implementation grants the vote without contacting the other replica.
         let timeout = self.network.settings.vote_timeout();
         into_vote(
             self.call(RPCTypes::Vote, Class::Raft, &Request::PreVote((&rpc).into()), timeout)
@@ -300,8 +302,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A node that comes back should be reached within a heartbeat, and one that does not costs only a
-        // message per range and interval.
+        // Reach a restarted node within one heartbeat interval. A node that stays down costs only one message
+        // per range and interval.
         let wait = self.network.settings.heartbeat_interval.min(Duration::from_millis(500));
         Some(Backoff::new(std::iter::repeat(wait)))
     }
@@ -318,11 +320,11 @@ enum Completeness {
 
 type Answer = Result<(StreamAppendResult<TypeConfig>, Completeness), RPCError<TypeConfig>>;
 
-/// A request that waits for its answer.
+/// A request that waits for its reply.
 struct InFlight {
     request: AppendEntriesRequest<TypeConfig>,
     sent: Instant,
-    /// `None`: the follower lacks deltas that the request named.
+    /// `None`: the follower lacks deltas that the request left out.
     answer: BoxFuture<'static, Option<Answer>>,
 }
 
@@ -340,8 +342,8 @@ impl<S> Pipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
 {
-    /// The answer to the oldest request; sends further requests while it waits. `None`: no request is left
-    /// and none will come.
+    /// Waits for the reply to the oldest request, and sends further requests meanwhile. `None`: the input has
+    /// ended, and no request is in flight.
     async fn next_answer(&mut self) -> Option<Answer> {
         loop {
             let takes_more = !self.ended && self.in_flight.len() < PIPELINE_MAX;
@@ -374,8 +376,8 @@ where
         }
     }
 
-    /// Sends a request, unless it is a commit notice that may wait. openraft matches answers by log id, so it does not
-    /// miss the answer to a dropped notice.
+    /// Sends a request, unless it is a commit notice that may be delayed. openraft matches replies by log id,
+    /// so it does not wait for the reply to a dropped notice.
     fn offer(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         if !request.entries.is_empty() {
             self.notices.entries(Instant::now());
@@ -385,7 +387,8 @@ where
         }
     }
 
-    /// The follower has refused the oldest request, so the later ones did not follow its log.
+    /// Resends all requests in flight in full. The follower has rejected the oldest, so the later ones did
+    /// not match its log.
     fn send_again_whole(&mut self) {
         self.peer.naming.refused(self.in_flight[0].sent);
         for InFlight { request, .. } in std::mem::take(&mut self.in_flight) {
@@ -434,11 +437,11 @@ where
     }
 }
 
-/// Whether the entries are the sender's own log, as it was when the sender led.
+/// Whether the request's entries come from the sender's log as it was during its leadership.
 ///
-/// When a leader is deposed, its log is cut and overwritten while its streams may still be reading it.
-/// Together with an entry that is gone, the new entries would form a log that never existed, and a receiver
-/// that knows of no newer vote would accept it.
+/// A deposed leader's log is truncated and overwritten while its streams may still read it. A truncated entry
+/// followed by the new entries would form a log that never existed, and a receiver that has not seen the
+/// newer vote would accept it.
 fn is_of_one_leadership(request: &AppendEntriesRequest<TypeConfig>) -> bool {
     let leaders = request.entries.iter().map(|entry| entry.log_id.leader_id);
     let vote = std::iter::once(request.vote.leader_id);
@@ -527,7 +530,7 @@ mod tests {
         assert!(!with_terms(2, 1, 2), "behind an entry that is gone");
     }
 
-    /// Accepts every append, and notes its commit index.
+    /// Accepts every append, and records its commit index.
     #[derive(Default)]
     struct Commits(Mutex<Vec<u64>>);
 
@@ -550,7 +553,7 @@ mod tests {
     async fn only_commit_notices_that_an_entry_follows_at_once_are_dropped() {
         let commits = Arc::new(Commits::default());
         let mut peer = peer(commits.clone());
-        // Its answers come after the commits here, which would make it spare.
+        // In this test the replies arrive after the commits, which would make the follower spare.
         peer.network.spares.hurry();
         let (requests, input) = futures::channel::mpsc::unbounded();
         let mut answers =
@@ -622,7 +625,7 @@ mod tests {
         assert!(answers.next().await.is_none(), "the stream ends with its error");
     }
 
-    /// Answers when the test says so, in any order.
+    /// A transport whose replies the test sends, in any order.
     #[derive(Default)]
     struct Manual(Mutex<Vec<oneshot::Sender<Bytes>>>);
 

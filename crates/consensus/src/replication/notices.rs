@@ -1,8 +1,10 @@
-//! Saves commit notices: appends without entries, which only tell a follower the commit index.
+//! Drops redundant commit notices. A notice is an append without entries, which only carries the commit
+//! index.
 //!
-//! Each append carries that index. While entries follow commits at once, a notice waits a moment for the next entry, and
-//! is dropped if one comes: that halves the messages of a write. Otherwise it leaves at once, because reads at the
-//! follower may wait for it. To Raft a dropped notice is a lost message.
+//! Every append carries that index. While new entries closely follow commits, a notice waits briefly for the
+//! next entry, and is dropped if one arrives. That halves the messages of a write. Otherwise the notice is
+//! sent at once, because reads at the follower may wait for it. Raft treats a dropped notice as a lost
+//! message.
 
 use std::time::Duration;
 
@@ -10,12 +12,12 @@ use tokio::time::Instant;
 
 /// How long a notice waits.
 const WAIT: Duration = Duration::from_millis(1);
-/// Notices wait once so many in a row were followed by an entry within that time.
+/// Notices start to wait after this many in a row were followed by an entry within [`WAIT`].
 const STREAK_MIN: u32 = 8;
 
 /// The notices of one replication stream.
 pub(crate) struct Notices<N> {
-    /// The end of the wait of the first notice since the last entry.
+    /// The deadline of the first notice since the last entry.
     due: Option<Instant>,
     held: Option<N>,
     streak: u32,
@@ -33,7 +35,7 @@ impl<N> Notices<N> {
         self.held.take_if(|_| self.streak < STREAK_MIN)
     }
 
-    /// An append with entries leaves, and replaces a notice that waits.
+    /// Records that an append with entries is sent. It replaces the waiting notice.
     pub(crate) fn entries(&mut self, now: Instant) {
         if let Some(due) = self.due.take() {
             let is_prompt = self.held.take().is_some() || now < due;
@@ -41,12 +43,12 @@ impl<N> Notices<N> {
         }
     }
 
-    /// When to [release](Self::release) the notice that waits.
+    /// The time to [release](Self::release) the waiting notice.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.due.filter(|_| self.held.is_some())
     }
 
-    /// No entry came in time: returns the notice to send.
+    /// Returns the waiting notice for sending, because no entry arrived in time.
     pub(crate) fn release(&mut self) -> Option<N> {
         self.streak = 0;
         self.held.take()

@@ -1,24 +1,25 @@
 //! Read index: the entry that must be applied for a linearizable read, once a quorum has confirmed the leader.
 //!
 //! ```text
-//!   read ─▶ ticket ─▶ core: leads? effective voters, commit index ─▶ empty appends to voters
+//!   read ─▶ ticket ─▶ core: leader? effective voters, commit index ─▶ empty appends to voters
 //!                                                                       │
 //!        index ◀── still the same leadership ◀── a quorum acknowledged a message sent after the ticket
 //! ```
 //!
-//! A voter that acknowledges a message of this leadership had promised itself to no later leader when it
-//! received the message, which was after the read had arrived. Any two quorums intersect: so no later leader
-//! had committed anything by then, and what earlier ones had committed is at or below the index.
+//! A voter that acknowledges a message of this leadership had not voted for a later leader when it received
+//! the message, which was after the read arrived. Any two quorums intersect. So no later leader had committed
+//! an entry by then, and all entries that earlier leaders had committed are at or below the index.
 //!
-//! Any message of the leadership counts, also one with entries; the empty ones make sure that there is one.
-//! Raft itself answers them, and fences them by its vote like any other.
+//! Any message of the leadership counts, including one with entries. The empty appends only guarantee that
+//! there is a message. Raft handles them, and checks their vote, like any other append.
 //!
-//! A leadership that has been transferred is no longer confirmed: if the transfer fails, the group needs an
-//! election, and each of these messages would delay it.
+//! A leader that has started a transfer sends no such messages. If the transfer fails, the group needs an
+//! election, and each message would delay it.
 //!
-//! openraft has a read index too. It keeps one heartbeat in flight to each follower, so a read waits for the
-//! previous one before its own, which makes two round trips, and a lost one costs a heartbeat interval; and
-//! it counts answers for more than they say (see [`Acks`](crate::replication::acks::Acks)).
+//! openraft has its own read index, which is not used for two reasons. It keeps one heartbeat in flight to
+//! each follower, so a read waits for the previous heartbeat before its own: that makes two round trips, and
+//! a lost heartbeat costs a whole interval. It also counts replies for requests that they do not acknowledge
+//! (see [`Acks`](crate::replication::acks::Acks)).
 //!
 //! Source: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.
 
@@ -37,10 +38,11 @@ use crate::replication::network::Class;
 use crate::types::LeaderToken;
 use crate::wire::Request;
 
-/// While a quorum answers within this time, only that quorum is asked. The other voters are asked once it takes longer.
+/// While a quorum replies within this time, a read contacts only that quorum. After this time it contacts the
+/// other voters too.
 const PROMPT: Duration = Duration::from_millis(2);
 
-/// What a leader knows of its group at one moment.
+/// A consistent view of the leader's Raft state.
 pub(crate) struct Standing {
     pub(crate) leadership: LeaderToken,
     /// The voters of the effective configuration: two sets while they change.
@@ -50,8 +52,8 @@ pub(crate) struct Standing {
 }
 
 impl Group {
-    /// Confirms with a quorum that this replica leads, and resolves with the index that must be applied for a
-    /// linearizable read which began before this call. Waits at most `wait`.
+    /// Confirms with a quorum that this replica is the leader, and returns the index that must be applied for
+    /// a linearizable read that began before this call. Waits at most `wait`.
     pub async fn read_index(&self, wait: Duration) -> Result<u64, ReadError> {
         self.wake();
         let deadline = Instant::now() + wait;
@@ -59,7 +61,8 @@ impl Group {
         let Some(Standing { leadership, configs, index }) = self.standing().await? else {
             return Err(ReadError::NotLeader(self.leadership().leader));
         };
-        // The messages of a leader that accepts nothing any more would keep its followers from electing another one.
+        // After a transfer has started, appends from this leader would keep its followers from electing
+        // another one.
         if let Some(to) = self.handed_over_to(leadership) {
             return Err(ReadError::NotLeader(Some(to)));
         }
@@ -68,7 +71,7 @@ impl Group {
         let first = self.network.acks.prompt_quorum(leadership, &configs, PROMPT);
         let is_first = |voter: &ReplicaId| first.as_ref().is_none_or(|first| first.contains(voter));
         let (first, mut spare): (Vec<_>, Vec<_>) = others.into_iter().partition(is_first);
-        // The empty appends are sent now. Only the note of their answers matters.
+        // This sends the empty appends. `Acks` records their replies, so the futures return nothing.
         let ask = |voter| self.ask(voter, leadership, wait);
         let mut asked: FuturesUnordered<_> = first.into_iter().map(ask).collect();
         let overdue = Instant::now() + PROMPT;
@@ -97,7 +100,7 @@ impl Group {
         Ok(index)
     }
 
-    /// Resolves once this replica knows of a later vote than that of its leadership.
+    /// Resolves once this replica has seen a term above that of its leadership.
     async fn outvoted(&self, leadership: LeaderToken) -> Result<Leadership, ReadError> {
         let mut seen = self.leadership();
         while seen.term <= leadership.term {
@@ -106,7 +109,7 @@ impl Group {
         Ok(seen)
     }
 
-    /// `None`: this replica does not lead.
+    /// Reads the leader's state from the Raft core. `None`: this replica is not the leader.
     pub(crate) async fn standing(&self) -> Result<Option<Standing>, ReadError> {
         let own = self.replica();
         let standing = self.raft.with_raft_state(move |state| {
@@ -118,8 +121,8 @@ impl Group {
                 return None;
             }
             let leadership = LeaderToken::of(vote.leader_id);
-            // Entries committed by earlier leaders are below the first entry of this one. Until that is
-            // committed, the end of the log is above them.
+            // Entries that earlier leaders committed come before this leader's first entry. Until that entry
+            // is committed, the end of the log is the bound for them.
             let committed = state
                 .local_committed()
                 .filter(|committed| committed.leader_id.term == leadership.term)
@@ -134,7 +137,8 @@ impl Group {
         standing.await.map_err(|_| ReadError::Stopped)
     }
 
-    /// Sends a voter an append without entries, and resolves once its answer has been noted or will not be.
+    /// Sends a voter an append without entries. Resolves once the reply is recorded in `Acks`, or the call
+    /// has failed.
     pub(crate) fn ask(
         &self,
         voter: ReplicaId,
@@ -143,14 +147,14 @@ impl Group {
     ) -> impl Future<Output = ()> + Send + use<> {
         let request = Request::Append {
             vote: leadership.into(),
-            // It ends before every entry, so it claims nothing about the voter's log.
+            // Without a previous entry, the append matches any log.
             prev: None,
             entries: Vec::new(),
             leader_commit: None,
         };
         let peer = self.network.peer(voter, Class::Heartbeat);
         let answer = peer.call(RPCTypes::AppendEntries, Class::Heartbeat, &request, wait);
-        // A missing answer confirms nothing; other messages may.
+        // Ignore a failure: other messages may still confirm the leader.
         async move { drop(answer.await) }
     }
 }

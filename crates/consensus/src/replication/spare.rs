@@ -1,16 +1,17 @@
-//! Gathers the appends for a *spare* follower: one whose answers the commits of a busy range do not wait for.
+//! Batches the appends to a *spare* follower: one that a busy range does not need for its commits.
 //!
 //! ```text
 //!   follower in the quorum   │1│2│3│4│5│6│7│8│9│…     a message and a sync for each entry
 //!   spare follower           │1│2│3 4 5 6 7 8 9│…     one for all entries of 30 ms
 //! ```
 //!
-//! The stream needs no knowledge of the configuration. A follower is spare while its answers arrive after their entries
-//! were committed. If the quorum loses a member, the commit index stands still. Then the gathered entries leave early,
-//! their answer commits them, and the follower is no longer spare. To Raft a gathered append is a delayed message.
+//! The stream does not need to know the configuration. A follower is spare while its replies arrive after
+//! their entries were committed. If the quorum loses a member, the commit index stops advancing. The batch is
+//! then sent early, its reply commits the entries, and the follower is no longer spare. Raft treats a batched
+//! append as a delayed message.
 //!
-//! A follower in the quorum gets every entry at once, but its commit index in [steps](crate::replication::commit_steps). Its commit
-//! notices wait here for the next entry.
+//! A follower in the quorum receives every entry at once, but the commit index in
+//! [steps](crate::replication::commit_steps). Its commit notices wait here for the next entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,33 +28,35 @@ use crate::types::TypeConfig;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// How long an append waits while the commit index stands still. A range is busy while its entries follow each other
-/// sooner.
+/// How long a batch waits while the commit index does not advance. A range is busy while its entries are at
+/// most this far apart.
 const GATHER: Duration = Duration::from_millis(10);
-/// How long an append waits at most.
+/// The longest time that a batch waits.
 const GATHER_MAX: Duration = Duration::from_millis(30);
-/// A follower is spare once so many answers in a row came after the commit.
+/// A follower becomes spare after this many replies in a row arrived after the commit.
 const LATE_MIN: u32 = 2;
-/// After so long it gets single entries again: it may have become the faster one.
+/// After this time a spare follower receives single entries again, because it may have become the faster one.
 const SPARE_FOR: Duration = Duration::from_secs(1);
-/// No append waits for so long after a request needed one. Replicas that are read ask for closed timestamps more often.
+/// Batching pauses for this long after a request has waited for a follower. A follower that serves reads
+/// requests closed timestamps more often than this.
 const AWAITED_FOR: Duration = Duration::from_millis(400);
-/// The size of a gathered append, unless one request is larger.
+/// The size limit of a batch, unless a single request is larger.
 const BYTES_MAX: usize = REQUEST_BYTES_MAX / 2;
 
-/// What the replication streams of one replica share with its group. Clones share it.
+/// The state that the replication streams of one replica share with its group. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Spares(watch::Sender<Shared>);
 
 #[derive(Default)]
 struct Shared {
     awaited_until: Option<Instant>,
-    /// For each follower with a gathered append: the index of the entry before it.
+    /// For each follower with a pending batch: the index of the entry before the batch.
     gathered_after: BTreeMap<ReplicaId, u64>,
 }
 
 impl Spares {
-    /// A request waits for followers outside the quorum: gathered appends leave now, and none waits for a while.
+    /// Sends the pending batches at once and pauses batching, because a request waits for followers outside
+    /// the quorum.
     pub(crate) fn hurry(&self) {
         let now = Instant::now();
         self.0.send_if_modified(|shared| {
@@ -61,7 +64,7 @@ impl Spares {
         });
     }
 
-    /// Whether a follower whose log matches up to this index lacks only what is gathered for it.
+    /// Whether a follower whose log matches up to this index lacks only its pending batch.
     pub(crate) fn lacks_only_gathered(&self, follower: ReplicaId, matched: u64) -> bool {
         self.0.borrow().gathered_after.get(&follower) == Some(&matched)
     }
@@ -84,7 +87,7 @@ struct Gathered {
     due: Instant,
 }
 
-/// The gathering of one replication stream.
+/// The batching state of one replication stream.
 pub(crate) struct Spare {
     follower: ReplicaId,
     spares: Spares,
@@ -93,9 +96,9 @@ pub(crate) struct Spare {
     committed: u64,
     /// When the last entries were offered.
     offered: Option<Instant>,
-    /// The number of answers in a row that came after the commit.
+    /// The number of replies in a row that arrived after the commit.
     late: u32,
-    /// Since when the follower is spare.
+    /// The time at which the follower became spare.
     since: Option<Instant>,
     gathered: Option<Gathered>,
     steps: CommitSteps,
@@ -116,9 +119,10 @@ impl Spare {
         }
     }
 
-    /// The follower has answered a request.
+    /// Records the follower's reply to a request.
     pub(crate) fn answered(&mut self, request: &Append) {
-        // Not the first entry: followers that take turns at committing the end of a batch would all stay spare.
+        // Check the last entry, not the first. Otherwise followers that take turns to commit the end of a
+        // batch would all stay spare.
         if let Some(last) = request.entries.last() {
             let is_late = last.log_id.index <= self.committed;
             self.late = if is_late { self.late.saturating_add(1) } else { 0 };
@@ -149,13 +153,14 @@ impl Spare {
         if request.entries.is_empty() {
             return [self.gather(request, now), None];
         }
-        // The request replaces a notice that waits.
+        // The request replaces a waiting notice.
         self.release();
         self.steps.hold_back(&mut request, now);
         [None, Some(request)]
     }
 
-    /// Lets a request wait. Returns the append that waited, if the request cannot join it.
+    /// Adds a request to the pending batch. If it does not fit, starts a new batch and returns the previous
+    /// one.
     fn gather(&mut self, mut request: Append, now: Instant) -> Option<Append> {
         let bytes = request.entries.iter().map(payload_len).sum();
         if let Some(gathered) = &mut self.gathered
@@ -179,12 +184,12 @@ impl Spare {
         before
     }
 
-    /// Whether an append waits.
+    /// Whether a batch is pending.
     pub(crate) fn is_gathering(&self) -> bool {
         self.gathered.is_some()
     }
 
-    /// Resolves with the gathered append, once it is due or a request waits for it. Cancel-safe.
+    /// Resolves with the pending batch, once it is due or a request waits for it. Cancel-safe.
     pub(crate) async fn due(&mut self) -> Option<Append> {
         let due = self.gathered.as_ref()?.due;
         while !self.is_awaited(Instant::now()) {
@@ -228,7 +233,7 @@ mod tests {
 
     const FOLLOWER: ReplicaId = ReplicaId { node: NodeId(2), generation: Generation(1) };
 
-    /// An entry of this size. The entry before it is committed.
+    /// An append with one entry of this size. The previous entry is committed.
     fn append(index: u64, len: usize) -> Append {
         let leader_id = LeaderId { term: 1, node_id: ReplicaId::default() };
         let id = |index| LogId { leader_id, index };
@@ -240,13 +245,13 @@ mod tests {
         }
     }
 
-    /// The indexes of the entries of each request that leaves.
+    /// Offers a request. Returns the entry indexes of each request that is sent.
     fn offer(spare: &mut Spare, request: Append) -> Vec<Vec<u64>> {
         let sent = spare.offer(request, Instant::now()).into_iter().flatten();
         sent.map(|sent| sent.entries.iter().map(|entry| entry.log_id.index).collect()).collect()
     }
 
-    /// A stream that has sent the entries 1 to 3, and got two answers after their commits.
+    /// A stream that has sent entries 1 to 3, and received two replies after their commits.
     fn spare(spares: &Spares) -> Spare {
         let mut spare = Spare::new(spares, FOLLOWER);
         (1..=3).for_each(|index| assert_eq!(offer(&mut spare, append(index, 1)), [[index]]));
@@ -254,7 +259,7 @@ mod tests {
         spare
     }
 
-    /// The commit index of each request that leaves.
+    /// Offers a request. Returns the commit index of each request that is sent.
     fn told(spare: &mut Spare, request: Append) -> Vec<u64> {
         let sent = spare.offer(request, Instant::now()).into_iter().flatten();
         sent.map(|sent| sent.leader_commit.unwrap().index).collect()
@@ -265,7 +270,7 @@ mod tests {
         Append { entries: Vec::new(), ..append(index + 1, 1) }
     }
 
-    /// The stream of a follower in the quorum, which has got the entries 1 to 20 at once.
+    /// The stream of a follower in the quorum, which has received entries 1 to 20 without delay.
     fn in_steps(spares: &Spares) -> Spare {
         let mut spare = Spare::new(spares, FOLLOWER);
         for index in 1..=20 {

@@ -1,12 +1,13 @@
-//! Folding by name: an append leaves out the deltas that its follower has from their origins' streams.
+//! Thin entries: an append leaves out the deltas that the follower has already received from their origins'
+//! streams.
 //!
 //! ```text
-//!   leader ── append with a NamedEntry ──▶ follower restores it ──▶ Raft
+//!   leader ── append with a thin entry ──▶ follower restores it ──▶ Raft
 //!          ◀────────── LacksDeltas ─────── or cannot, and does not wait
-//!          ── the same append, whole ────▶ Raft
+//!          ── the same append, in full ──▶ Raft
 //! ```
 //!
-//! The leader only guesses what a follower holds. To Raft a refused append is a lost message.
+//! The leader only guesses which deltas a follower holds. Raft treats a rejected append as a lost message.
 
 use std::time::Duration;
 
@@ -18,29 +19,30 @@ use tokio::time::Instant;
 use crate::log::REQUEST_BYTES_MAX;
 use crate::wire::{Payload, Request};
 
-/// After a refusal entries are sent whole for so many times as long as it took. So refusals delay a follower for a
-/// small part of the time, at any distance.
+/// After a rejection, entries are sent in full for this many times the round trip of the rejected request. So
+/// rejections delay a follower for only a small share of the time, at any distance.
 const PAUSE_FACTOR: u32 = 50;
-/// The least and the longest pause.
+/// The shortest and the longest pause.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
-/// The streams of local writes, which bring deltas to nodes before the log does.
+/// Access to the deltas that nodes stream to each other, which arrive before the log entries that fold them.
 pub trait Streams: Send + Sync {
-    /// An encoded entry without the deltas that a node is expected to hold. `None`: it must be sent whole.
+    /// Removes from an encoded entry the deltas that node `to` probably holds. `None`: the entry must be sent
+    /// in full.
     fn name(&self, to: NodeId, entry: &Bytes) -> Option<NamedEntry>;
 
-    /// The whole entry, if this node holds the deltas that it names.
+    /// Rebuilds the full entry, if this node holds the deltas that were left out.
     fn restore(&self, range: RangeId, entry: &NamedEntry) -> Option<Bytes>;
 }
 
-/// Whether the entries for one follower are named.
+/// Decides whether one follower receives thin entries.
 #[derive(Default)]
 pub(crate) struct Naming {
     paused_until: Option<Instant>,
 }
 
 impl Naming {
-    /// Names what it can of a request's entries.
+    /// Replaces the request's entries with thin ones where possible.
     pub(crate) fn name(
         &mut self,
         streams: Option<&dyn Streams>,
@@ -58,19 +60,19 @@ impl Naming {
         }
     }
 
-    /// The follower has refused a request that was sent at this time.
+    /// Pauses thin entries, because the follower has rejected a request that was sent at `sent`.
     pub(crate) fn refused(&mut self, sent: Instant) {
         self.paused_until =
             Some(Instant::now() + (sent.elapsed() * PAUSE_FACTOR).clamp(PAUSE.0, PAUSE.1));
     }
 }
 
-/// Restores what it can of a request's named entries.
+/// Restores the request's thin entries, up to the first one that cannot be restored.
 pub(crate) fn restore(streams: Option<&dyn Streams>, range: RangeId, request: &mut Request) {
     let mut bytes = 0;
     for payload in request.payloads() {
         let Payload::Named(named) = payload else { continue };
-        // No leader adds an entry to a request that is full.
+        // Bound the restored size. A leader never adds an entry to a request that is full.
         let streams = streams.filter(|_| bytes <= REQUEST_BYTES_MAX);
         let Some(entry) = streams.and_then(|streams| streams.restore(range, named)) else { return };
         bytes += entry.len();

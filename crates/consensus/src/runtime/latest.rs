@@ -1,7 +1,7 @@
-//! A watched value with one list of waiting tasks.
+//! A watch channel with a single list of waiting tasks.
 //!
-//! tokio's has eight lists, and locks each at every change. A replica has more than a dozen such values, changes
-//! several for each entry, and each has one or two readers.
+//! tokio's watch channel has eight lists, and locks each at every change. A replica has more than a dozen
+//! such channels, each with one or two readers, and changes several for each entry.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -12,7 +12,7 @@ use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender}
 use tokio::sync::Notify;
 use tokio::task::coop::cooperative;
 
-/// The family of types, as openraft names it.
+/// The watch channel, as an implementation of openraft's `Watch`.
 pub(crate) struct Latest;
 
 pub(crate) struct Sender<T>(Arc<Channel<T>>);
@@ -24,7 +24,7 @@ pub(crate) struct Receiver<T> {
 
 struct Channel<T> {
     value: RwLock<T>,
-    /// Rises under the value's lock.
+    /// Incremented while the value is locked.
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
@@ -61,7 +61,8 @@ impl<T> Channel<T> {
 
     async fn version_after(&self, seen: u64) -> Result<u64, RecvError> {
         loop {
-            // In this order: a later change ends the wait, and the last value is seen before the end.
+            // The order matters: a later change must end the wait, and the last value must be seen before the
+            // channel closes.
             let changed = self.changed.notified();
             let is_closed = self.senders.load(SeqCst) == 0;
             match self.version.load(SeqCst) {

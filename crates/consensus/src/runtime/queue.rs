@@ -1,7 +1,7 @@
 //! A bounded queue that allocates only for the messages in it.
 //!
-//! tokio's channel keeps blocks of 32 messages and walks through them. A replica has several queues of large messages,
-//! and they mostly hold one or none.
+//! tokio's channel allocates blocks of 32 messages and cycles through them. A replica has several queues of
+//! large messages, and they usually hold at most one.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -15,10 +15,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::task::coop::cooperative;
 
-/// An empty queue keeps room for this many messages at most.
+/// An empty queue keeps capacity for at most this many messages.
 const ROOM_KEPT: usize = 16;
 
-/// The family of types, as openraft names it.
+/// The queue, as an implementation of openraft's `Mpsc`.
 pub(crate) struct Queue;
 
 pub(crate) struct Sender<T>(Arc<Entrance<T>>);
@@ -27,11 +27,11 @@ pub(crate) struct WeakSender<T>(Weak<Entrance<T>>);
 
 pub(crate) struct Receiver<T>(Arc<Channel<T>>);
 
-/// Dropped with the last sender.
+/// Closes the queue when the last sender is dropped.
 struct Entrance<T>(Arc<Channel<T>>);
 
 struct Channel<T> {
-    /// Fair, so senders that wait keep their order.
+    /// The free capacity. The semaphore is fair, so waiting senders keep their order.
     room: Semaphore,
     state: Mutex<State<T>>,
 }
@@ -155,7 +155,8 @@ impl<T> Drop for Receiver<T> {
         let mut state = self.0.state();
         state.is_closed = true;
         let unread = (std::mem::take(&mut state.messages), state.receiver.take());
-        // Callers wait for answers to these messages. A message may hold a sender, so the lock goes first.
+        // Drop the messages, because callers wait for replies to them. A message may hold a sender, so unlock
+        // first.
         drop(state);
         drop(unread);
     }

@@ -1,12 +1,12 @@
-//! Makes a replica of an existing range: its node expects it, and the range's leader sends a snapshot.
+//! Creates a replica of an existing range: the node expects it, and the range's leader sends a snapshot.
 //!
 //! ```text
-//!   Creation: expected ── snapshot whole ──▶ one batch: marker, vote, the node's note ── synced ──▶ installed: there
-//!                 └── given up: nothing is accepted                                        └ crash: ended at the start
+//!   expected ── snapshot complete ──▶ one batch: marker, vote, the node's replica row ── synced ──▶ installed
+//!       └── cancelled: accepts no snapshot                                                  └ crash: resumed at startup
 //! ```
 //!
-//! The replica begins with the vote of the leader that made it, and with a log that ends where the snapshot
-//! does. So it cannot be a replica that has forgotten its promises.
+//! The replica starts with the vote of the leader that created it, and with a log that ends at the snapshot.
+//! So it can never act as a replica that has forgotten its promises.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::snapshot::{Header, StagedSet};
 use crate::types::Vote;
 use crate::wire::{self, Request, Response};
 
-/// A replica that a snapshot is to create here. Cheap to clone; clones share the state.
+/// A replica that this node expects a snapshot to create. Cheap to clone; clones share the state.
 #[derive(Clone)]
 pub struct Creation {
     inner: Arc<Inner>,
@@ -35,7 +35,7 @@ struct Inner {
     replica: ReplicaId,
     receiver: Receiver,
     place: Place,
-    /// The range's metadata, as far as its record has it.
+    /// The parts of the range's metadata that its record provides.
     meta: RangeMeta,
     note: Box<dyn Fn(&mut Batch) + Send + Sync>,
     made: Box<dyn Fn() + Send + Sync>,
@@ -51,10 +51,10 @@ enum State {
 }
 
 impl Creation {
-    /// Expects a replica of the range that `meta` describes: its number, keyspace, span and epoch.
+    /// Expects a replica of the range that `meta` describes: its id, keyspace, span and epoch.
     ///
-    /// - `note` adds the node's row about the replica to the batch with which the replica begins to exist.
-    /// - `made` is called once the replica can be opened.
+    /// - `stage_row` adds the node's row for the replica to the batch that creates the replica.
+    /// - `on_created` is called once the replica can be opened.
     pub fn new(
         context: &GroupContext,
         replica: ReplicaId,
@@ -107,7 +107,7 @@ impl Creation {
         self.inner.state.try_lock().is_ok_and(|state| *state == State::Made)
     }
 
-    /// Accepts no more snapshots. Waits for one that is being installed: then the replica exists.
+    /// Stops accepting snapshots. If one is being installed, waits for it, and the replica then exists.
     pub async fn give_up(&self) {
         let mut state = self.inner.state.lock().await;
         if *state == State::Expected {
@@ -119,7 +119,7 @@ impl Creation {
         &self.inner.meta
     }
 
-    /// Answers a message to the replica. Until it exists, only parts of a snapshot can be answered.
+    /// Handles a message to the replica. Until the replica exists, only snapshot parts are accepted.
     pub(crate) fn handle(
         &self,
         body: &[u8],
@@ -134,7 +134,7 @@ impl Creation {
         })
     }
 
-    /// Refuses a snapshot whose keys another base of the store still has (INV-10). The sender tries again.
+    /// Rejects a snapshot whose keys another base in the store still holds (INV-10). The sender retries.
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
         match spans::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
             Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
@@ -167,7 +167,7 @@ impl Creation {
         }
         note(&mut batch);
         spans::stage_filled(&*place.engine, &header.meta, &mut batch)?;
-        // In term 0 a child has had no leader yet.
+        // Term 0 means a child range that has had no leader yet, so there is no vote to store.
         if vote.leader_id.term > 0 {
             let vote_key = key::log::vote(place.range, place.generation);
             batch.put(Column::Log, vote_key, wire::encode(&wire::Vote::from(&vote)));

@@ -13,7 +13,8 @@ use crate::wire;
 
 /// The header of a snapshot.
 ///
-/// Most of it is also in the rows, and must be the same there. The header allows a check before any row arrives.
+/// Most fields repeat data from the rows, and must match them. The header allows a check before any row
+/// arrives.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
     /// The range, its epoch and span, last commit timestamp, floor, origins, marks of dropped records, and feature
@@ -23,11 +24,12 @@ pub(crate) struct Header {
     pub(crate) last: LogId,
     /// The configuration at that time.
     pub(crate) membership: StoredMembership,
-    /// A time known to be closed at that time, above what the last commit timestamp closes by itself.
+    /// A closed timestamp at that entry, above the one that the last commit timestamp implies.
     pub(crate) closed: Option<ClosedTime>,
 }
 
-/// A time closed in a range, for every replica that has applied the entry at this place.
+/// A closed timestamp of a range. It holds at every replica that has applied the entry at this term and
+/// index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ClosedTime {
     pub(crate) term: u64,
@@ -88,13 +90,15 @@ impl Header {
         }
     }
 
-    /// Why a replica of the range with metadata `own` cannot install it, if there is a reason.
+    /// Returns the reason why a replica with the metadata `own` cannot install this snapshot, if there is
+    /// one.
     pub(crate) fn unfit_for(&self, own: &RangeMeta) -> Option<String> {
         let RangeMeta { id, keyspace, span, .. } = &self.meta;
         if (id, keyspace) != (&own.id, &own.keyspace) {
             return Some(format!("it is of {id} in keyspace {keyspace}, and this is {}", own.id));
         }
-        // A split raises the epoch and lowers the end. Either side may be the later one.
+        // A split raises the epoch and lowers the end of the span. Either the snapshot or the replica may be
+        // the later one.
         let (earlier, later) =
             if self.meta.epoch < own.epoch { (span, &own.span) } else { (&own.span, span) };
         let fits = match self.meta.epoch == own.epoch {
@@ -145,7 +149,8 @@ mod tests {
         }
     }
 
-    /// It is on disks during an installation, and sent between versions. If it changes, so must its version.
+    /// The header is stored during an installation, and sent between versions. A change of its layout needs a
+    /// new version.
     #[test]
     fn the_layout_of_version_1_never_changes() {
         let hex = hex::encode(header().encode());

@@ -1,27 +1,29 @@
 //! Installs a snapshot so that a crash at any point leaves the old state or the new one.
 //!
 //! ```text
-//!   0  the set of rows is whole and durable beside the store              (receive)
+//!   0  the set of rows is complete and durable outside the store          (receive)
 //!   1  marker "installing this set": written, synced                      Mark
-//!   2  the set replaces the range's base: in one step, durably            Replace
+//!   2  the set replaces the range's base: atomically, durably             Replace
 //!   3  log purged up to the snapshot, marker removed: one batch, synced   Apply
 //!   4  the set is removed                                                 Cleanup
 //!
 //!   a marker found when the replica is opened: continue from 2
 //! ```
 //!
-//! *Why nothing is lost.* The sync of 1 covers everything before: the replica's vote, and every entry it has
-//! acknowledged. Its vote is never deleted, and of its log only what the snapshot holds.
+//! *Why nothing is lost.* The sync in step 1 covers all earlier writes: the replica's vote, and every entry
+//! that it has acknowledged. The vote is never deleted, and the purge deletes only entries that the snapshot
+//! covers.
 //!
-//! *Why the base and the log agree.* Between 2 and 3 the base is ahead of the log, as in a replica that lost its log.
-//! The marker distinguishes the two cases, and survives 2 because 1 was synced.
+//! *Why the base and the log agree.* Between steps 2 and 3 the base is ahead of the log, as in a replica that
+//! lost its log. The marker distinguishes the two cases, and survives step 2 because step 1 was synced.
 //!
-//! *Why there is no hole between the base and the log.* Openraft acknowledges a snapshot before it is installed, and
-//! may receive the following entries at once. It appends them only when the log is purged up to the snapshot, which
-//! waits for the installation; `RangeLog::append` refuses entries that would leave a hole.
+//! *Why there is no hole between the base and the log.* openraft acknowledges a snapshot before it is
+//! installed, and may receive the following entries at once. It appends them only after it has purged the log
+//! up to the snapshot, which waits for the installation. `RangeLog::append` rejects entries that would leave
+//! a hole.
 //!
-//! *Why no reader sees a half state.* The engine replaces all rows of the range in one step, including the metadata and
-//! the applied row. A reader of one engine snapshot reads the state before or the one after.
+//! *Why no reader sees a partial state.* The engine replaces all rows of the range atomically, including the
+//! metadata and the applied row. An engine snapshot shows either the old state or the new one.
 //!
 //! Local writes are not touched. The node prunes its overlay when it sees the origins of the new base.
 
@@ -39,7 +41,7 @@ use crate::log::RangeLog;
 use crate::log::committer::Committer;
 use crate::wire;
 
-/// Where a snapshot is installed.
+/// The store and the replica that a snapshot is read from or installed into.
 #[derive(Clone)]
 pub(crate) struct Place {
     pub(crate) engine: Arc<dyn Engine>,
@@ -65,7 +67,7 @@ pub(crate) async fn install(place: &Place, header: &Header, set: SetName) -> io:
     Ok(())
 }
 
-/// The same, with a batch that is written together with the marker.
+/// Like [`install`], and writes `batch` atomically with the marker.
 pub(crate) async fn install_with(
     place: &Place,
     header: &Header,
@@ -96,7 +98,7 @@ async fn wipe_and_install(place: &Place, header: &Header, set: SetName) -> io::R
     finish(place, header, set).await
 }
 
-/// The snapshot that a range's marker names, if it has one.
+/// Reads the marker of a range's unfinished installation, if there is one.
 pub(crate) fn interrupted(
     view: &dyn View,
     range: RangeId,
@@ -123,7 +125,8 @@ async fn finish(place: &Place, header: &Header, set: SetName) -> io::Result<()> 
     }
     place.reached(Step::Replace)?;
     let mut batch = Batch::new();
-    // Another entry at this place was cut off in memory, with all that follow it: their rows go now.
+    // A conflicting entry at this index was truncated in memory only, with all later entries. Delete their
+    // rows here.
     let there = key::log::entry(*range, *generation, header.last.index);
     let there = engine.get(Column::Log, &there).map_err(io::Error::other)?;
     if let Some(there) = there

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Lets this many bytes pass in a second.
+/// A rate limiter for bytes. It allows no burst after an idle period.
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_per_second: u64,
-    /// The time at which all bytes passed so far are accounted for. `None` before the first.
+    /// The earliest time at which the next bytes may pass. `None` before the first call.
     paid_at: Mutex<Option<Instant>>,
 }
 

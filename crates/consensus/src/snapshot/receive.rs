@@ -1,7 +1,7 @@
-//! Receives a snapshot: part by part, in order, each checked, staged beside the store.
+//! Receives a snapshot: verifies its parts in order, and stages their rows outside the store.
 //!
-//! The replica does not change before all of it is here, durable, and equal to what its sender had. A part
-//! that does not fit ends the transfer; its rows are removed, and the sender starts over.
+//! The replica does not change until the snapshot is complete, durable, and matches the sender's checksum. An
+//! invalid part aborts the transfer: its rows are removed, and the sender starts over.
 
 use std::io;
 use std::sync::Arc;
@@ -23,9 +23,10 @@ use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, SnapshotAnswer, SnapshotPart};
 
-/// A transfer without a part for this long is over.
+/// A transfer is aborted if no part arrives for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A transfer that creates a replica gives way to another one of the same vote after this long without a part.
+/// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
+/// this long.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(3);
 /// Space that must stay free on the disk, in addition to the second copy of the snapshot during its installation.
 const SPARE_BYTES: u64 = 64 << 20;
@@ -38,7 +39,7 @@ pub(crate) struct Receiver {
     begun: Arc<Notify>,
 }
 
-/// The purpose of a snapshot.
+/// The replica that a snapshot is for.
 #[derive(Clone, Copy)]
 enum For<'a> {
     /// An existing replica.
@@ -59,7 +60,7 @@ struct Incoming {
     rows: u64,
     bytes: u64,
     checksum: ImageChecksum,
-    /// Whether the two rows that the header repeats have arrived and were the same.
+    /// Whether the metadata row and the applied row have arrived and match the header.
     repeated: [bool; 2],
     heard: Instant,
     /// Declared before the set that it fills, so it is dropped first.
@@ -72,7 +73,7 @@ impl Receiver {
         Self { place, incoming: Arc::default(), begun: Arc::default() }
     }
 
-    /// Drops a transfer that its sender has probably given up.
+    /// Aborts a transfer that has timed out. Its sender has probably abandoned it.
     pub(crate) fn forget_silent(&self) {
         let mut incoming = self.lock();
         if incoming.as_ref().is_some_and(|incoming| incoming.heard.elapsed() > SILENCE_MAX) {
@@ -90,7 +91,8 @@ impl Receiver {
         self.lock().is_some()
     }
 
-    /// Takes a part. Everything before the first await happens in the order of the calls.
+    /// Handles a part for an existing replica. The work before the first await runs in the order of the
+    /// calls.
     ///
     /// # Errors
     /// The replica has stopped.
@@ -102,7 +104,7 @@ impl Receiver {
         self.take_for(For::Replica(raft), part).await
     }
 
-    /// The same for a replica that the snapshot creates.
+    /// Handles a part for a replica that the snapshot creates.
     pub(crate) async fn make(
         &self,
         creation: &Creation,
@@ -160,13 +162,13 @@ impl Receiver {
         {
             return Ok(SnapshotAnswer::HigherVote((&other.vote).into()));
         }
-        // Several replicas of a child may send it. They must not cancel each other for ever.
+        // Several replicas of a child range may send the snapshot. They must not cancel each other forever.
         let is_running =
             |other: &Incoming| other.vote == vote && other.heard.elapsed() < GIVES_WAY_AFTER;
         if matches!(whom, For::New(_)) && incoming.as_ref().is_some_and(is_running) {
             return Ok(SnapshotAnswer::Refused("another transfer is creating the replica".into()));
         }
-        // The parts of another transfer are useless now.
+        // Abort the previous transfer, if there is one.
         *incoming = None;
         let header = Header::decode(encoded)?;
         let mut before = Header::read(*range, &*engine.snapshot());
@@ -183,7 +185,7 @@ impl Receiver {
                 creation.check_keys(&header)?;
                 creation.meta().clone()
             }
-            // Its rows and its promises must be deleted first.
+            // The old replica's rows and vote must be deleted first.
             (Some(_), For::New(_)) => return Err(refused("an older replica is still there")),
             (Some(before), For::Replica(_)) => before.meta.clone(),
             (None, For::Replica(_)) => {
@@ -253,7 +255,7 @@ impl Receiver {
             SnapshotStats::count(&self.place.snapshots.stats.bytes_received, encoded.len() as u64);
             let done = move |result: latitude_storage::Result<()>| drop(sender.send(result));
             incoming.staging.put(rows, Box::new(done));
-            // The transfer goes on only if the part was accepted.
+            // The transfer continues only if the part was accepted.
             *slot = Some(incoming);
         }
         let staged = match written.await {
@@ -261,7 +263,7 @@ impl Receiver {
             Err(_) => Err(refused("the store gave up")),
         };
         if staged.is_err() {
-            // The set is lost, unless it belongs to another transfer by now.
+            // The set is lost, so abort the transfer, unless another one has replaced it.
             drop(current(&mut self.lock(), vote, transfer));
         }
         staged?;
@@ -305,7 +307,8 @@ impl Receiver {
     }
 }
 
-/// Takes the running transfer out of the slot, if it is the given one. Another one stays.
+/// Takes the running transfer out of the slot if it has this vote and number. Leaves any other transfer in
+/// place.
 fn current(slot: &mut Option<Incoming>, vote: Vote, transfer: u64) -> io::Result<Incoming> {
     match slot.take() {
         Some(incoming) if (incoming.vote, incoming.transfer) == (vote, transfer) => Ok(incoming),

@@ -1,7 +1,8 @@
-//! The replicas that this node sends a snapshot to, or has just sent one to. They need the log from there on.
+//! Tracks the replicas that this node is sending a snapshot to, or has just sent one to. They need the log
+//! after it.
 //!
-//! Such a replica answers no appends, so it looks silent. If its entries were purged, it would need the next snapshot
-//! at once, and under steady writes for ever (pitfall M20).
+//! Such a replica replies to no appends, so it looks unresponsive. If its entries were purged, it would need
+//! another snapshot at once, and under steady writes this would repeat forever (pitfall M20).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 
 /// How long a replica may take to install a snapshot and catch up.
 const KEPT_FOR: Duration = Duration::from_secs(600);
-/// How long it may take to answer the first append after the snapshot.
+/// How long it may take to reply to the first append after the snapshot.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Clones share the state.
@@ -42,8 +43,8 @@ impl Recipients {
         self.lock().remove(&to);
     }
 
-    /// The last entry of a range that no recipient needs, and the size of the largest snapshot. So many more bytes of
-    /// log cost less than another snapshot.
+    /// Returns the last entry of a range that no recipient needs, and the size of the largest snapshot.
+    /// Keeping that many more bytes of log costs less than sending another snapshot.
     pub(crate) fn needs(
         &self,
         range: RangeId,

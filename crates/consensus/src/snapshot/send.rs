@@ -1,4 +1,4 @@
-//! Sends a snapshot: read from one engine snapshot, paced, with a few parts in flight at a time.
+//! Sends a snapshot: reads one engine snapshot at a limited rate, with a few parts in flight at a time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,11 +20,11 @@ use crate::replication::network::{Class, Peer, unexpected};
 use crate::types::{TypeConfig, Vote};
 use crate::wire::{self, Part, Request, Response, SnapshotAnswer, SnapshotPart};
 
-/// The most parts of one transfer in flight.
+/// The maximum number of parts in flight for one transfer.
 const WINDOW: usize = 4;
-/// How long a part may take: a megabyte over a slow connection, or behind a burst of others.
+/// The timeout of a part. It allows for a megabyte on a slow connection, or behind a burst of other messages.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the receiver may take to make the set durable and install it.
+/// The timeout for the receiver to sync the staged set and install it.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 type Sent = Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>>;
@@ -42,7 +42,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
         if let Some(answer) = transfer.rows().await? {
             return answer.into_sent();
         }
-        // The rest is the receiver's work.
+        // Only the receiver has work left, so the next transfer can start.
         drop(turn);
         transfer.drain().await?.into_sent()
     }
@@ -52,7 +52,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
         Ok(_) => snapshots.recipients.progress(to, 0),
         Err(_) => snapshots.recipients.fail(to),
     }
-    // An unreachable peer is tried again and again, which need not be counted.
+    // Do not count attempts that never began: an unreachable peer is retried indefinitely.
     SnapshotStats::count(&snapshots.stats.sent, u64::from(sent.is_ok()));
     SnapshotStats::count(&snapshots.stats.broken, u64::from(sent.is_err() && transfer.begun));
     sent
@@ -68,7 +68,7 @@ struct Transfer<'p> {
 }
 
 impl Transfer<'_> {
-    /// Sends everything, and waits for all answers but the last. An answer that ends the transfer early is returned.
+    /// Sends all parts, and waits for all replies but the last. Returns a reply that ends the transfer early.
     async fn rows(&mut self) -> Result<Option<SnapshotAnswer>, StreamingError<TypeConfig>> {
         let place = &self.peer.network.place;
         let (range, snapshots) = (place.range, &place.snapshots);
@@ -77,7 +77,7 @@ impl Transfer<'_> {
         let header = Header::read(range, &*view).map_err(|error| broken(&error.to_string()))?;
         let header = header.ok_or_else(|| broken("nothing is applied yet"))?;
         if header.last.leader_id > self.vote.leader_id {
-            // This replica has been deposed since then: the leadership that the snapshot was requested from is over.
+            // This replica has been deposed since the snapshot was requested.
             return Err(broken("the base is another leader's by now"));
         }
         tracing::debug!(%range, to = %self.peer.target, upto = header.last.index, "sending a snapshot");
@@ -119,7 +119,8 @@ impl Transfer<'_> {
             }
             count += chunk.len() as u64;
             let mut rows = Bytes::from(wire::encode(&chunk));
-            // One row may be longer than a message: a chunk that is much too long is sent in pieces.
+            // One row may exceed the message size, so a chunk of more than twice the usual size is sent in
+            // pieces.
             while rows.len() > 2 * chunk_bytes {
                 let bytes = rows.split_to(chunk_bytes);
                 snapshots.pace.pass(bytes.len()).await;
@@ -153,7 +154,7 @@ impl Transfer<'_> {
         self.under_way.push_back(answer.boxed());
     }
 
-    /// Waits until at most `left` parts are in flight. `Some`: the receiver wants no more.
+    /// Waits until at most `left` parts are in flight. `Some`: the receiver has ended the transfer.
     async fn settle(
         &mut self,
         left: usize,
@@ -167,7 +168,7 @@ impl Transfer<'_> {
         Ok(None)
     }
 
-    /// The answer to the oldest part.
+    /// Waits for the reply to the oldest part.
     async fn drain(&mut self) -> Result<SnapshotAnswer, StreamingError<TypeConfig>> {
         let oldest = self.under_way.pop_front();
         let answer = oldest.ok_or_else(|| broken("no part is under way"))?.await?;
@@ -190,7 +191,7 @@ impl SnapshotAnswer {
     }
 }
 
-/// The transfer failed, and is retried after a pause.
+/// The error of a failed transfer. openraft retries after a backoff.
 fn broken(why: &str) -> StreamingError<TypeConfig> {
     StreamingError::Unreachable(Unreachable::new(&io::Error::other(why.to_string())))
 }

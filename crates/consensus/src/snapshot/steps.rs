@@ -10,28 +10,28 @@ use latitude_types::RangeId;
 /// A step that is complete, while the next one has not begun.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Step {
-    /// The leader's log was shortened.
+    /// The leader purged its log.
     Purge,
     /// The leader took a snapshot of its engine and has sent nothing yet.
     Build,
-    /// The leader sent some of it.
+    /// The leader sent some rows.
     Send,
-    /// The follower staged some of it.
+    /// The follower staged some rows.
     Receive,
-    /// The follower staged all of it, durably.
+    /// The follower staged all rows, durably.
     Stage,
-    /// A durable marker says that the set is being installed.
+    /// The marker of the installation is durable.
     Mark,
     /// The set's rows have replaced the range's.
     Replace,
-    /// The log is cut to the snapshot and the marker is removed, durably.
+    /// The log is purged up to the snapshot and the marker is removed, durably.
     Apply,
     /// The set is removed.
     Cleanup,
 }
 
 impl Step {
-    /// All of them, in their order.
+    /// All steps, in order.
     pub const ALL: [Self; 9] = [
         Self::Purge,
         Self::Build,
@@ -75,15 +75,15 @@ impl FromStr for Step {
     }
 }
 
-/// Called at every step. In production it does nothing.
+/// Hooks that tests use to inject faults at every step. In production they do nothing.
 ///
-/// To simulate a crash, it makes the store fail, or ends the process; if it returns an error, the current
-/// operation goes no further.
+/// To simulate a crash, a hook makes the store fail or ends the process. If it returns an error, the current
+/// operation stops.
 pub trait Failpoints: Send + Sync + 'static {
-    /// A step of a range's snapshot is done.
+    /// Called when a step of a range's snapshot is complete.
     fn reached(&self, range: RangeId, step: Step) -> io::Result<()>;
 
-    /// How long a follower holds committed entries back before it applies them. It may take any time.
+    /// How long a follower delays committed entries before it applies them. Any delay is safe.
     fn apply_delay(&self, _: RangeId) -> Duration {
         Duration::ZERO
     }

@@ -1,4 +1,5 @@
-//! A stream that differs from what was sent is refused, and changes nothing.
+//! Tests of the receiver. It must reject a stream that was altered in transit, and leave the replica
+//! unchanged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,7 +177,7 @@ async fn a_chunk_that_comes_in_pieces_is_taken_as_a_whole() {
     assert_eq!(rows_of(&*engine, Column::Base), rows);
 }
 
-/// Delivers a changed stream: some part of it must be refused, and the follower must not change.
+/// Delivers an altered stream. The follower must reject a part of it, and must not change.
 async fn refused(what: &str, change: impl FnOnce(&mut Vec<Part>)) {
     let (_, _, parts) = stream();
     refused_of(parts, what, change).await;
@@ -198,7 +199,7 @@ async fn refused_of(mut parts: Vec<Part>, what: &str, change: impl FnOnce(&mut V
     assert_eq!(rows_of(&*engine, Column::Base), rows, "{what}");
 }
 
-/// The same chunk with other bytes, and a checksum that fits them.
+/// Alters the rows of a chunk, and recomputes its CRC.
 fn rewritten(part: &Part, change: impl FnOnce(&mut Vec<(Bytes, Bytes)>)) -> Part {
     let Part::Chunk { seq, rows, .. } = part else { panic!("{part:?}") };
     let mut decoded = wire::decode(rows).expect("it was just encoded");

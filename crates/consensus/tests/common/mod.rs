@@ -1,4 +1,4 @@
-//! Replicas of one range on nodes in one process, over links that can be slow, cut and counted.
+//! A test cluster: replicas of one range in one process, over links that can be delayed, cut and counted.
 
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
@@ -30,7 +30,7 @@ use tokio::time::Instant;
 /// The range of every test.
 pub(crate) const RANGE: RangeId = RangeId(7);
 
-/// After this many calls a link does not answer any more.
+/// A link stops replying after this many calls.
 const CALLS_MAX: usize = 100_000;
 
 /// The replica of a node.
@@ -116,7 +116,7 @@ impl Net {
         Ok(())
     }
 
-    /// Delivers the messages of one connection in order, without waiting for answers.
+    /// Delivers the messages of one connection in order, without waiting for replies.
     async fn deliver(self, (from, to, _): LinkKey, mut messages: mpsc::UnboundedReceiver<Message>) {
         while let Some(Message { due, body, answer }) = messages.recv().await {
             tokio::time::sleep_until(due).await;
@@ -172,8 +172,8 @@ impl Transport for End {
             *calls
         };
         if calls > CALLS_MAX {
-            // A loop without a pause would keep this thread, and the paused clock, for ever. It is stopped
-            // here, so that the test can see the number of calls.
+            // A busy loop would block this thread and the paused clock forever. Stop it here, so that the
+            // test can check the number of calls.
             return std::future::pending().boxed();
         }
         if let Err(error) = self.net.passes(self.from, to.node) {
@@ -252,7 +252,7 @@ pub(crate) struct Expecting {
 }
 
 impl Expecting {
-    /// Drops everything.
+    /// Stops the node and waits until its engine is closed.
     pub(crate) async fn crash(self) {
         self.powered.run.abort();
         self.powered.registry.expect_no_more(RANGE).await;
@@ -278,7 +278,7 @@ pub(crate) struct Cluster {
     /// How long a node stays silent after its start, if at all.
     pub(crate) silence: Option<Duration>,
     disks: BTreeMap<u32, MemoryDisk>,
-    /// The replicas of nodes whose replica is not the first one.
+    /// The replica ids of nodes that were added later.
     replicas: BTreeMap<u32, ReplicaId>,
     up: BTreeMap<u32, Up>,
     clock: Mutex<u64>,
@@ -290,12 +290,12 @@ impl Cluster {
         Self::with_delay(Duration::from_millis(5)).await
     }
 
-    /// The same, with this latency each way.
+    /// Like [`Self::new`], with this latency each way.
     pub(crate) async fn with_delay(delay: Duration) -> Self {
         Self::with(delay, SnapshotSettings::default()).await
     }
 
-    /// The same, with these snapshot settings.
+    /// Like [`Self::with_delay`], with these snapshot settings.
     pub(crate) async fn with(delay: Duration, snapshots: SnapshotSettings) -> Self {
         seed_thread_rng(7);
         let net = Net::default();
@@ -328,18 +328,18 @@ impl Cluster {
         cluster
     }
 
-    /// The same, with a leader: node 1, as no other node campaigns.
+    /// A new cluster whose leader is node 1.
     pub(crate) async fn led() -> (Self, LeaderToken) {
         Self::new().await.lead().await
     }
 
-    /// The same, once node 1 leads.
+    /// Makes node 1 the leader. It wins, because no other node campaigns.
     pub(crate) async fn lead(self) -> (Self, LeaderToken) {
         let cluster = self;
         cluster.group(1).campaign_at_birth().await;
         let (leader, token) = cluster.leader().await;
         assert_eq!(leader, 1);
-        // A leader may accept writes only after a quorum has answered it.
+        // A leader accepts writes only after a quorum has acknowledged it.
         cluster.group(1).read_index(Duration::from_secs(10)).await.expect("all are up");
         (cluster, token)
     }
@@ -406,7 +406,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node without a replica, which expects this one.
+    /// Starts an empty node that expects this replica.
     pub(crate) fn expect(&mut self, replica: ReplicaId) -> Expecting {
         let node = replica.node.0;
         self.disks.insert(node, MemoryDisk::new());
@@ -432,7 +432,8 @@ impl Cluster {
         self.open(node, powered).await.expect("it was just made");
     }
 
-    /// Restarts a node that lost power while its replica was made. Returns whether the replica exists.
+    /// Restarts a node that lost power while its replica was being created. Returns whether the replica
+    /// exists.
     pub(crate) async fn restart_made(&mut self, replica: ReplicaId) -> bool {
         self.plan.lock().crashed.clear();
         let powered = self.power_on(replica.node.0);
@@ -451,12 +452,12 @@ impl Cluster {
         self.tear_down(node).await;
     }
 
-    /// From now on nodes that reach this step of a snapshot lose power, this many times.
+    /// Makes nodes lose power when they reach this snapshot step, `times` times in total.
     pub(crate) fn crash_at(&self, step: Step, times: u32) {
         self.plan.lock().crash_at = Some((step, times));
     }
 
-    /// How many more times a node will crash by [`Cluster::crash_at`].
+    /// The number of crashes that are left of those planned by [`Cluster::crash_at`].
     pub(crate) fn crashes_left(&self) -> u32 {
         let plan = self.plan.lock();
         plan.crash_at.map_or(0, |(_, times)| times)
@@ -473,7 +474,7 @@ impl Cluster {
             if self.up.contains_key(&node) {
                 self.tear_down(node).await;
             }
-            // It may crash again while it starts: then it is in the plan again.
+            // The node may crash again during startup, which puts it back on the list.
             let started = self.start(node).await;
             let again = self.plan.lock().crashed.contains(&node);
             assert!(again || started.is_ok(), "{:?}", started.err());
@@ -522,7 +523,7 @@ impl Cluster {
         found.await
     }
 
-    /// Waits until `there` returns a value, at most a minute.
+    /// Waits until `poll` returns a value, at most a minute.
     pub(crate) async fn wait<T>(&self, what: &str, mut there: impl FnMut() -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
@@ -604,7 +605,7 @@ impl Cluster {
     }
 }
 
-/// Whether a proposal was written, rather than refused by the range.
+/// Whether the range applied the proposal's write, rather than rejected it.
 pub(crate) fn written(appended: &Appended) -> bool {
     matches!(
         &appended.applied.replies[..],
