@@ -1,11 +1,12 @@
-//! The checkpoint: the position in the journal up to which RocksDB's files have every batch.
+//! The checkpoint: the journal position up to which RocksDB's files contain every batch.
 //!
-//! Each batch writes its position to one row of the family `default`, and RocksDB flushes all families atomically.
+//! Each batch writes its position to one row of the column family `default`, and RocksDB flushes all families
+//! atomically.
 //!
-//! HAZARD: a flush must not get ahead of the journal, or a crash leaves pointers to values that were never written.
-//! RocksDB flushes when it likes: for a full buffer, an ingestion, a manual compaction, after an error, on closing. Its
-//! merge operator is the one callback that runs in each flush and can fail it. So the row is written as a put and a
-//! merge, and the operator syncs the journal.
+//! HAZARD: a flush must not get ahead of the journal, or a crash leaves pointers to values that were never
+//! written. RocksDB may flush at any time: for a full memtable, an ingestion or a manual compaction, after an
+//! error, and on closing. Its merge operator is the only callback that runs in every flush and can fail it.
+//! So the row is written as a put and a merge, and the merge operator syncs the journal.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +26,7 @@ const KEY: &[u8] = b"checkpoint";
 /// The journal that flushes wait for. It is not set during recovery, which writes no pointers.
 pub(crate) type Gate = Arc<OnceLock<Arc<Journal>>>;
 
-/// The family that has the row.
+/// The column family that holds the checkpoint row.
 pub(crate) fn family(options: &Options, gate: Gate) -> ColumnFamilyDescriptor {
     let sync = move |_: &[u8], _: Option<&[u8]>, operands: &MergeOperands| {
         let row = operands.iter().last()?;

@@ -1,4 +1,4 @@
-//! Frees the segments of the journal, and bounds its size and the time of a replay.
+//! Garbage-collects journal segments, to bound the journal's size and the time of a replay.
 //!
 //! ```text
 //!   ├── too old ──┼────── kept while rows point to them ──────┼── needed for a replay ──┤ end
@@ -16,18 +16,19 @@ use crate::ticker::Ticker;
 use crate::{Options, checkpoint, database};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// RocksDB is flushed when a replay would read more segments.
+/// RocksDB is flushed when a replay would read more than this many segments.
 const REPLAYED_MAX: u64 = 6;
-/// The journal takes at most this part of the space that the rest of the disk's content leaves.
+/// The journal uses at most one part in this many of the space that is available to it: free space plus its
+/// own size.
 const SPACE_DIVISOR: u64 = 8;
-/// After so many rounds without a new segment, only one file is kept for reuse.
+/// After this many rounds without a new segment, only one file is kept for reuse.
 const CALM_ROUNDS: u32 = 80;
-/// The most segments whose values move before one flush.
+/// The maximum number of segments whose values move before one flush.
 const MOVED_MAX: u64 = 8;
-/// A failed flush is repeated after so many rounds, and only once a write has succeeded. RocksDB takes a second to refuse
-/// one, and does not recover from a full disk while one is queued.
+/// A failed flush is retried after this many rounds, and only once a write has succeeded. RocksDB takes a
+/// second to reject a flush, and does not recover from a full disk while one is queued.
 const PAUSED_ROUNDS: u32 = 40;
-/// Values move in batches of this size, during which writers wait; bytes.
+/// Values move in batches of this many bytes. Writers wait during each batch.
 const MOVED_BYTES: usize = 128 << 10;
 
 pub(crate) struct Collector {
@@ -39,7 +40,7 @@ pub(crate) struct Collector {
     must_flush: bool,
     /// After a failed flush: the rounds left to wait, and the sequence number at that time.
     paused: Option<(u32, u64)>,
-    /// The last segment, and for how many rounds it has been that.
+    /// The number of the last segment, and the rounds since it was started.
     calm: (u64, u32),
 }
 
@@ -48,11 +49,12 @@ impl Collector {
         Self { store, options, retired: Vec::new(), must_flush: false, paused: None, calm: (0, 0) }
     }
 
-    /// Runs rounds on a thread.
+    /// Starts a thread that runs one round per interval.
     pub(crate) fn start(mut self) -> Result<Ticker> {
         Ticker::start("storage-collect", INTERVAL, move |ticks| {
             for () in ticks {
-                // A damaged table would let the journal grow for ever. Other errors pass, or stop the next write.
+                // A damaged table would let the journal grow forever. Other errors are transient, or fail the
+                // next write.
                 if let Err(error) = self.round()
                     && error.kind == Kind::Corrupt
                 {
@@ -62,12 +64,12 @@ impl Collector {
         })
     }
 
-    /// Does what is due.
+    /// Runs one round of collection.
     pub(crate) fn round(&mut self) -> Result<()> {
         self.round_with(self.store.directory.free_space()?)
     }
 
-    /// The same on a disk with so many free bytes.
+    /// Runs one round as if the disk had `free` free bytes.
     pub(crate) fn round_with(&mut self, free: u64) -> Result<()> {
         self.store.status.check()?;
         let last = self.store.journal.end().place.segment;
@@ -77,9 +79,10 @@ impl Collector {
         let most = ((free + used) / SPACE_DIVISOR)
             .min(self.options.journal_bytes_max / self.options.segment_bytes)
             .max(2);
-        // Values take room twice until their segment is deleted, and RocksDB needs more to compact them.
+        // A moved value is stored twice until its segment is deleted, and RocksDB needs more space to compact
+        // it.
         let movable = MOVED_MAX.min(free / 4) as usize;
-        // After a failure for lack of space the rest matters most.
+        // Run the cleanup below even if retiring fails: on a full disk it matters most.
         let retired = if self.is_paused() { Ok(()) } else { self.retire(last, most, movable) };
 
         let journal = &self.store.journal;
@@ -100,12 +103,13 @@ impl Collector {
         *rounds > 0 || *sequence == self.store.journal.end().sequence
     }
 
-    /// Retires the segments that nothing needs, and up to `movable` that are not among the newest `most`.
+    /// Retires the segments that no row and no replay needs. First moves the values out of up to `movable`
+    /// segments that are older than the newest `most`.
     fn retire(&mut self, last: u64, most: u64, movable: usize) -> Result<()> {
         let (store, segments) = (&*self.store, self.store.journal.segments());
         let Some((oldest, _)) = segments.range(..last).next() else { return Ok(()) };
         if last - oldest >= most {
-            // A quarter more, so that several segments share the flush.
+            // Move a quarter more than needed, so that several segments share the flush.
             for (number, segment) in segments.range(..=last - most + most / 4).take(movable) {
                 self.must_flush = true;
                 segment.clear(|column, scan| {
@@ -151,7 +155,7 @@ impl Collector {
         let mut pointers = self.pointers(segment, column, scan).peekable();
         while let Some((key, pointer)) = pointers.next().transpose()? {
             let value = match self.store.journal.read(segments, &pointer) {
-                // Only the replica that reads this row has to stop.
+                // Mark the value as lost, so that only the replica that reads this row has to stop.
                 Err(error) if error.kind == Kind::Corrupt => None,
                 read => Some(read?),
             };

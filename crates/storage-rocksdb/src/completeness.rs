@@ -1,8 +1,9 @@
-//! Refuses a store that lacks a part, before anything is written to it.
+//! Refuses to open a store with a missing file or directory, before anything is written to it.
 //!
-//! A missing part may only be unmounted or moved. A recovery without it would begin a new chain of records and delete
-//! segments, and putting the part back would no longer help. So this module opens RocksDB read-only and replays the
-//! journal without applying it. A file that is present but damaged is left to [`recovery`](crate::recovery).
+//! The missing part may just be unmounted or moved. A recovery without it would start a new chain of records
+//! and delete segments, and restoring the part would then not help. So this module opens RocksDB read-only
+//! and replays the journal without applying it. A file that is present but damaged is left to
+//! [`recovery`](crate::recovery).
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Calls of RocksDB in the terms of the storage port.
+//! Translates the batches, scans and errors of the storage port to and from RocksDB.
 
 use latitude_storage::key::Span;
 use latitude_storage::{Batch, Column, Error, Kind, Result, Scan, Write};
@@ -11,16 +11,17 @@ use crate::checkpoint;
 use crate::journal::{Pointer, Position, Stored};
 use crate::options::is_transient;
 
-/// The most that RocksDB adds to a batch for each write; bytes.
+/// The maximum number of bytes that RocksDB adds to a batch for each write.
 const FRAMING_LEN: usize = 12;
-/// The most that a batch's header and checkpoint take; bytes.
+/// The maximum size of a batch's header and checkpoint, in bytes.
 const FIXED_LEN: usize = 96;
 
 pub(crate) fn family(db: &DB, column: Column) -> &ColumnFamily {
     db.cf_handle(column.name()).expect("every column was opened with the database")
 }
 
-/// RocksDB's form of the batch that ends at `end`. A write with a pointer stores that instead of its value.
+/// Converts the batch that ends at `end` to a RocksDB batch. A write with a pointer stores the pointer
+/// instead of its value.
 pub(crate) fn writes(
     db: &DB,
     batch: &Batch,
@@ -55,7 +56,8 @@ pub(crate) fn writes(
     writes
 }
 
-/// The options of a write that skips RocksDB's log, and is `Incomplete` instead of waiting for a stalled store.
+/// Write options that skip RocksDB's write-ahead log, and fail with `Incomplete` instead of waiting during a
+/// write stall.
 pub(crate) fn without_waiting() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
@@ -63,14 +65,14 @@ pub(crate) fn without_waiting() -> WriteOptions {
     options
 }
 
-/// Flushes every family. A flush of fewer would not be a prefix of the batches.
+/// Flushes all column families. A flush of only some would not persist a prefix of the batches.
 pub(crate) fn flush(db: &DB) -> Result<()> {
     let columns = Column::ALL.into_iter().map(|column| family(db, column));
     let families: Vec<_> = columns.chain(db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME)).collect();
     db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| convert(&error))
 }
 
-/// A scan of rows as RocksDB has them.
+/// A scan of RocksDB's raw rows, which does not resolve pointers.
 pub(crate) struct Cursor<'a> {
     /// `None`: the span is empty.
     rows: Option<DBRawIterator<'a>>,
@@ -145,7 +147,7 @@ pub(crate) fn pointers(
 /// Removes files that contain only rows of the span.
 pub(crate) fn delete_files(db: &DB, column: Column, span: &Span) {
     let Some(column) = db.cf_handle(column.name()) else { return };
-    // For RocksDB the upper bound is a key that is deleted as well.
+    // RocksDB's upper bound is inclusive here.
     let mut last = span.end.clone();
     match last.pop() {
         Some(0) | None => {}
@@ -157,7 +159,7 @@ pub(crate) fn delete_files(db: &DB, column: Column, span: &Span) {
     }
 }
 
-/// Whether an opening failed because the write-ahead log of a store of format 1 lacks a part.
+/// Whether RocksDB failed to open because the write-ahead log of a format 1 store is incomplete.
 pub(crate) fn is_wal_incomplete(error: &rocksdb::Error) -> bool {
     // RocksDB's C interface passes no subcode, only text: that of `WalSet::CheckWals`.
     error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL")

@@ -16,10 +16,10 @@ use crate::marker::Marker;
 const FORMAT: u32 = 3;
 
 const IDENTITY: &str = "LATITUDE";
-/// The identity while it is being written. A crash may leave it behind.
+/// The temporary name of the identity file. A crash may leave it behind.
 const IDENTITY_NEW: &str = "LATITUDE.new";
 const FIRST_LINE: &str = "Latitude store";
-/// What file systems put into an empty directory.
+/// A directory that file systems create on an empty volume.
 const LOST_AND_FOUND: &str = "lost+found";
 const DATABASE: &str = "db";
 const JOURNAL: &str = "journal";
@@ -33,7 +33,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Locks the store at `path`, which must be there.
+    /// Locks the store at `path`, which must exist.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         if !path.exists() {
             return Err(no_store(path, "the directory does not exist"));
@@ -83,12 +83,13 @@ impl Directory {
         self.path.join(JOURNAL)
     }
 
-    /// Prepares the store for the journal, durably. Versions without one refuse it afterwards. Returns whether it had an
-    /// older format.
+    /// Durably upgrades the store to the current format, with a journal. Older versions cannot open it
+    /// afterwards. Returns whether it had an older format.
     pub(crate) fn upgrade(&self) -> Result<bool> {
         let upgrade = || {
             DirBuilder::new().recursive(true).mode(0o700).create(self.journal())?;
-            // In place, because a new file would make the store look like a copy. The text lies in one sector.
+            // Overwrite in place, because a new file would make the store look like a copy. The text fits in
+            // one sector.
             let (path, text) = (self.path.join(IDENTITY), identity(FORMAT, self.store));
             let is_old = fs::read(&path)? != text.as_bytes();
             if is_old {
@@ -100,21 +101,21 @@ impl Directory {
         upgrade().map_err(|error| io_error(&self.path, "cannot be given a journal", &error))
     }
 
-    /// When the identity file was created, in nanoseconds of the Unix epoch, if the file system records it.
-    /// The time stays if the directory is moved, but a copy has its own.
+    /// The creation time of the identity file, in nanoseconds since the Unix epoch, if the file system
+    /// records it. Moving the directory preserves this time, but copying it does not.
     pub(crate) fn made_at(&self) -> Option<u64> {
         let made = fs::metadata(self.path.join(IDENTITY)).ok()?.created().ok()?;
         let since = made.duration_since(std::time::UNIX_EPOCH).ok()?;
         u64::try_from(since.as_nanos()).ok()
     }
 
-    /// The space that an ordinary user can still use in the file system, in bytes.
+    /// The free bytes of the file system that are available to an unprivileged user.
     pub(crate) fn free_space(&self) -> Result<u64> {
         let stat = self.file_system()?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Bytes that an ordinary user can have on the file system, used and free.
+    /// The capacity of the file system for an unprivileged user, used and free, in bytes.
     pub(crate) fn total_space(&self) -> Result<u64> {
         let stat = self.file_system()?;
         let used = stat.f_blocks.saturating_sub(stat.f_bfree);
@@ -164,7 +165,7 @@ fn lock(path: &Path) -> Result<File> {
     }
 }
 
-/// An entry that was not made by us, nor by an interrupted [`Directory::fill`].
+/// Finds a directory entry that neither the file system nor an interrupted [`Directory::fill`] has created.
 fn foreign_entry(path: &Path) -> io::Result<Option<String>> {
     const OURS: [&str; 4] = [IDENTITY_NEW, Marker::NAME, DATABASE, LOST_AND_FOUND];
     for entry in fs::read_dir(path)? {

@@ -1,4 +1,4 @@
-//! The engine.
+//! The implementation of [`Engine`] on RocksDB and the journal.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,22 +24,22 @@ use crate::store::Store;
 use crate::ticker::Ticker;
 use crate::{Options, database, recovery, status};
 
-/// Runs an operation that may take long.
+/// Runs an operation that may block for a long time.
 pub type Wait = fn(&mut dyn FnMut());
 
 /// A store on disk. See the crate's documentation.
 ///
-/// Dropping it notes how far it is synced and closes RocksDB, which flushes. A running replacement keeps
-/// RocksDB open until it ends.
+/// Dropping it records the synced sequence number in the marker and closes RocksDB, which flushes. A running
+/// replacement keeps RocksDB open until it ends.
 pub struct RocksEngine {
     staging: StagingArea,
     options: Options,
-    /// Locked during a sync, so that its notes ascend.
+    /// Locked during a sync, so that the recorded sequence numbers ascend.
     trail: Mutex<Trail>,
     _noter: Ticker,
-    /// `None` in tests that collect by hand.
+    /// `None` in tests that run the collector themselves.
     _collector: Option<Ticker>,
-    /// The last write that was found when it was opened.
+    /// The sequence number of the last write that recovery found.
     recovered: u64,
     damage: Option<Damage>,
     was_migrated: bool,
@@ -49,13 +49,13 @@ pub struct RocksEngine {
 }
 
 impl RocksEngine {
-    /// Opens the store at `path`. If there is none: [`Kind::Format`].
+    /// Opens the store at `path`. Fails with [`Kind::Format`] if there is none.
     pub fn open(path: impl AsRef<Path>, options: &Options) -> Result<Self> {
         Self::open_in(Directory::open(path.as_ref())?, options)
     }
 
     /// Opens the store at `path`, or creates one with the id `new` in a directory that is missing or empty.
-    /// [`Self::store_id`] tells which.
+    /// Compare [`Self::store_id`] with `new` to find out which happened.
     pub fn open_or_create(path: impl AsRef<Path>, new: StoreId, options: &Options) -> Result<Self> {
         Self::open_in(Directory::open_or_create(path.as_ref(), new)?, options)
     }
@@ -65,18 +65,18 @@ impl RocksEngine {
         self.store.directory.store()
     }
 
-    /// Whether this opening has changed the store's format.
+    /// Whether the store's format was upgraded when it was opened.
     pub fn was_migrated(&self) -> bool {
         self.was_migrated
     }
 
-    /// The number of writes that the store ever received: each write of a batch counts.
+    /// The number of writes that the store has ever received. Each write of a batch counts.
     pub fn sequence(&self) -> u64 {
         self.store.journal.end().sequence
     }
 
-    /// Uses `wait` to run writes that wait for a stalled store, which may take as long as the disk is full.
-    /// By default they run on the calling thread.
+    /// Runs stalled writes through `wait`. A stall can last as long as the disk is full. By default they
+    /// block the calling thread.
     pub fn wait_by(mut self, wait: Wait) -> Self {
         self.wait = wait;
         self
@@ -128,7 +128,7 @@ impl RocksEngine {
         database::family(&self.store.db, column)
     }
 
-    /// The sum of a property of RocksDB over all columns.
+    /// Sums a RocksDB property over all columns.
     fn sum(&self, property: &properties::PropName) -> u64 {
         let of =
             |column| self.store.db.property_int_value_cf(self.column(column), property).ok()?;
@@ -164,7 +164,7 @@ impl Engine for RocksEngine {
         let trail = self.trail.lock();
         let sequence = self.store.sync()?;
         self.store.status.synced.fetch_max(sequence, Ordering::Release);
-        // If this fails, the marker still has what was durable a second ago.
+        // If this fails, the marker's slots still have the sequence number of a second ago.
         let _ = trail.note(sequence);
         Ok(())
     }
@@ -201,7 +201,7 @@ impl Engine for RocksEngine {
     }
 
     fn reclaim(&self, column: Column, span: Span) {
-        // Before this returns: the caller may write new rows in the span afterwards.
+        // Delete the files before returning, because the caller may then write new rows in the span.
         database::delete_files(&self.store.db, column, &span);
         let store = Arc::clone(&self.store);
         let reclaiming = move || {
@@ -211,7 +211,7 @@ impl Engine for RocksEngine {
                 Some(&span.end),
             );
         };
-        // If this fails, a later compaction does the same.
+        // If this fails, a later compaction frees the space.
         let _ = Builder::new().name("storage-reclaim".into()).spawn(reclaiming);
     }
 
@@ -240,7 +240,7 @@ impl Engine for RocksEngine {
         self.store.db.get_approximate_sizes_cf(self.column(column), &[range]).iter().sum()
     }
 
-    /// The data in memory, and one compaction.
+    /// The size of the memtables, plus the output of one compaction.
     fn room_needed(&self) -> u64 {
         let compacted =
             self.sum(properties::LIVE_SST_FILES_SIZE).min(Options::COMPACTION_BYTES_MAX);

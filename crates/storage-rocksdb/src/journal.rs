@@ -1,12 +1,13 @@
-//! The journal: every batch of the store in the order of writing, in a sequence of files.
+//! The journal: the store's write-ahead log. It holds every batch in write order, in a sequence of segment
+//! files.
 //!
 //! ```text
 //!   prepare ──▶ pending ──commit──▶ unwritten ──sync──▶ segment files
 //!                  └─abort          a value can be read by its pointer from `prepare` on
 //! ```
 //!
-//! A record is pending while RocksDB takes the batch: readers may already follow its pointers, and RocksDB may still
-//! refuse it. This module does not know RocksDB.
+//! A record is pending while RocksDB writes the batch: readers may already follow its pointers, and RocksDB
+//! may still reject it. This module does not depend on RocksDB.
 
 mod packed;
 mod pointer;
@@ -35,15 +36,18 @@ use crate::directory::io_error;
 use crate::options::is_transient;
 use crate::status::Status;
 
-/// A shorter value is as cheap in RocksDB as a pointer. Votes are shorter, so they keep no segment alive.
+/// The minimum length of a value that RocksDB stores as a pointer. A shorter one is as cheap as the pointer.
+/// Votes are shorter, so they keep no segment alive.
 const POINTED_LEN_MIN: usize = 256;
-/// So many bytes of written records stay in memory: a relay sends a stream right after its sync.
+/// This many bytes of written records stay in memory, because deltas are sent to other nodes right after
+/// their sync.
 const RECENT_BYTES: usize = 512 << 10;
 
-/// A segment stands for so many further copies of its bytes at most: a delta is repeated by the log and by the base.
+/// Packed values may refer to at most this many times a segment's size. A delta is repeated twice: in the log
+/// and in the base.
 const COPIES_MAX: u64 = 2;
 
-/// A byte of the journal.
+/// The location of a byte in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Place {
     pub(crate) segment: u64,
@@ -80,7 +84,7 @@ struct Tail {
     end: Position,
     pending: Option<Record>,
     unwritten: Vec<Record>,
-    /// Records with values that rows point to: all that are not written, and the last that are.
+    /// Records that rows point to: all unwritten ones, and the most recently written ones.
     recent: VecDeque<Record>,
     recent_bytes: usize,
 }
@@ -92,7 +96,8 @@ pub(crate) struct Journal {
     tail: Mutex<Tail>,
     window: Mutex<Window>,
     segments: Mutex<Segments>,
-    /// One sync at a time: the kernel reports a failure only once, so another sync just afterwards would succeed.
+    /// Allows one sync at a time. The kernel reports a failure only once, so a concurrent sync could wrongly
+    /// succeed.
     writer: Mutex<Writer>,
     /// The sequence number up to which the journal is synced.
     durable: AtomicU64,
@@ -147,7 +152,7 @@ impl Journal {
         (end, pointers)
     }
 
-    /// The record of a batch, its checksum, and the pointers to its values.
+    /// Encodes a batch. Returns the record, its checksum, and the pointers to its values.
     fn encode(
         &self,
         batch: &Batch,
@@ -204,7 +209,7 @@ impl Journal {
         }
     }
 
-    /// Makes the committed records durable, at least up to `sequence`. A failure is final.
+    /// Makes the committed records durable, at least up to `sequence`. A failure is fatal.
     pub(crate) fn sync(&self, sequence: u64) -> Result<()> {
         if sequence <= self.durable.load(Ordering::Acquire) {
             return Ok(());
@@ -280,7 +285,7 @@ impl Journal {
         self.writer.lock().spares.push(segment.path);
     }
 
-    /// Deletes files that wait for reuse, except `count`.
+    /// Deletes all but `count` of the files that are kept for reuse.
     pub(crate) fn keep_spares(&self, count: usize) {
         let mut writer = self.writer.lock();
         let count = count.min(writer.spares.len());

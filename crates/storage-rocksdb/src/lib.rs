@@ -1,10 +1,10 @@
-//! The production engine: RocksDB behind the ports of `latitude-storage`. No other crate knows RocksDB, and
-//! this one does not know Raft.
+//! The production engine: RocksDB behind the ports of `latitude-storage`. No other crate depends on RocksDB,
+//! and this one does not depend on Raft.
 //!
 //! ```text
 //!   store directory (0700)
 //!   ├── LATITUDE     the identity of the store: format and id
-//!   ├── SYNCED       how far the store is known to be durable, noted outside its journal
+//!   ├── SYNCED       the marker: the last synced sequence number, recorded outside the journal
 //!   ├── staging/     rows that will replace others: table files, outside the database until then
 //!   ├── journal/     every batch, in the order of writing
 //!   └── db/          RocksDB without a write-ahead log: a family for each column, and one for the checkpoint
@@ -16,18 +16,18 @@
 //! Log entries and deltas are deleted soon, so RocksDB gets only pointers to them, and neither flushes nor compacts
 //! their values.
 //!
-//! Opening the store locks the directory, so a second process is refused before it reads anything. A store that
-//! lacks a file is refused too, and stays unchanged.
+//! Opening the store locks the directory, so a second process fails before it reads anything. A store with a
+//! missing file does not open either, and stays unchanged.
 //!
-//! A replay ends at the first invalid record. That is right for a tail torn off by a crash, but hides decayed data: so
-//! each opening compares what was recovered with the marker in `SYNCED`. It is noted with every sync, and made durable
-//! once a second.
+//! A replay ends at the first invalid record. That is correct for a torn write at the tail, but would hide
+//! corrupted data. So recovery compares its last sequence number with the marker in `SYNCED`. The marker is
+//! written with every sync, and is itself synced once a second.
 //!
-//! The process must abort on a panic, as `latitude start` does. A panic in the store may leave the journal and RocksDB
-//! inconsistent until the next recovery.
+//! The process must abort on a panic, as `latitude start` does. A panic in the store may leave the journal
+//! and RocksDB inconsistent until the next recovery.
 //!
-//! HAZARD: Damage that begins after the last durable note is not noticed here if the power was lost as well.
-//! What other nodes remember of this one reveals it.
+//! HAZARD: after a power loss, this crate cannot detect damage that starts after the last synced marker.
+//! Other nodes detect it, because they remember how many writes this store had made durable.
 
 mod checkpoint;
 mod collector;

@@ -1,18 +1,20 @@
-//! Notes how far the store is known to be durable, outside of its log.
+//! The marker: records the store's last synced sequence number outside the journal, so that recovery can
+//! detect lost writes.
 //!
 //! ```text
 //!   offset    0: [count u64][sequence u64][crc32c u32]     the two slots are written in turn, in place:
-//!   offset 4096: [count u64][sequence u64][crc32c u32]     a torn write spoils one, the other holds
+//!   offset 4096: [count u64][sequence u64][crc32c u32]     a torn write damages only one of them
 //!   offset 8192: [count u64][sequence u64][crc32c u32]     the trail: written with every sync, not synced
 //! ```
 //!
-//! The slot with the higher count is the newer one, not the one with the higher sequence: after damage, the store
-//! continues from a lower one.
+//! The newer slot is the one with the higher count, not the higher sequence number: after damage, the store
+//! continues from a lower sequence number.
 //!
-//! The slots need a sync of their own, so they are written once a second. The trail needs a system call: the kernel has
-//! it when the process ends in any way, and the disk has it a little later. It has the count of the last slot written
-//! before it. A slot is synced with the trail that was written before it, so a trail on the disk is never from an
-//! earlier opening than the slots. A version that writes no trail leaves one whose count is more than one behind.
+//! A slot needs its own sync, so slots are written once a second. The trail costs only a system call: it
+//! survives any exit of the process, and reaches the disk a little later. It carries the count of the last
+//! slot written before it. Syncing a slot also syncs the preceding trail, so a trail on the disk is never
+//! from an earlier run than the slots. A version that writes no trail leaves a stale one, whose count is more
+//! than one behind.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -25,16 +27,16 @@ const NAME: &str = "SYNCED";
 /// Slots are in different pages of the disk.
 const SLOT_DISTANCE: u64 = 4096;
 const SLOT_LEN: usize = 8 + 8 + 4;
-/// The place of the trail, counted as a slot.
+/// The position of the trail, as a slot number.
 const TRAIL: u64 = 2;
 
 pub(crate) struct Marker {
     file: Arc<File>,
-    /// The number of notes: the next slot is the one with this parity.
+    /// The number of slot writes. Its parity selects the next slot.
     count: Arc<AtomicU64>,
 }
 
-/// Notes how far the store is durable at this moment, for the next process that opens it.
+/// Records the sequence number of each sync, for the next process that opens the store.
 pub(crate) struct Trail {
     file: Arc<File>,
     count: Arc<AtomicU64>,
@@ -47,12 +49,13 @@ impl Marker {
     /// Writes a marker with the value 0. The caller syncs the directory.
     pub(crate) fn create(directory: &Path) -> io::Result<()> {
         let file = File::create(directory.join(NAME))?;
-        // All slots get their blocks now, so that noting never fails because of a full disk.
+        // Allocate the blocks of all slots here, so that later writes cannot fail on a full disk.
         file.write_all_at(&[0; (TRAIL + 1) as usize * SLOT_DISTANCE as usize], 0)?;
         Self { file: Arc::new(file), count: Arc::default() }.note(0)
     }
 
-    /// Opens the marker, and reads its value: `None` if it is missing or damaged. It stays so until the next note.
+    /// Opens the marker and reads its value. `None` if the marker is missing or damaged, which it stays until
+    /// the next write.
     pub(crate) fn open(directory: &Path) -> io::Result<(Self, Option<u64>)> {
         let path = directory.join(NAME);
         let file =
@@ -68,7 +71,7 @@ impl Marker {
         Ok((Self { file: Arc::new(file), count: Arc::new(AtomicU64::new(next)) }, synced))
     }
 
-    /// Makes it unreadable, durably: nothing is known of the store until the next note.
+    /// Durably invalidates the marker, so that the store reports damage until the next write of the marker.
     pub(crate) fn spoil(directory: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(directory.join(NAME))?;
         for slot in 0..=TRAIL {
@@ -77,12 +80,12 @@ impl Marker {
         file.sync_data()
     }
 
-    /// Returns the trail, to note each sync.
+    /// Returns the trail, which records each sync.
     pub(crate) fn trail(&self) -> Trail {
         Trail { file: Arc::clone(&self.file), count: Arc::clone(&self.count) }
     }
 
-    /// Notes that everything up to `sequence` is durable. The note is durable once this returns.
+    /// Records that all writes up to `sequence` are durable, and syncs the marker.
     pub(crate) fn note(&mut self, sequence: u64) -> io::Result<()> {
         let count = self.count.load(Ordering::Relaxed);
         self.file.write_all_at(&slot(count, sequence), count % 2 * SLOT_DISTANCE)?;
@@ -93,7 +96,7 @@ impl Marker {
 }
 
 impl Trail {
-    /// Notes that everything up to `sequence` is durable, without waiting for the disk.
+    /// Records that all writes up to `sequence` are durable, without syncing the marker.
     pub(crate) fn note(&self, sequence: u64) -> io::Result<()> {
         let last = self.count.load(Ordering::Relaxed).saturating_sub(1);
         self.file.write_all_at(&slot(last, sequence), TRAIL * SLOT_DISTANCE)
@@ -175,7 +178,7 @@ mod tests {
         marker.note(6).unwrap();
         marker.trail().note(7).unwrap();
         assert_eq!(read(directory.path()), Some(7));
-        // After damage it continues from a lower value.
+        // After damage, the store continues from a lower sequence number.
         marker.trail().note(3).unwrap();
         marker.note(3).unwrap();
         assert_eq!(read(directory.path()), Some(3));

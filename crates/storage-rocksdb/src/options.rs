@@ -7,13 +7,13 @@ use rocksdb::{
 
 const MIB: usize = 1 << 20;
 
-/// The options of the engine for operators. The rest is fixed here, for all columns.
+/// The engine options that operators can set. All other RocksDB options are fixed in this module.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
     /// Memory for blocks read from disk, with their indexes and filters, shared by all columns; bytes.
     pub block_cache_bytes: usize,
-    /// How much a busy column (log, base) collects in memory before it writes a file; bytes. The others
-    /// collect half of that or less, and each column may have three such buffers at a time.
+    /// The memtable size of a busy column (log, base), in bytes. The other columns use half of that or less.
+    /// Each column may have three memtables at a time.
     pub write_buffer_bytes: usize,
     /// The size at which the journal begins another file; bytes.
     pub segment_bytes: u64,
@@ -21,16 +21,16 @@ pub struct Options {
     pub journal_bytes_max: u64,
     /// Threads for flushes and compactions.
     pub background_jobs: i32,
-    /// The most that flushes and compactions write together; bytes per second.
+    /// The combined write rate limit of flushes and compactions; bytes per second.
     pub background_bytes_per_second: i64,
     /// The approximate size of files with staged rows; bytes.
     pub staged_file_bytes: u64,
-    /// The most files that it keeps open; `None`: all.
+    /// The maximum number of files that RocksDB keeps open; `None`: no limit.
     pub open_files_max: Option<u32>,
 }
 
 impl Default for Options {
-    /// For a machine with two cores that also runs other programs.
+    /// Defaults for a machine with two cores that also runs other programs.
     fn default() -> Self {
         Self {
             block_cache_bytes: 256 * MIB,
@@ -49,15 +49,17 @@ impl Options {
     /// The approximate limit for the output of one compaction, at any level.
     pub(crate) const COMPACTION_BYTES_MAX: u64 = 512 * MIB as u64;
 
-    /// RocksDB's options of the whole database.
+    /// RocksDB's options for the whole database.
     pub(crate) fn database(&self) -> rocksdb::Options {
         let mut options = rocksdb::Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
 
-        // The journal is the write-ahead log, so a crash leaves what was flushed: that must be a prefix of the batches.
+        // RocksDB has no write-ahead log of its own, so a crash leaves only flushed data. That must be a
+        // prefix of the batches.
         options.set_atomic_flush(true);
-        // For the log of a store of format 1. The manifest names its closed files, so that a missing one is noticed.
+        // These apply to the write-ahead log of a format 1 store. The manifest lists its closed files, so
+        // that a missing one is detected.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_track_and_verify_wals_in_manifest(true);
         let files = self.open_files_max.map_or(-1, |most| i32::try_from(most).unwrap_or(i32::MAX));
@@ -81,14 +83,14 @@ impl Options {
         options
     }
 
-    /// RocksDB's options of the family with the checkpoint.
+    /// RocksDB's options for the checkpoint's column family.
     pub(crate) fn checkpoints(&self) -> rocksdb::Options {
         let mut options = self.column(Column::Node, &Cache::new_lru_cache(MIB));
         options.set_write_buffer_size(self.write_buffer_bytes / 4);
         options
     }
 
-    /// RocksDB's options of each column.
+    /// RocksDB's options for each column.
     pub(crate) fn columns(&self) -> Vec<ColumnFamilyDescriptor> {
         let cache = Cache::new_hyper_clock_cache(self.block_cache_bytes, 0);
         Column::ALL
@@ -97,9 +99,9 @@ impl Options {
             .collect()
     }
 
-    /// RocksDB's options of a file that will become one of the column's.
+    /// RocksDB's options for a staged file that will be ingested into the column.
     pub(crate) fn staged(&self, column: Column) -> rocksdb::Options {
-        // It is not used for reads.
+        // This cache serves no reads.
         self.column(column, &Cache::new_lru_cache(MIB))
     }
 
@@ -110,7 +112,7 @@ impl Options {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         if matches!(column, Column::Base | Column::Overlay) {
-            // These have lookups of single keys, often of missing ones. The others are read in spans.
+            // These columns have point lookups, often of missing keys. The others are scanned.
             table.set_bloom_filter(10.0, false);
             table.set_optimize_filters_for_memory(true);
         }
@@ -125,7 +127,7 @@ impl Options {
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
         }
         if column == Column::Base {
-            // A lookup of a key that was not written lately skips the search in memory.
+            // A lookup of a key that was not written recently skips the memtable.
             options.set_memtable_whole_key_filtering(true);
             options.set_memtable_prefix_bloom_ratio(0.02);
         }

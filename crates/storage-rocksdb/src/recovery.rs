@@ -29,7 +29,7 @@ const STALLED_PAUSE: Duration = Duration::from_millis(5);
 /// A store in which everything is durable.
 pub(crate) struct Opened {
     pub(crate) store: Store,
-    /// Files that were found missing or too short.
+    /// Set if files are missing or too short.
     pub(crate) incomplete: Option<Damage>,
     pub(crate) was_migrated: bool,
 }
@@ -38,19 +38,22 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     let synced = completeness::check(&directory, options)?;
     let gate = Gate::default();
     let (db, incomplete) = open_database(&directory, options, &gate)?;
-    // Blocks of files that were compacted away leave the cache, which would else fill up even with little data. The
-    // crate has no setter for this option. After a failure, on a full disk say, the store only uses more of its cache.
+    // Evict the blocks of files that were compacted away, or the cache would fill up even with little data.
+    // The crate has no setter for this option. If this fails, for example on a full disk, the store only uses
+    // more of its cache.
     let _ = db
         .set_options_cf(database::family(&db, Column::Base), &[("uncache_aggressiveness", "300")]);
     let checkpoint = checkpoint::flushed(&db)?;
     let was_migrated = directory.upgrade()?;
 
-    // Replayed values go into RocksDB. After a failed sync the kernel may show bytes that the disk never gets.
+    // Store replayed values in RocksDB, not as pointers. After a failed sync the kernel may return bytes that
+    // never reach the disk.
     let apply = |batch: &Batch, end| write(&db, batch, end);
     let segments = Segment::list(&directory.journal())?;
     let end = match checkpoint {
         Some(checkpoint) => replay(&segments, checkpoint, apply)?,
-        // Other nodes remember RocksDB's count of a store of format 1, so the journal continues it.
+        // Other nodes remember the RocksDB sequence number of a format 1 store, so the journal continues from
+        // it.
         None => Position { sequence: db.latest_sequence_number(), ..Position::default() },
     };
     let last = segments.keys().copied().fold(end.place.segment, u64::max);
@@ -83,7 +86,8 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
     Ok(Opened { store, incomplete: incomplete.or(missing), was_migrated })
 }
 
-/// Writes a replayed batch. It waits outside RocksDB (see [`Store`]), and fails once a flush or a compaction has.
+/// Writes a replayed batch. During a write stall it waits outside RocksDB (see [`Store`]). Fails once a flush
+/// or a compaction has failed.
 #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
 fn write(db: &DB, batch: &Batch, end: Position) -> Result<()> {
     let options = database::without_waiting();
@@ -102,7 +106,8 @@ fn write(db: &DB, batch: &Batch, end: Position) -> Result<()> {
     }
 }
 
-/// Tells each segment which rows point into it. Returns the damage if one is missing or too short.
+/// Records in each segment the rows that point into it. Returns the damage if a segment is missing or too
+/// short.
 fn note_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
     let mut needed = BTreeMap::<u64, u64>::new();
     for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
@@ -120,7 +125,7 @@ fn note_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
     Ok(short.map(|(number, _)| Damage::LogIncomplete(format!("segment {number} of the journal"))))
 }
 
-/// Opens the database; if a part of the log of format 1 is missing, without that part.
+/// Opens the database. If a part of a format 1 write-ahead log is missing, opens it without that part.
 fn open_database(
     directory: &Directory,
     options: &Options,
@@ -137,7 +142,8 @@ fn open_database(
     if !database::is_wal_incomplete(&error) {
         return Err(convert(&error));
     }
-    // The next opening has nothing to compare the log with, so the marker must tell it.
+    // The next recovery cannot detect the missing part, so invalidate the marker to keep reporting the
+    // damage.
     Marker::spoil(directory.path()).map_err(|error| {
         io_error(directory.path(), "does not let its marker be written", &error)
     })?;

@@ -8,15 +8,15 @@
 //!       └── base-000001.sst       the next keys; files do not overlap
 //! ```
 //!
-//! The tombstones make a replacement atomic. RocksDB gives everything in a file one sequence number: its
-//! tombstone hides what the database held before, but not the file's own rows (`SstFileWriter::DeleteRange`).
+//! The tombstones make a replacement atomic. RocksDB gives everything in a file one sequence number, so the
+//! tombstone hides the database's older rows, but not the file's own (`SstFileWriter::DeleteRange`).
 //! All files of one ingestion appear in one version, and in no snapshot taken before the manifest with them
 //! was written (`CommitFileIngestionHandle` in db_impl.cc).
 //!
 //! Files are copied into the database, not moved, so that an ingestion can be repeated.
 //!
-//! Each set has a thread that does everything that waits for the disk: a staged file is synced when it is
-//! closed, and an ingestion copies it.
+//! Each set has a thread for the work that blocks on the disk: a staged file is synced when it is closed, and
+//! an ingestion copies it.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
@@ -110,7 +110,7 @@ impl StagingArea {
         let ingestion = move || {
             let Ok(done) = receiver.recv() else { return };
             let result = ingest(&store.db, &directory);
-            // Before the caller is told, because it may then open the store again.
+            // Release the store before the callback, because the caller may then open it again.
             drop(store);
             done(result);
         };
@@ -131,7 +131,7 @@ impl StagingArea {
             _ => Ok(()),
         };
         remove()?;
-        // The unfinished one first: half of a set must not look complete.
+        // Rename the set to its unfinished name first, so that a partly deleted set never looks complete.
         match fs::rename(&finished, &unfinished) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             renamed => renamed.map_err(cannot).and_then(|()| remove()),
@@ -231,13 +231,13 @@ struct Filling {
     file_bytes: u64,
     /// The tombstones of closed files cover the spans up to here.
     cleared: Vec<u8>,
-    /// The last row.
+    /// The key of the last row.
     last: Option<Bytes>,
     files: u32,
 }
 
 impl Filling {
-    /// Runs until the set is finished, given up, or lost by a failure.
+    /// Runs until the set is finished or abandoned, or a write fails.
     fn run(mut self, options: &rocksdb::Options, commands: &Receiver<Command>) {
         let mut writer = None;
         while let Ok(command) = commands.recv() {

@@ -1,4 +1,5 @@
-//! Whether the store has failed and how far it is synced, and the thread that notes that in the marker.
+//! The store's failure state and synced sequence number, and the thread that writes that number to the
+//! marker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,13 +11,13 @@ use parking_lot::Mutex;
 use crate::marker::Marker;
 use crate::ticker::Ticker;
 
-/// The longest time until a sync is noted in the marker.
+/// The longest time until the marker's slots record a sync.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of the store since it was opened; shared with the noting thread.
+/// The state of the store since it was opened. The marker thread shares it.
 #[derive(Default)]
 pub(crate) struct Status {
-    /// Everything up to here is durable; 0 before the first sync.
+    /// The sequence number up to which all writes are durable; 0 before the first sync.
     pub(crate) synced: AtomicU64,
     /// The failure after which no more writes or syncs are allowed.
     failure: OnceLock<Error>,
@@ -35,7 +36,7 @@ impl Status {
         }
     }
 
-    /// Stops the store because of `error`. Returns the first failure, which later ones follow from.
+    /// Stops the store because of `error`. Returns the first failure, since later ones are its consequences.
     pub(crate) fn fail(&self, error: Error) -> Error {
         let first = self.failure.get_or_init(|| error).clone();
         self.report();
@@ -56,8 +57,8 @@ impl Status {
     }
 }
 
-/// Starts a thread that notes in the marker, once a second, how far the store is synced. This includes the last sync
-/// before an idle time, which no later sync would note.
+/// Starts a thread that writes the synced sequence number to the marker once a second. A timer also covers
+/// the last sync before an idle period, which no later sync would record.
 pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
     // One more tick at the end.
     Ticker::start("storage-marker", NOTE_INTERVAL, move |ticks| {
@@ -65,7 +66,7 @@ pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker
     })
 }
 
-/// Notes at each tick what has been synced since the previous one.
+/// Writes the marker at each tick, if the synced sequence number has advanced.
 fn note_at(ticks: impl Iterator<Item = ()>, status: &Status, mut marker: Marker) {
     let mut noted = 0;
     for () in ticks {

@@ -15,7 +15,7 @@ use crate::journal::{Journal, Pointer, Stored};
 use crate::status::Status;
 use crate::{Wait, checkpoint};
 
-/// The pause between attempts at a stalled write doubles from the first to the second.
+/// The first and the longest pause between attempts at a stalled write. The pause doubles each time.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(128));
 
 /// A row whose value is in the journal.
@@ -30,11 +30,12 @@ pub(crate) struct Store {
     pub(crate) db: DB,
     pub(crate) journal: Arc<Journal>,
     pub(crate) status: Arc<Status>,
-    /// The number of writers that wait for a stalled store. While it is 0, the holder of this lock writes.
+    /// The number of writers that wait for a write stall to end. While it is 0, this lock serializes the
+    /// writes.
     stalled: Mutex<usize>,
-    /// Otherwise the holder of this one does.
+    /// Serializes the writes during a stall.
     stalled_turn: Mutex<()>,
-    /// The collector must not wait for a stalled store any longer.
+    /// Set when the engine is dropped, so that the collector stops waiting for a stall to end.
     pub(crate) is_closing: AtomicBool,
 
     /// The last field, so that the lock is released after RocksDB is closed.
@@ -94,7 +95,7 @@ impl Store {
         )
     }
 
-    /// Makes durable every batch that a reader can have seen. Returns the sequence number of the last one.
+    /// Syncs every batch that a reader may have seen. Returns the sequence number of the last one.
     pub(crate) fn sync(&self) -> Result<u64> {
         self.status.check()?;
         // A batch is visible a moment before its writer commits the record.
@@ -106,9 +107,10 @@ impl Store {
         self.journal.sync(sequence).map(|()| sequence)
     }
 
-    /// Runs `write` while no other write runs. If RocksDB is stalled, repeats it through `wait`.
+    /// Runs `write` while no other write runs. During a write stall, retries it through `wait`.
     ///
-    /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write, for ever.
+    /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write
+    /// forever.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
     fn in_turn(
         &self,

@@ -1,4 +1,4 @@
-//! A thread that works at intervals.
+//! A background thread that runs at a fixed interval.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{Builder, JoinHandle};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use latitude_storage::{Error, Kind, Result};
 
-/// The thread has ended when this is dropped.
+/// A handle to the thread. Dropping it stops the thread and waits for it.
 pub(crate) struct Ticker {
     /// Dropped to end the ticks.
     end: Option<mpsc::Sender<()>>,

@@ -9,7 +9,7 @@ use crate::journal::{Segments, Stored};
 use crate::options::is_transient;
 use crate::store::Store;
 
-/// A state of the store that does not change.
+/// An immutable snapshot of the store.
 pub(crate) struct StoreSnapshot<'a> {
     store: &'a Store,
     rows: Snapshot<'a>,

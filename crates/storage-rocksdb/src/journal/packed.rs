@@ -1,12 +1,12 @@
-//! A value in which parts that its segment already has are replaced by their offsets.
+//! Packed values: bytes that the segment already contains are replaced by a reference to them.
 //!
 //! ```text
 //!   [XXH3 of the value u64]  ([length u32] bytes [length u32][offset u64]) ...  [length u32] bytes
 //!                                 literal          copy from the segment            literal
 //! ```
 //!
-//! A client's value reaches a store up to three times: in a delta, in a log entry and in a row of the base. Only the
-//! first is written out. Copies stay within their segment, so no segment depends on another.
+//! A client's value reaches a store up to three times: in a delta, in a log entry and in a row of the base.
+//! Only the first is written in full. References stay within their segment, so no segment depends on another.
 
 use bytes::{Buf, BufMut, Bytes};
 use latitude_storage::{Error, Kind, Result};
@@ -15,18 +15,18 @@ use xxhash_rust::xxh3::xxh3_64;
 const FIXED_LEN: usize = 8 + 4;
 const PER_REPEAT_LEN: usize = 4 + 4 + 8;
 
-/// A part of a value that its segment already has.
+/// A part of a value that its segment already contains.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repeat {
-    /// Where it begins in the value.
+    /// Its offset in the value.
     pub(super) start: usize,
-    /// More than it takes to refer to it.
+    /// Its length, which exceeds that of a reference.
     pub(super) len: usize,
-    /// Where it begins in the segment.
+    /// Its offset in the segment.
     pub(super) offset: u64,
 }
 
-/// By how much a value with these repeats is shorter. One without any is not packed.
+/// The bytes that packing saves for a value with these repeats. A value without repeats is not packed.
 pub(super) fn saved(repeats: &[Repeat]) -> usize {
     repeats
         .iter()
@@ -50,7 +50,8 @@ pub(super) fn pack(value: &[u8], repeats: &[Repeat], packed: &mut Vec<u8>) {
     packed.put_slice(&value[done..]);
 }
 
-/// The value of a packed form whose own checksum was verified. `read` returns the segment's bytes by offset and length.
+/// Unpacks a value. The caller has verified the checksum of the packed bytes. `read` returns the segment's
+/// bytes by offset and length.
 pub(super) fn unpack(mut packed: &[u8], read: impl Fn(u64, u32) -> Result<Bytes>) -> Result<Bytes> {
     let checksum = packed.try_get_u64().map_err(|_| damaged())?;
     let mut value = Vec::new();

@@ -23,7 +23,7 @@ const LOST: u8 = 2;
 const PACKED: u8 = 3;
 const FIELDS_LEN: usize = 8 + 8 + 4 + 8;
 
-/// Where a value is in the journal.
+/// The location and the checksum of a value in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pointer {
     pub(crate) place: Place,
@@ -56,7 +56,7 @@ impl Pointer {
     }
 }
 
-/// What a row holds.
+/// The decoded content of a row.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Stored<'a> {
     Value(&'a [u8]),
@@ -65,7 +65,7 @@ pub(crate) enum Stored<'a> {
 }
 
 impl<'a> Stored<'a> {
-    /// The row that holds a value itself.
+    /// Encodes a row that holds the value inline.
     pub(crate) fn inline(value: &[u8]) -> Cow<'_, [u8]> {
         match value.starts_with(MARK) {
             true => [MARK, &[ESCAPED], value].concat().into(),

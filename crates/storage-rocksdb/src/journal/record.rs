@@ -5,10 +5,10 @@
 //!   write   [kind u8][column u8][length u32][length u32] key, value (or start, end)
 //! ```
 //!
-//! Numbers are big-endian. The checksum (XXH3) covers the rest of the record, and its seed is the checksum of the
-//! record before. So a record is valid only after its true predecessor: not as old content of a reused file, and not
-//! after a hole. Each opening of the store begins a chain with a random seed, so a client cannot store a value that
-//! later looks like a record.
+//! Numbers are big-endian. The checksum (XXH3) covers the rest of the record, and its seed is the checksum of
+//! the previous record. So a record is valid only after its true predecessor: not as old content of a reused
+//! file, and not after a hole. Each time the store opens, it starts a new chain with a random seed, so a
+//! client cannot store a value that later looks like a record.
 
 use bytes::{Buf, BufMut, Bytes};
 use latitude_storage::{Batch, Column, Write};
@@ -29,7 +29,7 @@ const PUT_PACKED: u8 = 4;
 pub(super) struct Builder(Vec<u8>);
 
 impl Builder {
-    /// Has room for a batch whose values have these repeats.
+    /// Allocates a record for a batch whose values have these repeats.
     pub(super) fn new(batch: &Batch, repeats: &[Vec<Repeat>]) -> Self {
         let saved: usize = repeats.iter().map(|repeats| packed::saved(repeats)).sum();
         let mut record = Vec::with_capacity(
@@ -39,7 +39,8 @@ impl Builder {
         Self(record)
     }
 
-    /// Adds a write, whose value is packed if it has repeats. Returns the offset of the value, and its form.
+    /// Adds a write, and packs its value if it has repeats. Returns the offset of the value, and its stored
+    /// bytes.
     pub(super) fn push(&mut self, write: &Write, repeats: &[Repeat]) -> (u64, &[u8]) {
         let (Self(record), (kind, column, first, second)) = (self, parts(write));
         record.put_slice(&[if repeats.is_empty() { kind } else { PUT_PACKED }, column as u8]);
@@ -55,7 +56,8 @@ impl Builder {
         (offset as u64, &record[offset..])
     }
 
-    /// The record that follows the one with the checksum `chain`, and its checksum.
+    /// Completes the record as the successor of the one with the checksum `chain`. Returns its bytes and its
+    /// checksum.
     pub(super) fn finish(self, chain: u64) -> (Bytes, u64) {
         let Self(mut record) = self;
         let len = (record.len() - HEADER_LEN) as u64;

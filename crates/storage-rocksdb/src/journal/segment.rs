@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use crate::directory::io_error;
 
 const EXTENSION: &str = "seg";
-/// The keys of one log or stream differ in so many bytes at their end: an index or a timestamp.
+/// The keys of one log or stream differ only in this many trailing bytes: an index or a timestamp.
 const COUNTER_LEN: usize = 8;
 
 /// Segments by number. No file is reused or deleted while a reader holds this.
 pub(crate) type Segments = Arc<BTreeMap<u64, Arc<Segment>>>;
 
-/// For each log or stream, by the start of its keys: the least and the greatest key.
+/// The lowest and the highest key of each log or stream, by key prefix.
 type Bounds = BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>;
 
 pub(crate) struct Segment {
@@ -52,7 +52,7 @@ impl Segment {
         Ok(Arc::new(segments))
     }
 
-    /// Notes that the row of `key` points into this segment.
+    /// Records that the row of `key` points into this segment.
     pub(crate) fn note(&self, column: Column, key: &[u8]) {
         let prefix = &key[..key.len().saturating_sub(COUNTER_LEN)];
         let mut keys = self.keys.lock();
@@ -65,7 +65,8 @@ impl Segment {
         }
     }
 
-    /// Forgets spans of noted keys while `is_clear` says that no row in them points here. Returns whether none is left.
+    /// Drops recorded key spans while `is_clear` confirms that no row in them points here. Returns whether
+    /// none is left.
     pub(crate) fn clear(
         &self,
         mut is_clear: impl FnMut(Column, Scan) -> Result<bool>,

@@ -1,8 +1,9 @@
-//! Finds the parts of a value that recent records of its segment have.
+//! Finds the parts of a value that recent records of the same segment already contain.
 //!
-//! About one place in 128 is an anchor. Only the bytes at a place decide that, so a repeated part has the same anchors
-//! wherever it stands. A table has the offsets of the segment's anchors by the hash of a sample, and from there the
-//! bytes are compared in both directions. The table only suggests: a stale or lost entry never changes a value.
+//! About one offset in 128 is an anchor. Only the bytes at the offset decide that, so a repeated part has the
+//! same anchors wherever it occurs. A table maps the hash of a sample at each anchor to its offset in the
+//! segment. From there the bytes are compared in both directions. The table is only a hint: a stale or
+//! missing entry never changes a value.
 
 use std::collections::VecDeque;
 
@@ -15,36 +16,38 @@ use super::packed::Repeat;
 const SAMPLE_LEN: usize = 32;
 /// A shorter repeat is not worth the read that it costs later.
 const REPEAT_MIN: usize = 128;
-/// The longer the search fails, the more it skips, up to this.
+/// The search skips more bytes the longer it finds no repeat, up to this many.
 const SKIP_MAX: usize = 8 << 10;
-/// A record with deltas stays in memory until so many bytes have followed it: enough for the time until their fold.
+/// A record with deltas stays in memory until this many bytes have followed it, which is long enough for
+/// their fold.
 const BYTES_MAX: usize = 8 << 20;
-/// The same for log entries, which are applied sooner. Memory that is reused early is still in the processor's cache.
+/// The same limit for log entries, which are applied sooner. Memory that is reused early is still in the CPU
+/// cache.
 const ENTRY_BYTES_MAX: usize = 2 << 20;
 const SLOTS: usize = BYTES_MAX / 128;
-/// The bits of a slot that hold an anchor's offset: enough for 64 MiB. The others are of its hash.
+/// The bits of a slot that hold an anchor's offset: enough for 64 MiB. The other bits come from its hash.
 const OFFSET_MASK: u32 = (1 << 26) - 1;
 
 struct Record {
     offset: u64,
     bytes: Bytes,
-    /// It leaves when so many bytes have followed it.
+    /// The record is evicted once this many bytes have followed it.
     bytes_max: usize,
 }
 
 pub(super) struct Window {
     segment: u64,
-    /// In order.
+    /// The recent records, oldest first.
     records: VecDeque<Record>,
     bytes: usize,
     slots: Vec<u32>,
-    /// The length of the repeats in this segment, and its limit.
+    /// The total length of the repeats in this segment, and its limit.
     repeated: u64,
     repeated_max: u64,
 }
 
 impl Window {
-    /// The search ends in a segment with `repeated_max` bytes of repeats. That bounds the work of its replay.
+    /// Each segment gets at most about `repeated_max` bytes of repeats, which bounds the work of its replay.
     pub(super) fn new(repeated_max: u64) -> Self {
         Self {
             segment: 0,
@@ -56,7 +59,8 @@ impl Window {
         }
     }
 
-    /// The next record begins here. Forgets other segments, and a record at this place, which was aborted.
+    /// Prepares for a record at `place`. Drops the records of other segments, and an aborted record at the
+    /// same place.
     pub(super) fn continue_at(&mut self, place: Place) {
         if place.segment != self.segment {
             self.records.clear();
@@ -102,7 +106,7 @@ impl Window {
         repeats
     }
 
-    /// The repeat around an anchor that begins at or after `done`.
+    /// Finds the repeat around an anchor. It starts at or after `done`.
     fn repeat_at(
         &self,
         value: &[u8],
@@ -129,12 +133,12 @@ struct Anchor {
 }
 
 impl Anchor {
-    /// The first anchor from an offset on.
+    /// Finds the first anchor at or after `from`.
     fn next(bytes: &[u8], mut from: usize) -> Option<Self> {
         const LANES: usize = 32;
         loop {
             let chunk: &[u8; LANES + SAMPLE_LEN] = bytes.get(from..)?.first_chunk()?;
-            // Without a branch, so that the compiler tests all places at once.
+            // Branch-free, so that the compiler can vectorize the test.
             let marks: [u8; LANES] = std::array::from_fn(|at| {
                 let mixed = (chunk[at] ^ (chunk[at + 1] << 2))
                     .wrapping_add(chunk[at + 2] ^ (chunk[at + 3] << 4));

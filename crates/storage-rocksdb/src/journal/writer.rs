@@ -1,7 +1,8 @@
 //! Writes records to the files of their segments, and syncs them.
 //!
-//! A sync of blocks that exist takes half as long as one that extends the file, because the file system has no metadata
-//! to commit. So segments reuse the files of earlier ones, and a new file is filled with zeros ahead of small writes.
+//! Syncing existing blocks takes half as long as extending the file, because the file system has no metadata
+//! to commit. So segments reuse the files of earlier ones, and a new file is filled with zeros ahead of small
+//! writes.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -10,9 +11,10 @@ use std::path::PathBuf;
 
 use super::{Record, Segment};
 
-/// Writes end at a multiple of this. The kernel would first read a block that is only partly overwritten.
+/// Writes are padded to a multiple of this. The kernel would first read a block that is only partly
+/// overwritten.
 const BLOCK_LEN: u64 = 4096;
-/// For a write of this size, zeros cost as much as they save.
+/// From this write size on, filling ahead with zeros costs as much as it saves.
 const LARGE_WRITE: u64 = 32 << 10;
 static ZEROS: [u8; 256 << 10] = [0; _];
 

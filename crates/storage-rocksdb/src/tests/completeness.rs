@@ -1,4 +1,5 @@
-//! A store that lacks a part is refused and stays unchanged. A store whose creation was interrupted opens.
+//! A store with a missing part does not open, and stays unchanged. A store whose creation was interrupted
+//! opens.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,7 +41,8 @@ fn store() -> tempfile::TempDir {
     killed(&engine)
 }
 
-/// Moves a part away, and back after the refusal. With `leave_empty` an empty directory takes its place meanwhile.
+/// Moves a part away, and restores it after the store has failed to open. Returns the error. With
+/// `leave_empty`, an empty directory replaces the part meanwhile.
 fn refusal_without(store: &Path, part: &Path, leave_empty: bool) -> String {
     let (store, away) = (copied(store), tempfile::tempdir().unwrap());
     let (here, away) = (store.path().join(part), away.path().join("part"));

@@ -1,4 +1,4 @@
-//! What survives a crash, and what is noticed if the disk loses more than that.
+//! Synced writes survive a crash, and the engine detects a disk that loses them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -54,7 +54,7 @@ fn a_flush_syncs_the_journal_first() {
     put(&engine, "a");
     let _older = engine.snapshot();
     put(&engine, "b");
-    // RocksDB flushes by itself before it compacts.
+    // RocksDB flushes automatically before it compacts.
     let db = &engine.store.db;
     db.compact_range_cf(database::family(db, Column::Base), None::<&[u8]>, None::<&[u8]>);
     assert_eq!(keys(&open(killed(&engine).path())), ["a", "b"]);
@@ -141,7 +141,7 @@ fn a_process_killed_without_closing_has_every_synced_write() {
     put(&engine, "a");
     engine.sync().unwrap();
     put(&engine, "b");
-    // What another process would find now, without the buffer in memory.
+    // Copy the files, which lack the buffer in memory.
     let copy = copied(directory.path());
     let found = open(copy.path());
     assert_eq!(keys(&found), ["a"]);
@@ -209,7 +209,7 @@ fn a_log_that_was_emptied_is_noticed() {
     assert_eq!(engine.damage(), Some(&Damage::WritesMissing { recovered: 0, synced: 2 }));
 }
 
-/// The process is killed, so that nothing is noted on closing, nor in the last second.
+/// The process is killed, so neither closing nor the timer writes the marker's slots.
 #[test]
 fn a_log_cut_off_right_after_the_last_sync_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
@@ -325,7 +325,7 @@ fn a_journal_that_was_moved_away_can_be_put_back() {
     assert_eq!(keys(&open(left.path())), ["a"]);
 }
 
-/// Why a store does not open.
+/// The error of a store that does not open.
 fn refusal(path: &Path) -> String {
     let error = RocksEngine::open(path, &Options::default()).err().unwrap();
     assert_eq!(error.kind, Kind::Io);
@@ -343,7 +343,7 @@ fn a_replay_that_stalls_rocksdb_is_complete() {
     }
     engine.sync().unwrap();
     let left = killed(&engine);
-    // Each batch fills a buffer.
+    // Each batch fills a memtable.
     let options = Options { write_buffer_bytes: 64 << 10, ..Options::default() };
     let found = RocksEngine::open(left.path(), &options).unwrap();
     assert_eq!((found.scan(Column::Base, Scan::all()).count(), found.damage()), (40, None));

@@ -1,4 +1,4 @@
-//! Helpers to make the files that a crash leaves.
+//! Helpers that reproduce the files that a crash leaves.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ pub(super) const STORE: StoreId = StoreId([7; 16]);
 
 pub(super) const SEGMENT_BYTES: u64 = 4096;
 pub(super) const SEGMENTS_MAX: u64 = 8;
-/// A disk writes so many bytes atomically.
+/// A disk writes this many bytes atomically.
 const SECTOR_LEN: usize = 512;
 
 /// Opens a store with little memory, and creates it if necessary. Its collector does not run.
@@ -22,7 +22,7 @@ pub(super) fn open(path: &Path) -> RocksEngine {
     try_open(path).unwrap()
 }
 
-/// The same for a store that may be refused.
+/// Like [`open`], but returns the error.
 pub(super) fn try_open(path: &Path) -> Result<RocksEngine> {
     let options = Options {
         block_cache_bytes: 1 << 20,
@@ -50,7 +50,7 @@ pub(super) fn live_log(store: &Path) -> PathBuf {
     segments(store).pop().unwrap()
 }
 
-/// Where the records end in that file.
+/// The offset at which the records end in that file.
 pub(super) fn end(engine: &RocksEngine) -> u64 {
     engine.store.journal.end().place.offset
 }
@@ -74,7 +74,7 @@ pub(super) fn copied(store: &Path) -> tempfile::TempDir {
     directory
 }
 
-/// What the store leaves if its process is killed now.
+/// Copies the files that the store would leave if its process were killed now.
 pub(super) fn killed(engine: &RocksEngine) -> tempfile::TempDir {
     engine.store.db.wait_for_compact(&rocksdb::WaitForCompactOptions::default()).unwrap();
     copied(engine.store.directory.path())
@@ -93,7 +93,8 @@ impl Sync {
         Self { before, after: killed(engine) }
     }
 
-    /// What a power cut during the sync leaves. `arrives` decides for each changed sector whether the disk got it.
+    /// Builds the files that a power cut during the sync leaves. `arrives` decides for each changed sector
+    /// whether it reached the disk.
     pub(super) fn cut(&self, mut arrives: impl FnMut() -> bool) -> tempfile::TempDir {
         let left = copied(self.before.path());
         let within = |store: &tempfile::TempDir, file: &Path| {

@@ -21,7 +21,7 @@ enum Op {
     Scan(Column, Scan),
     /// Takes a snapshot, writes, and reads the snapshot.
     Snapshot(Vec<Write>),
-    /// Syncs, stages rows for a span, and replaces what is there.
+    /// Syncs, stages rows for a span, and replaces the span's rows with them.
     Replace(Vec<u8>, Vec<u8>, Vec<Vec<u8>>),
     /// Closes and opens again.
     Reopen,
@@ -85,7 +85,7 @@ impl Mirror {
         self.engines = None;
         self.directory = left;
 
-        // The disk in memory saves as many batches as RocksDB has saved.
+        // The disk in memory keeps as many batches as RocksDB has kept.
         let sequence = files::open(self.directory.path()).sequence();
         let kept = self.sequences.iter().position(|s| *s == sequence);
         let kept = kept.expect("a log ends between two batches, never inside one");

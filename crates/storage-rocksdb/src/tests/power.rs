@@ -1,4 +1,4 @@
-//! A power cut that leaves of the journal only what `fsync` and `fdatasync` have made durable.
+//! Simulates a power cut that keeps only the journal data that `fsync` and `fdatasync` have made durable.
 //!
 //! The test program defines both functions in place of the C library's. So it sees the real calls of the journal, and
 //! can inject a bug by ignoring some of them.

@@ -32,7 +32,7 @@ fn the_size_of_a_span_counts_what_is_on_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
     let mut batch = latitude_storage::Batch::new();
-    // Nothing that could be compressed.
+    // Random values, which do not compress.
     let mut random = 1u64;
     for key in 0..100u8 {
         let mut value = Vec::with_capacity(8_000);
