@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::Column;
 
-/// Writes that happen together or not at all, in this order: a later one overwrites an earlier one.
+/// Writes that are applied atomically and in order: a later write overwrites an earlier one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Batch {
     writes: Vec<Write>,
@@ -23,7 +23,7 @@ pub enum Write {
         /// Its new value.
         value: Bytes,
     },
-    /// Deletes `key`, if it is there.
+    /// Deletes `key`, if it exists.
     Delete {
         /// The column written to.
         column: Column,
@@ -52,15 +52,15 @@ impl Batch {
         self.push(Write::Put { column, key: key.into(), value: value.into() });
     }
 
-    /// Removes a key, if it is there.
+    /// Deletes a key, if it exists.
     pub fn delete(&mut self, column: Column, key: impl Into<Bytes>) {
         self.push(Write::Delete { column, key: key.into() });
     }
 
-    /// Removes every key from `start` (included) to `end` (excluded). No effect if this is empty.
+    /// Deletes every key from `start` (included) to `end` (excluded). Does nothing if that span is empty.
     ///
-    /// Meant for many keys at once: in RocksDB it leaves a mark that reads must step over until it is
-    /// compacted away, so a few keys are better deleted one by one.
+    /// Use it for many keys at once. In RocksDB it leaves a range tombstone that slows reads until it is
+    /// compacted away, so delete a few keys one by one.
     pub fn delete_range(&mut self, column: Column, start: impl Into<Bytes>, end: impl Into<Bytes>) {
         let (start, end) = (start.into(), end.into());
         if start < end {
@@ -84,7 +84,7 @@ impl Batch {
         self.writes.is_empty()
     }
 
-    /// The bytes of its keys and values together.
+    /// The total size of its keys and values, in bytes.
     pub fn byte_size(&self) -> usize {
         self.bytes
     }
@@ -94,7 +94,7 @@ impl Batch {
         self.writes.iter()
     }
 
-    /// The last value that the batch gives a key, to be changed in place.
+    /// The value of the batch's last put of a key, for changing it in place.
     pub(crate) fn value_mut(&mut self, column: Column, key: &[u8]) -> Option<&mut Bytes> {
         self.writes.iter_mut().rev().find_map(|write| match write {
             Write::Put { column: c, key: k, value } if *c == column && k == key => Some(value),

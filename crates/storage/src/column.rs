@@ -1,4 +1,5 @@
-//! The five columns. They are static, because a column per range would cost megabytes and a flush each.
+//! The five columns. They are fixed, because a column per range would cost megabytes and a flush for each
+//! range.
 
 use std::fmt;
 
@@ -7,11 +8,12 @@ use std::fmt;
 pub enum Column {
     /// The Raft logs and votes of the replicas. Written once, read once or twice, deleted in spans.
     Log,
-    /// What the logs decide: values, ids, range metadata. Depends only on the logs.
+    /// The state that results from applying the logs: values, ids and range metadata. Depends only on the
+    /// logs.
     Base,
     /// Empty: overlays are kept in memory. The column is part of the store's format.
     Overlay,
-    /// Deltas by origin and position, to be sent to other nodes.
+    /// Deltas by origin and origin timestamp, to be sent to other nodes.
     Stream,
     /// Data of the node, not of a replica: identity, clock bound, list of replicas.
     Node,

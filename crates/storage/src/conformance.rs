@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::key::Span;
 use crate::{Batch, Column, Done, Engine, Kind, Result, Scan, SetName, View};
 
-/// Checks everything that can be checked without closing the engine. `open` makes an empty one.
+/// Runs all checks that do not close the engine. `open` must create an empty store each time.
 pub fn check<E: Engine>(open: impl Fn() -> E) {
     an_empty_store_has_no_rows(&open());
     the_last_write_of_a_batch_wins(&open());
@@ -87,7 +87,7 @@ pub fn check_staging_reopened<E: Engine>(open: impl Fn() -> E) {
     assert_eq!(get(&engine, b"c").as_deref(), Some(&b"new"[..]), "the rows are the store's own");
 }
 
-/// Makes a call that reports its end through a callback, and waits for that.
+/// Runs an operation that reports its result through a callback, and waits for the result.
 fn wait(call: impl FnOnce(Done)) -> Result<()> {
     let (sender, receiver) = mpsc::channel();
     call(Box::new(move |result| sender.send(result).expect("the caller waits")));
@@ -106,7 +106,7 @@ pub fn stage(
     stage_rows(engine, set, spans.collect(), rows.iter().copied())
 }
 
-/// The same for any bytes.
+/// Like [`stage`], for arbitrary bytes.
 pub fn stage_rows<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     engine: &dyn Engine,
     set: SetName,

@@ -1,4 +1,4 @@
-//! The ports: what a node needs from its storage engine.
+//! The ports: the traits that a storage engine implements for a node.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use bytes::Bytes;
 use crate::key::Span;
 use crate::{Batch, Column, Error, Result};
 
-/// The rows of a scan, key and value, in the order asked for. After an error it ends.
+/// The keys and values of a scan, in the requested order. The iterator ends after an error.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send + 'a>;
 
 /// The keys to scan, and the direction.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Scan {
-    /// The lower bound, included; empty is the least.
+    /// The lower bound, included; empty is the start of the column.
     pub start: Vec<u8>,
     /// The upper bound, excluded; `None` is the end of the column.
     pub end: Option<Vec<u8>>,
@@ -22,17 +22,17 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Every key of the column, upwards.
+    /// Every key of the column, in ascending order.
     pub fn all() -> Self {
         Self::default()
     }
 
-    /// The keys from `start` (included) to `end` (excluded), upwards.
+    /// The keys from `start` (included) to `end` (excluded), in ascending order.
     pub fn between(start: impl Into<Vec<u8>>, end: impl Into<Vec<u8>>) -> Self {
         Self { start: start.into(), end: Some(end.into()), reverse: false }
     }
 
-    /// The same keys, downwards.
+    /// The same keys, in descending order.
     pub fn reversed(self) -> Self {
         Self { reverse: true, ..self }
     }
@@ -43,10 +43,10 @@ impl Scan {
     }
 }
 
-/// A state to read from.
+/// A readable state of the store.
 ///
-/// The engine itself is one: each `get` sees the newest state, and a `scan` the state at its own beginning.
-/// For several reads of the same state, take a snapshot.
+/// The engine itself is a view: each `get` sees the latest state, and each `scan` sees the state at its
+/// start. To read the same state several times, take a snapshot.
 pub trait View: Send + Sync {
     /// The value of a key, if it has one.
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>>;
@@ -59,39 +59,40 @@ pub trait View: Send + Sync {
 ///
 /// Every call may block on the disk.
 pub trait Engine: View + 'static {
-    /// Writes a batch: atomic, visible at once, and durable once a `sync` that began afterwards has
-    /// returned. Never syncs by itself.
+    /// Writes a batch atomically, without syncing. The batch is visible at once, and durable once a `sync`
+    /// that started afterwards has returned.
     ///
-    /// An error of kind [`Full`](crate::Kind::Full) means that nothing was written and that a later
-    /// write may succeed; any other is final, as an error of `sync` is.
+    /// An error of kind [`Full`](crate::Kind::Full) means that nothing was written, and that a later write
+    /// may succeed. Any other error is fatal, like an error of `sync`.
     fn write(&self, batch: Batch) -> Result<()>;
 
-    /// Makes durable everything written before the call.
+    /// Makes all earlier writes durable.
     ///
-    /// An error of any kind is final: the node must stop. The state of the writes since the last successful
+    /// An error of any kind is fatal: the node must stop. The state of the writes since the last successful
     /// sync is unknown, and a second sync would succeed without writing anything, because the kernel has
     /// dropped the dirty pages. Every later `write` and `sync` fails with kind [`Fatal`](crate::Kind::Fatal).
     fn sync(&self) -> Result<()>;
 
-    /// The current state, unaffected by later writes. Keep it only for a short time: it pins what it shows.
+    /// The current state, unaffected by later writes. Keep it only briefly, because it pins old versions of
+    /// rows.
     fn snapshot(&self) -> Box<dyn View + '_>;
 
-    /// Begins a set of rows that is to [replace](Engine::replace) everything in `spans` of `column`. It is
-    /// stored beside the store's rows, not among them. The spans ascend and do not touch. The column is not
-    /// `Log` or `Stream`.
+    /// Starts a set of rows that will [replace](Engine::replace) all rows in `spans` of `column`. The set is
+    /// staged separately, and is not visible until then. The spans must ascend and must not touch. The column
+    /// must not be `Log` or `Stream`.
     ///
-    /// There must be no set with this name: [discard](Engine::discard) it first.
+    /// No set with this name may exist: [discard](Engine::discard) it first.
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>>;
 
     /// The existing sets, finished or not, in order. They include unfinished sets left by a crash or an
     /// earlier process, which can only be discarded.
     fn staged(&self) -> Result<Vec<SetName>>;
 
-    /// Replaces the rows in the spans of a finished set by those of the set: for every reader at once, and
-    /// durable when `done` is called. The set stays, so that this can be repeated.
+    /// Replaces the rows in the spans of a finished set with the set's rows. The change is atomic for
+    /// readers, and durable when `done` is called. The set is kept, so the call can be repeated.
     ///
-    /// The replacement has its place in the order of writes, but not in the write-ahead log: it survives a
-    /// crash that loses earlier writes that were not synced. A caller that needs those must sync first.
+    /// The replacement is ordered with the other writes, but bypasses the write-ahead log: it survives a
+    /// crash that loses earlier unsynced writes. A caller that needs those writes must sync first.
     fn replace(&self, set: SetName, done: Done);
 
     /// Removes a set, finished or not. No effect if it does not exist.
@@ -101,30 +102,31 @@ pub trait Engine: View + 'static {
     /// and nothing may read there any more, not even from an earlier snapshot.
     fn reclaim(&self, column: Column, span: Span);
 
-    /// What was missing or damaged when the store was opened; `None` if it was complete.
+    /// The damage that was found when the store was opened; `None` if it was intact.
     ///
-    /// The damage is found again at every opening, at least until the first `sync`: a node must write its
-    /// decision about the damage in a batch before that.
+    /// The store reports the damage each time it opens, at least until the first `sync`. A node must write
+    /// its decision about the damage in a batch before that sync.
     fn damage(&self) -> Option<&Damage>;
 
-    /// The number of durable writes, in the engine's own count. It never falls, across all openings: a store
-    /// with a lower number than before has lost writes, or is an older copy of itself.
+    /// The number of durable writes, as the engine counts them. It never decreases, even across restarts: a
+    /// store that reports a lower number than before has lost writes, or is an older copy.
     fn durable(&self) -> u64;
 
-    /// When the store's files were created at their place, in nanoseconds of the Unix epoch. If this differs
-    /// from an earlier opening, the files were copied. `None`: the file system does not record it.
+    /// The creation time of the store's files, in nanoseconds since the Unix epoch. If it differs from an
+    /// earlier run, the files were copied. `None`: the file system does not record it.
     fn made_at(&self) -> Option<u64>;
 
-    /// The free space where the store is, in bytes.
+    /// The free space on the store's disk, in bytes.
     fn free_space(&self) -> Result<u64>;
 
-    /// Bytes that the disk of the store can hold, used and free; 0: that is not known.
+    /// The capacity of the store's disk, used and free, in bytes; 0 if unknown.
     fn total_space(&self) -> Result<u64>;
 
-    /// About how many bytes the rows of a span take. Those written a while ago count; those of the last moment may not.
+    /// The approximate size of the rows in a span, in bytes. It may leave out the most recent writes.
     fn size_of(&self, column: Column, span: &Span) -> u64;
 
-    /// The space that the engine may use for its own work before it frees other space, in bytes.
+    /// The temporary space that the engine may need for flushes and compactions before it frees any, in
+    /// bytes.
     fn room_needed(&self) -> u64;
 
     /// The size of the store and its backlog, for metrics. Cheap enough to call for each scrape.
@@ -132,8 +134,8 @@ pub trait Engine: View + 'static {
         Usage::default()
     }
 
-    /// Registers a callback for the store's first final failure, be it in a write, a sync or background work. It runs
-    /// at once if the store has already failed. An engine that fails only in `sync` need not call it.
+    /// Registers a callback for the store's first fatal failure, in a write, a sync or background work. It
+    /// runs at once if the store has already failed. An engine that fails only in `sync` need not call it.
     fn on_failure(&self, _report: OnFailure) {}
 }
 
@@ -166,22 +168,23 @@ pub trait Staging: Send {
     fn finish(self: Box<Self>, done: Done);
 }
 
-/// Writes that a `sync` had made durable are missing: the disk or a person lost them.
+/// Writes that a `sync` had made durable are missing, because of a disk fault or an operator's mistake.
 ///
-/// A node whose store is damaged may have acknowledged writes that it no longer has. It must neither vote nor
-/// acknowledge with its replicas, but have them rebuilt.
+/// A node with a damaged store may have acknowledged writes that it no longer has. Its replicas must not vote
+/// or acknowledge entries, and must be rebuilt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Damage {
-    /// The log of writes ends before the last write known to be durable.
+    /// The write-ahead log ends before the last write that is known to have been durable.
     WritesMissing {
-        /// How far the store reaches now, in the engine's own count of writes.
+        /// The number of writes that recovery found, as the engine counts them.
         recovered: u64,
-        /// How far it was durable, when that was last noted.
+        /// The number of writes that the marker recorded as durable.
         synced: u64,
     },
-    /// A file of the log of writes is missing, or shorter than it was; what the engine says of it.
+    /// A file of the write-ahead log is missing or truncated. The text is the engine's description.
     LogIncomplete(String),
-    /// The note of how far the store was durable is itself missing or damaged, so nothing is known.
+    /// The marker, which records the number of durable writes, is missing or damaged. Writes may have been
+    /// lost.
     MarkerUnreadable,
 }
 

@@ -1,4 +1,4 @@
-//! The error of storage, with one kind for each reaction of a caller.
+//! Storage errors, with one kind for each way in which a caller must react.
 
 use std::fmt;
 
@@ -10,15 +10,16 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Kind {
     /// The disk or the system failed. Stop.
     Io,
-    /// The stored data contradicts its checksum or itself. Stop; have the replicas rebuilt.
+    /// The stored data fails its checksum or is inconsistent. Stop, and rebuild the replicas.
     Corrupt,
-    /// Another process holds the store. Stop that one, or use another directory.
+    /// Another process has the store open. Stop that process, or use another directory.
     InUse,
-    /// Not a store of ours, or one that a newer version has written. Use another directory or version.
+    /// The directory is not a Latitude store, or a newer version has written it. Use another directory or
+    /// version.
     Format,
-    /// No space is left. Nothing was written; make space.
+    /// The disk is full. Nothing was written; free some space.
     Full,
-    /// A sync or write failed before. Stop: only a new process that reads from the disk can continue.
+    /// An earlier sync or write failed. Stop: only a new process that recovers from the disk can continue.
     Fatal,
 }
 
@@ -35,13 +36,13 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Why a storage operation failed. Cheap to clone: one failed sync answers many waiting writers.
+/// A failed storage operation. Cheap to clone, because one failed sync is reported to many waiting writers.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{kind}: {message}")]
 pub struct Error {
     /// How the caller must react.
     pub kind: Kind,
-    /// What happened, as text for people.
+    /// A human-readable description.
     pub message: String,
 }
 

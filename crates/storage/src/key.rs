@@ -1,42 +1,43 @@
-//! The names of rows: every kind of key, in sort order.
+//! The key encoding: every kind of row key, in sort order.
 //!
-//! Integers are big-endian. `‹key›` is the user's key, escaped and terminated (below); the kind byte
-//! after it keeps several rows beside one key. The numbers in brackets are kind bytes.
+//! Integers are big-endian. `‹key›` is the user's key, escaped and terminated (see below). The kind byte
+//! after it allows several rows for one user key. The numbers in brackets are kind bytes.
 //!
 //! ```text
-//! column   key                                                        what
+//! column   key                                                        content
 //! ───────  ─────────────────────────────────────────────────────────  ──────────────────────────────
 //! Log      range u64, generation u32, [1]                             vote of a replica
 //!          range u64, generation u32, [2]                             state of its log (purged, …)
 //!          range u64, generation u32, [3], index u64                  entry
 //! Base     0 u32, range u64, [1]                                      metadata of a range
-//!          0 u32, range u64, [2]                                      how far its log is applied
-//!          0 u32, range u64, [3], client 16 B                         answers to log writes, by client
+//!          0 u32, range u64, [2]                                      applied position of its log
+//!          0 u32, range u64, [3], client 16 B                         replies to log writes, by client
 //!          keyspace u32, ‹key›, [1]                                   value
 //!          keyspace u32, ‹key›, [2], birth u64, client 16 B,          result of a local write, or the
 //!              sequence u64, [1 log | 2 local]                        mark of a spent id
 //!          keyspace u32, ‹key›, [3] [4] [5]                           reserved: version stamp, lock, index
 //! Overlay  no rows
-//! Stream   origin u32, position u64                                   delta
+//! Stream   origin u32, origin timestamp u64                           delta
 //! Node     [1]                                                        identity of the node
 //!          [2]                                                        bound of its clock
-//!          [3], range u64                                             a replica that lives here
-//!          [4], origin u32                                            how much of an origin it called visible
-//!          [5], range u64                                             the snapshot being installed
-//!          [6]                                                        how long its promises to leaders last
-//!          [7], range u64                                             how far the streams of its origins are held
-//!          [8], range u64                                             how far it told to have applied its log
-//!          [9]                                                        the directory its replicas were last changed by
-//!          [10], start u32                                            the life that began with that start
-//!          [11]                                                       when the store's files were made
-//!          [12], node u32                                             the last life heard of another node's store
-//!          [13]                                                       where the meta range and the nodes were
+//!          [3], range u64                                             replica on this node
+//!          [4], origin u32                                            visible watermark reported for an origin
+//!          [5], range u64                                             snapshot being installed
+//!          [6]                                                        length of the lease promised to leaders
+//!          [7], range u64                                             watermarks of the range's origins
+//!          [8], range u64                                             applied position reported to other nodes
+//!          [9]                                                        directory version that last changed its replicas
+//!          [10], start u32                                            incarnation that began with that start
+//!          [11]                                                       creation time of the store's files
+//!          [12], node u32                                             last known incarnation of another node's store
+//!          [13]                                                       last known location of the meta range and nodes
 //!          [14], keyspace u32, first key                              keys that a split left without a replica
 //! ```
 //!
-//! Data rows do not name a range, so a split moves no row. The rows of a range itself are in keyspace 0
-//! ([`KeyspaceId::LOCAL`](latitude_types::KeyspaceId::LOCAL)), which has no keys of users. A replica's log rows name
-//! the generation, so that remains of an earlier replica of the range are never read as those of a later one.
+//! Data keys contain no range id, so a split moves no rows. A range's own rows are in keyspace 0
+//! ([`KeyspaceId::LOCAL`](latitude_types::KeyspaceId::LOCAL)), which has no user keys. Log keys contain the
+//! replica's generation, so leftover rows of an earlier replica of the range are never read as those of a
+//! later one.
 //!
 //! **Escaping.** In `‹key›` a byte 00 becomes `00 ff`, and `00 01` ends the key. So
 //! - order is kept: `‹a› < ‹b›` exactly if `a < b` (the end is less than any byte that could follow);
@@ -64,17 +65,17 @@ pub struct Span {
 }
 
 impl Span {
-    /// Whether a row's key lies in it.
+    /// Whether the span contains a row key.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && *key < *self.end
     }
 
-    /// A scan of it, ascending.
+    /// An ascending scan of the span.
     pub fn scan(self) -> Scan {
         Scan { start: self.start, end: Some(self.end), reverse: false }
     }
 
-    /// All keys that consist of `prefix` and a kind byte: those are small, so ff is above each.
+    /// All keys that consist of `prefix` and a kind byte. Every kind byte is below ff.
     fn of_kinds(prefix: Vec<u8>) -> Self {
         let mut end = prefix.clone();
         end.push(0xff);
@@ -95,7 +96,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*head)
 }
 
-/// Ends decoding: nothing may be left.
+/// Returns `value` if the whole key has been decoded.
 fn done<T>(rest: &[u8], value: T) -> Option<T> {
     rest.is_empty().then_some(value)
 }

@@ -5,7 +5,7 @@
 //!                               │
 //!     get, scan ◀── View ◀──────┴── snapshot (a View that does not change)
 //!                               ▲
-//!             Staging ──replace─┘        many rows at once, past the write-ahead log
+//!             Staging ──replace─┘        many rows at once, bypassing the write-ahead log
 //!
 //!     columns   Log │ Base │ Overlay │ Stream │ Node        one write-ahead log for all of them
 //! ```
@@ -15,12 +15,12 @@
 //! 1. A batch is atomic, across columns, also in a crash.
 //! 2. A prefix of the batches in the order they were written survives a crash, including every batch written
 //!    before the last successful `sync` began.
-//! 3. If a store is opened and has less than that, [`Engine::damage`] reports it.
-//! 4. Everything that a store shows when it is opened is durable, whether it was synced before or not.
-//! 5. Staged rows replace others at once, and durably, even if unsynced writes are lost.
+//! 3. If a store has lost any of those batches, [`Engine::damage`] reports it when the store opens.
+//! 4. All data that is readable when a store opens is durable, whether it was synced before or not.
+//! 5. Staged rows replace existing rows atomically and durably, even if unsynced writes are lost.
 //!
-//! Everything is synchronous: the caller decides where it may block, and for how long. This crate knows
-//! nothing of RocksDB, Raft, or the meaning of values.
+//! All calls are synchronous: the caller decides where it may block, and for how long. This crate does not
+//! depend on RocksDB, Raft, or the meaning of values.
 
 mod batch;
 mod column;

@@ -7,14 +7,14 @@
 //!   └────────────┴──────────────────┴─────────────┘
 //!                         synced ──▶┤              ◀── sync: moves to the end
 //!                   crash keeps all ┤ and a prefix
-//!   tables: the sum of the three, for reads      marker: `synced`, noted outside the log
+//!   tables: the sum of the three, for reads      marker: `synced`, recorded outside the log
 //! ```
 //!
 //! It takes no time, uses no randomness and starts no thread: the same calls have the same results. The
 //! caller decides which unsynced batches survive a crash.
 //!
-//! Staged sets are stored separately. A replacement by one is durable at once and not part of the log's
-//! prefix: it keeps its place among the batches, and survives a crash that loses earlier ones.
+//! Staged sets are stored separately. A replacement is durable at once and is not part of the log's prefix:
+//! it keeps its order among the batches, and survives a crash that loses earlier ones.
 //!
 //! The tables are persistent maps (their clones share structure), so a snapshot costs nothing. The last
 //! [`LOG_KEPT_MAX`] synced batches are kept apart from the checkpoint, so that a test can lose them.
@@ -35,7 +35,7 @@ use crate::{
 /// How many synced batches [`MemoryDisk::lose_synced`] can lose.
 pub const LOG_KEPT_MAX: usize = 1024;
 
-/// The default answer of `free_space`: 1 TiB.
+/// The default result of `free_space`: 1 TiB.
 const FREE_SPACE_DEFAULT: u64 = 1 << 40;
 
 /// A disk in memory, which outlives the engines opened on it. Clones share the disk.
@@ -50,7 +50,8 @@ pub struct MemoryDisk {
 /// written. Only [`MemoryDisk::crash`] loses writes.
 pub struct MemoryEngine {
     disk: MemoryDisk,
-    /// The opening this engine belongs to. If the disk has a later one, the engine is no longer valid.
+    /// The disk's `opening` count when this engine opened it. The engine is invalid once that count has
+    /// changed.
     opening: u64,
     damage: Option<Damage>,
 }
@@ -68,7 +69,7 @@ struct State {
     sets: BTreeMap<SetName, Arc<StagedSet>>,
     /// The number of durable batches, counted from the first one ever.
     synced: u64,
-    /// `synced` at the last sync, noted outside the log.
+    /// `synced` at the last sync, recorded outside the log.
     marker: u64,
     /// Counts openings and crashes.
     opening: u64,
@@ -105,11 +106,11 @@ impl MemoryDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Cuts the power. A prefix of the unsynced batches survives: `keep` gets their number and returns how
-    /// many of them. The open engine, if any, fails from now on.
+    /// Cuts the power. A prefix of the unsynced batches survives: `keep` receives the number of unsynced
+    /// batches, and returns how many survive. The open engine, if any, fails from now on.
     ///
-    /// A torn tail means one batch less: a write-ahead log finds an incomplete record by its checksum, and
-    /// ends before it.
+    /// A torn write at the tail equals one batch less: a write-ahead log detects an incomplete record by its
+    /// checksum, and ends before it.
     pub fn crash(&self, keep: impl FnOnce(usize) -> usize) {
         let mut state = self.lock();
         let unsynced = (state.written() - state.synced) as usize;
@@ -131,7 +132,7 @@ impl MemoryDisk {
         (state.written() - state.synced) as usize
     }
 
-    /// Makes the next `sync` fail: from then on the open engine refuses every write and sync.
+    /// Makes the next `sync` fail. The open engine then rejects every write and sync.
     pub fn fail_next_sync(&self) {
         self.lock().sync_fails = true;
     }
@@ -146,8 +147,8 @@ impl MemoryDisk {
         self.lock().failed
     }
 
-    /// Sets the answer of `free_space`. A larger batch is refused with [`Kind::Full`]; writes do not reduce
-    /// the free space.
+    /// Sets the result of `free_space`. A larger batch fails with [`Kind::Full`]. Writes do not reduce the
+    /// free space.
     pub fn set_free_space(&self, bytes: u64) {
         self.lock().free_space = bytes;
     }
@@ -224,7 +225,7 @@ impl MemoryDisk {
 }
 
 impl MemoryEngine {
-    /// Opens the store on `disk`, or refuses ([`Kind::InUse`]) if another engine has it open.
+    /// Opens the store on `disk`. Fails with [`Kind::InUse`] if another engine has it open.
     pub fn open(disk: &MemoryDisk) -> Result<Self> {
         let mut state = disk.lock();
         if state.open {
@@ -538,7 +539,7 @@ impl Tables {
     }
 }
 
-/// A scan: owns the table as it was, and searches its place again at each step.
+/// A scan. It owns a snapshot of the table, and seeks to its position again at each step.
 struct Walk {
     table: Table,
     lower: Bound<Bytes>,

@@ -1,4 +1,5 @@
-//! The key that halves the bytes of a span: a bisection over the engine's estimates, which reads a few rows only.
+//! Finds the key that splits a span in half by size. It bisects over the engine's size estimates, and reads
+//! only a few rows.
 
 use latitude_types::{Key, KeySpan, KeyspaceId};
 
@@ -8,8 +9,8 @@ use crate::{Column, Engine, Result, Scan};
 /// Each step takes one estimate and two seeks at most. It skips common prefixes, so usual keys take about ten steps.
 const STEPS_MAX: usize = 128;
 
-/// A stored key with about half of the span's bytes below it. `None`: no key was found that leaves an eighth on each
-/// side, as when one key has nearly all.
+/// Finds a stored key with about half of the span's bytes below it. `None`: no key was found that leaves at
+/// least an eighth on each side, for example because one key holds nearly all bytes.
 pub fn middle_key(
     engine: &dyn Engine,
     keyspace: KeyspaceId,
@@ -66,7 +67,8 @@ mod tests {
     use crate::Batch;
     use crate::memory::{MemoryDisk, MemoryEngine};
 
-    /// The place of the middle key among rows in key order, each with the length of its value.
+    /// Writes rows, given in key order with the lengths of their values, and returns the index of the middle
+    /// key.
     fn middle(span: &KeySpan, rows: impl IntoIterator<Item = (Vec<u8>, usize)>) -> Option<usize> {
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         let (mut batch, mut keys) = (Batch::new(), Vec::new());

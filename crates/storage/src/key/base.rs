@@ -1,4 +1,4 @@
-//! Rows beside a user's key, in the column `Base`.
+//! The rows of a user key, in the column `Base`.
 
 use latitude_types::{ClientId, Key, KeySpan, KeyspaceId, OperationId, OperationKind, Timestamp};
 
@@ -10,7 +10,7 @@ const ID: u8 = 2;
 const KIND_LOG: u8 = 1;
 const KIND_LOCAL: u8 = 2;
 
-/// A row of `Base` beside a user's key.
+/// The decoded key of a row that belongs to a user key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
     /// The keyspace of the key.
@@ -21,7 +21,7 @@ pub struct Row {
     pub kind: RowKind,
 }
 
-/// The kinds of rows beside a key.
+/// The kinds of rows that a user key has.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RowKind {
     /// Its value.
@@ -30,7 +30,7 @@ pub enum RowKind {
     Id(OperationId),
 }
 
-/// The value of a key.
+/// The row with the value of a key.
 pub fn value_key(keyspace: KeyspaceId, key: &Key) -> Vec<u8> {
     let mut out = escape::prefix(keyspace, key.as_bytes(), 1);
     out.push(VALUE);
@@ -51,7 +51,7 @@ pub fn id_key(keyspace: KeyspaceId, key: &Key, id: &OperationId) -> Vec<u8> {
     out
 }
 
-/// The ids remembered beside a key, oldest birth first.
+/// The rows of the operation ids that are kept for a key, oldest birth first.
 pub fn id_span(keyspace: KeyspaceId, key: &Key) -> Span {
     let mut start = escape::prefix(keyspace, key.as_bytes(), 1);
     let mut end = start.clone();
@@ -60,7 +60,7 @@ pub fn id_span(keyspace: KeyspaceId, key: &Key) -> Span {
     Span { start, end }
 }
 
-/// The ids born at or after `birth`.
+/// The rows of a key's operation ids with a birth at or after `birth`.
 pub fn id_span_from(keyspace: KeyspaceId, key: &Key, birth: Timestamp) -> Span {
     let mut span = id_span(keyspace, key);
     span.start.extend_from_slice(&birth.0.to_be_bytes());
@@ -72,7 +72,7 @@ pub fn value_span(keyspace: KeyspaceId, keys: &KeySpan) -> Span {
     escape::span(keyspace, keys)
 }
 
-/// Decodes a row's name. `None` for the rows of keyspace 0 (see [`super::local`]) and for other bytes.
+/// Decodes a row key. `None` for the rows of keyspace 0 (see [`super::local`]) and for invalid bytes.
 pub fn decode(mut row: &[u8]) -> Option<Row> {
     let (keyspace, key) = escape::take_prefix(&mut row)?;
     if keyspace == KeyspaceId::LOCAL {
@@ -95,7 +95,7 @@ pub fn decode(mut row: &[u8]) -> Option<Row> {
     done(row, Row { keyspace, key, kind })
 }
 
-/// The user's key, if the row is the value of one.
+/// Decodes the user key of a value row. `None` for any other row.
 pub fn key_of_value(row: &[u8]) -> Option<(KeyspaceId, Key)> {
     let row = decode(row)?;
     (row.kind == RowKind::Value).then_some((row.keyspace, row.key))

@@ -31,7 +31,7 @@ pub(super) fn span(keyspace: KeyspaceId, keys: &KeySpan) -> Span {
     let end = match (keys.end(), keyspace.0.checked_add(1)) {
         (Some(end), _) => prefix(keyspace, end, 0),
         (None, Some(next)) => next.to_be_bytes().to_vec(),
-        // Above the last keyspace there is no prefix, but no key is this long.
+        // The last keyspace has no successor, so use a bound that is longer than any key.
         (None, None) => vec![0xff; 4 + latitude_types::KEY_LEN_MAX + 1],
     };
     Span { start: prefix(keyspace, keys.start(), 0), end }

@@ -1,4 +1,4 @@
-//! Keys of rows as a damaged store may have them.
+//! A fuzz test of the row key decoders, which may read a damaged store.
 
 use latitude_kit::fuzz::fuzz;
 use latitude_types::{
@@ -27,7 +27,7 @@ fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The same key, made again from what the row is of, for each kind of row that it may be.
+/// Decodes a row key with every decoder, and encodes each result again.
 fn again(row: &[u8]) -> Vec<Vec<u8>> {
     let base = base::decode(row).map(|Row { keyspace, key, kind }| match kind {
         RowKind::Value => base::value_key(keyspace, &key),

@@ -1,4 +1,4 @@
-//! Rows of a range itself, in keyspace 0 of the column `Base`. They are part of what its log decides.
+//! A range's own rows, in keyspace 0 of the column `Base`. They are part of its replicated state.
 
 use latitude_types::{ClientId, KeyspaceId, RangeId};
 
@@ -18,30 +18,30 @@ pub fn applied(range: RangeId) -> Vec<u8> {
     key(range, APPLIED, 0)
 }
 
-/// The answers kept for a client's log writes.
+/// The replies that are kept for a client's log writes.
 pub fn id_window(range: RangeId, client: ClientId) -> Vec<u8> {
     let mut out = key(range, ID_WINDOW, 16);
     out.extend_from_slice(&client.0);
     out
 }
 
-/// The answers kept for all clients.
+/// The replies that are kept for all clients.
 pub fn id_windows(range: RangeId) -> Span {
     Span { start: key(range, ID_WINDOW, 0), end: key(range, ID_WINDOW + 1, 0) }
 }
 
-/// Every row of the range itself.
+/// All of the range's own rows.
 pub fn span_of(range: RangeId) -> Span {
     Span::of_kinds(prefix(range, 0))
 }
 
-/// The rows of all ranges here.
+/// The own rows of all ranges in the store.
 pub fn all() -> Span {
     let next = KeyspaceId(KeyspaceId::LOCAL.0 + 1);
     Span { start: KeyspaceId::LOCAL.0.to_be_bytes().to_vec(), end: next.0.to_be_bytes().to_vec() }
 }
 
-/// The range and client of a row of answers, if the row is one.
+/// Decodes the key of an [`id_window`] row. `None` for any other row.
 pub fn decode_id_window(mut row: &[u8]) -> Option<(RangeId, ClientId)> {
     let range = take_prefix(&mut row, ID_WINDOW)?;
     let client = ClientId(take(&mut row)?);

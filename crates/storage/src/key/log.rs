@@ -15,7 +15,7 @@ pub fn vote(range: RangeId, generation: Generation) -> Vec<u8> {
     key(range, generation, VOTE, 0)
 }
 
-/// The state of the log besides its entries: how far it is purged.
+/// The log's state row, which holds the id of the last purged entry.
 pub fn state(range: RangeId, generation: Generation) -> Vec<u8> {
     key(range, generation, STATE, 0)
 }
@@ -52,7 +52,7 @@ pub fn span_of_range(range: RangeId) -> Span {
     Span { start: range.0.to_be_bytes().to_vec(), end }
 }
 
-/// The replica and index of an entry, if the row is one.
+/// Decodes the key of an [`entry`] row. `None` for any other row.
 pub fn decode_entry(mut row: &[u8]) -> Option<(RangeId, Generation, u64)> {
     let range = RangeId(u64::from_be_bytes(take(&mut row)?));
     let generation = Generation(u32::from_be_bytes(take(&mut row)?));

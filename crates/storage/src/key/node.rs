@@ -24,12 +24,12 @@ pub fn ident() -> Vec<u8> {
     vec![IDENT]
 }
 
-/// The bound that the node's clock must not exceed. It is raised first.
+/// An upper bound on the node's clock. It is raised before the clock may pass it.
 pub fn clock_bound() -> Vec<u8> {
     vec![CLOCK_BOUND]
 }
 
-/// How long the node's promises to leaders last, also across its next restart.
+/// The length of the lease that the node promises to leaders, which it must honour after a restart too.
 pub fn lease() -> Vec<u8> {
     vec![LEASE]
 }
@@ -49,7 +49,7 @@ pub fn directory() -> Vec<u8> {
     vec![DIRECTORY]
 }
 
-/// Where the meta range was, and where the other nodes were.
+/// The last known location of the meta range and of the other nodes.
 pub fn cluster() -> Vec<u8> {
     vec![CLUSTER]
 }
@@ -66,57 +66,57 @@ pub fn made_at() -> Vec<u8> {
     vec![MADE_AT]
 }
 
-/// What the node remembers of another node's store.
+/// The last known state of another node's store.
 pub fn peer(node: NodeId) -> Vec<u8> {
     of_node(PEER, node)
 }
 
-/// The same for all other nodes.
+/// All [`peer`] rows.
 pub fn peers() -> Span {
     Span { start: vec![PEER], end: vec![PEER + 1] }
 }
 
-/// The node of a row of [`peer`], if the row is one.
+/// Decodes the key of a [`peer`] row. `None` for any other row.
 pub fn decode_peer(row: &[u8]) -> Option<NodeId> {
     decode_of_node(PEER, row)
 }
 
-/// How much of an origin's stream the node last reported as visible.
+/// The watermark up to which the node last reported an origin's stream as visible.
 pub fn visible(origin: NodeId) -> Vec<u8> {
     of_node(VISIBLE, origin)
 }
 
-/// The same for all origins.
+/// All [`visible`] rows.
 pub fn visibles() -> Span {
     Span { start: vec![VISIBLE], end: vec![VISIBLE + 1] }
 }
 
-/// How far the node holds the streams of a range's origins.
+/// The watermarks up to which the node holds the streams of a range's origins.
 pub fn marks(range: RangeId) -> Vec<u8> {
     of_range(MARKS, range)
 }
 
-/// The same for all ranges.
+/// All [`marks`] rows.
 pub fn all_marks() -> Span {
     Span { start: vec![MARKS], end: vec![MARKS + 1] }
 }
 
-/// The range of a row of [`marks`], if the row is one.
+/// Decodes the key of a [`marks`] row. `None` for any other row.
 pub fn decode_marks(row: &[u8]) -> Option<RangeId> {
     decode_of_range(MARKS, row)
 }
 
-/// How far the node has reported to have applied the log of a range.
+/// The applied position that the node has reported for a range.
 pub fn applied(range: RangeId) -> Vec<u8> {
     of_range(APPLIED, range)
 }
 
-/// The same for all ranges.
+/// All [`applied`] rows.
 pub fn all_applied() -> Span {
     Span { start: vec![APPLIED], end: vec![APPLIED + 1] }
 }
 
-/// The range of a row of [`applied`], if the row is one.
+/// Decodes the key of an [`applied`] row. `None` for any other row.
 pub fn decode_applied(row: &[u8]) -> Option<RangeId> {
     decode_of_range(APPLIED, row)
 }
@@ -126,27 +126,28 @@ pub fn installing(range: RangeId) -> Vec<u8> {
     of_range(INSTALLING, range)
 }
 
-/// The same for all ranges.
+/// All [`installing`] rows.
 pub fn installings() -> Span {
     Span { start: vec![INSTALLING], end: vec![INSTALLING + 1] }
 }
 
-/// Keys from `start` on that a replica here gave away in a split, and that no replica here has taken over.
+/// A gap: keys from `start` on that a replica in this store lost in a split, and that no replica here has
+/// taken over.
 pub fn gap(keyspace: KeyspaceId, start: &[u8]) -> Vec<u8> {
     [&[GAP][..], &keyspace.0.to_be_bytes(), start].concat()
 }
 
-/// All such keys.
+/// All [`gap`] rows.
 pub fn gaps() -> Span {
     Span { start: vec![GAP], end: vec![GAP + 1] }
 }
 
-/// The range of a replica's row, if the row is one.
+/// Decodes the key of a [`replica`] row. `None` for any other row.
 pub fn decode_replica(row: &[u8]) -> Option<RangeId> {
     decode_of_range(REPLICA, row)
 }
 
-/// The origin of a row of [`visible`], if the row is one.
+/// Decodes the key of a [`visible`] row. `None` for any other row.
 pub fn decode_visible(row: &[u8]) -> Option<NodeId> {
     decode_of_node(VISIBLE, row)
 }

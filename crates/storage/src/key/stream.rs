@@ -16,7 +16,7 @@ pub fn delta(origin: NodeId, position: Timestamp) -> Vec<u8> {
 
 /// The deltas of an origin at these origin timestamps.
 pub fn span(origin: NodeId, positions: impl RangeBounds<Timestamp>) -> Span {
-    // A key ends with the origin timestamp, so the least key above a delta is the delta's with 00 after it.
+    // A key ends with the origin timestamp, so appending 00 gives the next possible key.
     let after = |position| {
         let mut key = delta(origin, position);
         key.push(0);
@@ -40,7 +40,7 @@ pub fn everything() -> Span {
     Span { start: delta(NodeId(0), Timestamp::ZERO), end: vec![0xff; 4 + 8 + 1] }
 }
 
-/// Decodes a delta's name, if the row is one.
+/// Decodes the key of a [`delta`] row. `None` for any other row.
 pub fn decode(mut row: &[u8]) -> Option<(NodeId, Timestamp)> {
     let origin = NodeId(u32::from_be_bytes(take(&mut row)?));
     let position = Timestamp(u64::from_be_bytes(take(&mut row)?));
