@@ -1,8 +1,8 @@
-//! Accepting connections: many handshakes at once, bounded in number and time.
+//! Accepts connections. Handshakes run concurrently, with limits on their number and duration.
 //!
 //! ```text
-//!   accepted ─▶ first byte ─┬─ TLS ──▶ handshake ─▶ Connection, with the identity of its opener
-//!                           └─ other ─▶ a short answer that says so; accepted only if plaintext is allowed
+//!   accepted ─▶ first byte ─┬─ TLS ──▶ handshake ─▶ Connection, with the peer's identity
+//!                           └─ other ─▶ a short error reply, unless plaintext is allowed
 //! ```
 
 use std::collections::BTreeMap;
@@ -26,12 +26,12 @@ use crate::stream::Stream;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
-/// The TLS alert `protocol_version`. The SDK recognises it as the answer of a node that speaks TLS.
+/// The TLS alert `protocol_version`. The SDK recognises it as the reply of a node that requires TLS.
 const ALERT: [u8; 7] = [0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 70];
 const HTTP: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     This node speaks TLS: ask for https, with its certificate authority.\n";
-/// The most handshakes at once. One more ends the oldest.
+/// The maximum number of concurrent handshakes. A further one aborts the oldest.
 const HANDSHAKES_MAX: usize = 512;
 /// The time limit for a handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ pub(crate) struct Door {
     inner: Arc<Inner>,
     listener: TcpListener,
     handshakes: FuturesUnordered<BoxFuture<'static, Finished>>,
-    /// Those under way, the oldest first.
+    /// The handshakes in progress, oldest first.
     under_way: BTreeMap<u64, AbortHandle>,
     next: u64,
     failures: Arc<Failures>,
@@ -103,7 +103,8 @@ impl Door {
     }
 }
 
-/// The connection, once its opener has proved who it is. `None` if it has said nothing.
+/// Runs the handshake and identifies the peer. `None` if the peer closed the connection without sending a
+/// byte.
 async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<Connection>> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
@@ -129,13 +130,13 @@ async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<C
     Ok(Some(Connection::new(stream).opened_by(opener)))
 }
 
-/// Answers a client that does not speak TLS in its own terms.
+/// Rejects a plaintext client with a reply that it can decode.
 async fn refuse(stream: &mut TcpStream, first: u8) -> io::Result<()> {
-    // HTTP/2 begins with `PRI`; no method of HTTP/1 that is answered here begins with P.
+    // HTTP/2 begins with `PRI`. No HTTP/1 method that a node serves begins with P.
     let answer = if first == b'P' { &ALERT } else { HTTP };
     stream.write_all(answer).await?;
     stream.shutdown().await?;
-    // Closing a socket with unread data resets the connection, and the answer would be lost.
+    // Closing a socket with unread data resets the connection, and the reply would be lost.
     let mut rest = [0; 1024];
     while timeout(Duration::from_secs(1), stream.read(&mut rest))
         .await
@@ -144,7 +145,7 @@ async fn refuse(stream: &mut TcpStream, first: u8) -> io::Result<()> {
     Ok(())
 }
 
-/// Failed handshakes, of which one a minute is logged.
+/// Logs at most one failed handshake a minute, and counts the others.
 #[derive(Default)]
 struct Failures {
     logged: std::sync::Mutex<Option<(Instant, u64)>>,

@@ -10,16 +10,16 @@ use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, ParsedExtension, X509
 
 use crate::files::{self, FileError};
 
-/// A certificate, read.
+/// A parsed certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     /// The common name of its subject; empty if it has none.
     pub name: String,
-    /// The names and addresses that it is for.
+    /// The host names and IP addresses that it is valid for.
     pub hosts: Vec<String>,
     /// The end of its validity.
     pub expires: SystemTime,
-    /// Its day, as `2027-01-31`.
+    /// The expiry date, as in `2027-01-31`.
     pub expires_text: String,
     /// Its serial number, big-endian and without leading zeros.
     pub serial: Vec<u8>,
@@ -29,10 +29,10 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Reads the certificates of a file in PEM.
+    /// Reads the certificates in a PEM file.
     ///
     /// # Errors
-    /// If the file has none, or a damaged one.
+    /// If the file has no certificate, or a damaged one.
     pub fn from_file(path: &Path) -> Result<Vec<Self>, FileError> {
         let read = |der: CertificateDer<'_>| {
             Self::from_der(&der).map_err(|error| FileError::new(path, error))
@@ -94,7 +94,8 @@ impl Certificate {
         self.parsed().verify_signature(Some(authority.parsed().public_key())).is_ok()
     }
 
-    /// The identity that it proves. `None` if it has several common names, or has the nodes' name and is no node's.
+    /// The identity that the certificate proves. `None` if it has several common names, or has the node name
+    /// but is not a valid node certificate.
     pub(crate) fn identity(&self, node_name: &str) -> Option<Identity> {
         if self.name == node_name {
             return self.check_node(node_name).ok().map(|()| Identity::Node);
@@ -102,8 +103,8 @@ impl Certificate {
         (self.common_names() <= 1).then(|| Identity::Client(self.name.as_str().into()))
     }
 
-    /// Fails with the reason if it is not the certificate of a node. The name is not enough: an authority that signs
-    /// certificates for people may let them choose it.
+    /// Checks that this is a node certificate. The common name is not enough, because an authority that signs
+    /// user certificates may let users choose their name.
     pub(crate) fn check_node(&self, node_name: &str) -> Result<(), String> {
         let names = self.common_names();
         if names > 1 {

@@ -1,4 +1,4 @@
-//! The rustls configurations that one reading of the files gives.
+//! Builds the rustls configurations from the certificate files.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const NOT_EMPTY: &str = "a file without a certificate was refused";
 
 pub(crate) struct Configs {
     pub(crate) client: Arc<ClientConfig>,
-    /// `None` without a certificate of its own.
+    /// `None` if this end has no certificate.
     pub(crate) server: Option<Arc<ServerConfig>>,
     pub(crate) verifier: Arc<Verifier>,
     /// This end's certificate, then its intermediates. Empty if it has none.
@@ -64,7 +64,8 @@ impl Configs {
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(ders(), key)
             .map_err(of_pair)?;
-        // A resumed session would skip the check of certificates, also of one that has expired since.
+        // A resumed session would skip certificate verification, and so accept a certificate that has expired
+        // since.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];

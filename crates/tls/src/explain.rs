@@ -1,10 +1,10 @@
-//! Why a connection failed, in words that name the cause and what to do.
+//! Turns TLS errors into messages that give the cause and the remedy.
 
 use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 
-/// The same error, with a message that names the cause, if it is about TLS.
+/// Replaces the message of a TLS error with one that gives the cause. Other errors pass through.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(of_tls) => match cause(of_tls) {

@@ -1,9 +1,9 @@
-//! The files of certificates and keys, in PEM.
+//! The PEM files that hold certificates and keys.
 //!
 //! ```text
 //!   DIR/ca.crt                  the authorities that sign nodes and clients
 //!   DIR/ca.crl                  the certificates that they have revoked; optional
-//!   DIR/node.crt, node.key      this node; tls.crt and tls.key, as Kubernetes names them, will do
+//!   DIR/node.crt, node.key      this node; the Kubernetes names tls.crt and tls.key also work
 //! ```
 
 use std::fs::File;
@@ -16,7 +16,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 /// The names of a node's certificate and key, the preferred ones first.
 const OF_NODE: [(&str, &str); 2] = [("node.crt", "node.key"), ("tls.crt", "tls.key")];
 
-/// The largest file that is read, in bytes: enough to revoke over 200,000 certificates.
+/// The file size limit, in bytes. It is enough for a list of over 200,000 revoked certificates.
 const FILE_LEN_MAX: u64 = 16 << 20;
 
 /// Why a file cannot be used.
@@ -39,15 +39,15 @@ impl FileError {
 pub struct Files {
     /// The certificates of the authorities that the other end's certificate must be signed by.
     pub authority: PathBuf,
-    /// This end's certificate, with those between it and the authority, and its key.
+    /// This end's certificate file, including intermediates, and its key file.
     pub own: Option<(PathBuf, PathBuf)>,
 }
 
 impl Files {
-    /// The files of a node.
+    /// Finds the files of a node in a directory.
     ///
     /// # Errors
-    /// If one is missing.
+    /// If a file is missing.
     pub fn of_node(dir: &Path) -> Result<Self, FileError> {
         let in_dir = |name: &str| dir.join(name);
         let authority = in_dir("ca.crt");
@@ -68,7 +68,8 @@ impl Files {
         }
     }
 
-    /// The file of revocation lists: that of the authorities, with the extension `crl`. It need not exist.
+    /// The path of the revocation lists: the authority's path with the extension `crl`. The file need not
+    /// exist.
     pub fn revocations(&self) -> PathBuf {
         self.authority.with_extension("crl")
     }
@@ -99,7 +100,7 @@ pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     })
 }
 
-/// The bytes of a file, without the byte order mark that some editors put first.
+/// Reads a file, and strips the byte order mark that some editors add.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let mut text = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_LEN_MAX + 1).read_to_end(&mut text));

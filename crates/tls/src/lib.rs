@@ -1,13 +1,13 @@
 //! Encrypted connections: TLS 1.3 below gRPC, for nodes and clients.
 //!
 //! ```text
-//!   files ─▶ reload ─▶ configurations of rustls, made again when the files change
+//!   files ─▶ reload ─▶ rustls configurations, rebuilt when the files change
 //!                           │
 //!   Net::dial ── handshake ─┤             explain: a failed handshake names its cause
-//!   Net::listen ─ acceptor ─┘ many handshakes at once ─▶ Connection, with the identity of its opener
+//!   Net::listen ─ acceptor ─┘ concurrent handshakes ─▶ Connection, with the peer's identity
 //! ```
 //!
-//! This crate proves identities. What an identity may do is decided in `latitude-node`.
+//! This crate authenticates peers. `latitude-node` authorizes them.
 
 mod acceptor;
 mod certificate;

@@ -1,4 +1,4 @@
-//! The network with TLS.
+//! The implementation of [`Net`] with TLS.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,20 +21,20 @@ use crate::reload::Keeper;
 use crate::stream::Stream;
 use crate::warnings;
 
-/// How connections are encrypted.
+/// The TLS options of a node or a client.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Certificates and keys.
     pub files: Files,
-    /// The name in the certificates of nodes. Every other certificate is a client's.
+    /// The common name of node certificates. Any other name identifies a client.
     pub node_name: String,
-    /// Whether connections without TLS are accepted, and made to a node that does not speak it. A cluster that goes
-    /// over to TLS node by node needs it for that time; it protects nothing.
+    /// Whether to accept plaintext connections, and to fall back to plaintext when dialing a node without
+    /// TLS. A cluster needs this during a rolling migration to TLS. While it is set, TLS gives no protection.
     pub allow_plaintext: bool,
 }
 
 impl Options {
-    /// The name in a node's certificate, unless another one is chosen.
+    /// The default common name of node certificates.
     pub const NODE_NAME: &str = latitude_rpc::net::NODE_NAME;
 
     /// The options of a client.
@@ -58,26 +58,26 @@ impl Tls {
     /// Reads the files.
     ///
     /// # Errors
-    /// If one cannot be used.
+    /// If a file cannot be used.
     pub fn open(options: Options) -> Result<Self, FileError> {
         let Options { files, node_name, allow_plaintext } = options;
         let inner = Inner { keeper: Keeper::open(files, node_name)?, allow_plaintext };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Reads the files again now. Changed files are also noticed without this call, within a second.
+    /// Reloads the files at once. Changed files are also reloaded automatically, within a second.
     ///
     /// # Errors
-    /// If one cannot be used. The former certificates then stay in use.
+    /// If a file cannot be used. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), FileError> {
         self.inner.keeper.reload()
     }
 
-    /// Checks that this end's certificate is a node's: it has the nodes' name as its only common name, allows
-    /// `serverAuth`, and has a host name.
+    /// Checks that this end has a node certificate: its only common name is the node name, it allows
+    /// `serverAuth`, and it has a host name.
     ///
     /// # Errors
-    /// If other nodes would refuse it for one of these reasons.
+    /// If other nodes would reject it for one of these reasons.
     pub fn check_node(&self) -> Result<(), FileError> {
         self.inner.keeper.check_node(&self.inner.keeper.configs())
     }
@@ -85,7 +85,7 @@ impl Tls {
     /// Checks that this end's certificate is valid for the host of `host:port`.
     ///
     /// # Errors
-    /// If nodes and clients that dial this address would refuse it.
+    /// If nodes and clients that dial this address would reject it.
     pub fn check_address(&self, address: &str) -> Result<(), FileError> {
         let (keeper, host) = (&self.inner.keeper, host_of(address));
         let configs = keeper.configs();
@@ -108,8 +108,8 @@ impl Tls {
 }
 
 impl Tls {
-    /// The network of a client. `authority` is the file with the certificate authority of the nodes; `own` are the
-    /// files of the client's certificate and its key.
+    /// Creates the network of a client. `authority` is the file with the nodes' certificate authority. `own`
+    /// is the client's certificate file and key file.
     ///
     /// # Errors
     /// If a file cannot be used.

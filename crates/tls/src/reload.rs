@@ -1,7 +1,8 @@
-//! The current configurations, loaded again when the files change.
+//! Holds the current TLS configurations, and reloads them when the files change.
 //!
-//! Handshakes and traffic trigger a look at the files, at most once a second. While the new files cannot be used (one
-//! is written and the other is not yet), the previous configurations stay, and each look tries again.
+//! Handshakes and traffic trigger a check of the files, at most once a second. The new files may be unusable,
+//! for example when the certificate is written and its key is not yet. The previous configurations then stay
+//! in use, and each check retries.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -32,7 +33,7 @@ struct Current {
     failure: Option<String>,
 }
 
-/// A file's inode, length and time of change. Unlike the time of modification, `cp -p` does not preserve that time.
+/// A file's inode, length and ctime. `cp -p` preserves the mtime, but not the ctime.
 type Version = (u64, u64, i64, i64);
 
 impl Keeper {
@@ -63,12 +64,12 @@ impl Keeper {
         self.load(&mut self.lock())
     }
 
-    /// Why the files on disk are not in use, if they are not.
+    /// The error of the last reload, if it failed.
     pub(crate) fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
 
-    /// Fails unless other nodes would accept this end's certificate as a node's.
+    /// Checks that other nodes would accept this end's certificate as a node certificate.
     pub(crate) fn check_node(&self, configs: &Configs) -> Result<(), FileError> {
         match (&self.files.own, configs.chain.first()) {
             (Some((path, _)), Some(own)) => {

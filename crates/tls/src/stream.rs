@@ -16,8 +16,8 @@ use crate::explain::explained;
 use crate::net::Inner;
 use crate::reload::LOOK_INTERVAL;
 
-/// Errors are explained here too: with TLS 1.3, a client learns only from its first read that its certificate was
-/// refused.
+/// A TLS stream that also explains read errors: with TLS 1.3, a client learns only from its first read that
+/// its certificate was rejected.
 pub(crate) struct Stream {
     io: TlsStream<TcpStream>,
     inner: Arc<Inner>,

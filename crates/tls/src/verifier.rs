@@ -1,4 +1,4 @@
-//! The checks of the other end's certificate: those of rustls, then revocation and the rules for names.
+//! Verifies the peer's certificate: the checks of rustls, then revocation, then the rules for names.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct Verifier {
     pub(crate) of_clients: Arc<dyn ClientCertVerifier>,
     pub(crate) revocations: Vec<RevocationList>,
     pub(crate) node_name: String,
-    /// Whether this end is a node. A client does not know the nodes' name, so only a node requires it of a server.
+    /// Whether this end is a node. Clients do not know the node name, so only a node requires it of a server.
     pub(crate) is_node: bool,
 }
 
@@ -33,7 +33,8 @@ impl Verifier {
         identity.ok_or_else(|| CertificateError::ApplicationVerificationFailure.into())
     }
 
-    /// Verifies a chain outside a handshake: that of the server with this name, or else that of a client.
+    /// Verifies a chain outside a handshake: as a server with the name `server`, or as a client if that is
+    /// `None`.
     pub(crate) fn verify(
         &self,
         chain: &[CertificateDer<'_>],

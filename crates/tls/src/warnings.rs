@@ -59,7 +59,8 @@ fn expiry(certificate: &Certificate, which: &str) -> Option<String> {
     }
 }
 
-/// Why nodes with the same `ca.crt` and `ca.crl` refuse this node's certificate. Expiry has its own warning.
+/// The reason why nodes with the same `ca.crt` and `ca.crl` reject this node's certificate. Expiry has its
+/// own warning.
 fn refusal(configs: &Configs, path: &Path) -> Option<String> {
     let chain: Vec<_> = configs.chain.iter().map(|of| of.der().clone()).collect();
     match configs.verifier.verify(&chain, None, UnixTime::now()).err()? {

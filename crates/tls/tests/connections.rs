@@ -1,4 +1,4 @@
-//! Real connections with certificates that are right, wrong, old and renewed.
+//! Real connections with valid, invalid, expired and renewed certificates.
 
 #![expect(clippy::unwrap_used, reason = "the helpers of tests may panic as tests do")]
 
@@ -29,7 +29,7 @@ struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// A certificate that is asked for.
+/// The parameters of a certificate to issue.
 struct Wanted {
     file: &'static str,
     name: &'static str,
@@ -70,7 +70,7 @@ impl Authority {
         fs::write(self.file(wanted.file, "crt"), certificate.pem()).unwrap();
     }
 
-    /// The end with the files that were last written for `wanted`.
+    /// Opens a `Tls` with the files that were last written for `wanted`.
     fn signed(&self, wanted: &Wanted) -> Tls {
         self.end(Some((self.file(wanted.file, "crt"), self.file(wanted.file, "key"))))
     }
@@ -122,10 +122,10 @@ fn open(authority: &Path, own: Option<(PathBuf, PathBuf)>, allow_plaintext: bool
     Tls::open(Options { allow_plaintext, ..Options::of_client(files) }).unwrap()
 }
 
-/// What every client sends first, as gRPC does.
+/// The first bytes that every client sends, as in gRPC.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
-/// Listens, tells each client who it is taken for, and then echoes.
+/// Listens, sends each client its authenticated identity, and then echoes.
 async fn serve(server: &impl Net) -> String {
     let (address, mut incoming) = server.listen("127.0.0.1:0").await.unwrap();
     tokio::spawn(async move {
@@ -144,7 +144,7 @@ async fn serve(server: &impl Net) -> String {
     address
 }
 
-/// Who a server takes a client for, and the connection; or why there is none.
+/// Connects. Returns the client's identity as the server reports it, and the connection.
 async fn meet(client: &impl Net, address: &str) -> Result<(String, Connection), String> {
     let met = async {
         let mut connection = client.dial(address).await?;
@@ -238,7 +238,7 @@ async fn a_clients_certificate_cannot_pass_as_a_node_or_as_root() {
         let error = client.check_node().unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
-    // Nor does a node connect to a client that listens.
+    // A node does not connect to a server that has a client certificate either.
     let listening = serve(&authority.node(&Wanted { hosts: NODE.hosts, ..ADA })).await;
     let error = refusal(&node, &listening).await;
     assert!(error.contains("has a name that is not allowed"), "{error}");
@@ -276,7 +276,7 @@ async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_ones() {
     assert!(error.contains("its certificate is revoked"), "{error}");
     server.reload().unwrap();
     assert!(server.warnings(&address).concat().contains("node.crt, which is revoked"));
-    // A list that is being written revokes no less than the last one.
+    // While a new list is only partly written, the previous list stays in force.
     fs::write(authority.file("ca", "crl"), "").unwrap();
     assert!(server.reload().unwrap_err().to_string().contains("ca.crl: it is damaged"));
     assert!(server.warnings(&address).concat().contains("which is revoked"));
@@ -334,7 +334,7 @@ async fn every_connection_has_a_full_handshake() {
         let name = ServerName::try_from("localhost").unwrap();
         let mut connection = client.connect(name, stream).await.unwrap();
         connection.write_all(PREFACE).await.unwrap();
-        // Tickets come before the first answer.
+        // Session tickets arrive before the first reply.
         connection.read_u8().await.unwrap();
         let (_, session) = connection.get_ref();
         assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
@@ -348,7 +348,7 @@ async fn renewed_files_count_for_new_connections_and_cut_no_old_ones() {
     let client = authority.end(authority.own(&ADA));
     let (_, mut connection) = meet(&client, &address).await.unwrap();
     authority.sign(&Wanted { name: "grace", ..ADA });
-    // A damaged file: the former one stays in use.
+    // The file is damaged, so the previous certificate stays in use.
     fs::write(authority.file("server", "crt"), "-----BEGIN").unwrap();
     let renewed = async {
         while identity(&client, &address).await != "Client(\"grace\")" {
