@@ -16,7 +16,7 @@ fn main() {
     let lock = fs::read_to_string("../../Cargo.lock").unwrap_or_default();
     if !lock.contains(&format!("name = \"librocksdb-sys\"\nversion = \"{archive}\"\n")) {
         println!(
-            "cargo::error=Cargo.lock has another RocksDB than {archive}, which was compiled here; \
+            "cargo::error=the prebuilt RocksDB has version {archive}, but Cargo.lock needs another; \
                   run `cargo xtask setup`"
         );
     }

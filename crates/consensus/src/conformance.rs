@@ -263,7 +263,7 @@ impl RaftStateMachine<Numbered> for Machine {
     ) -> io::Result<()> {
         // The suite passes snapshots that it built locally, but our state machine installs only received
         // ones.
-        Err(io::Error::other("nothing was received"))
+        Err(io::Error::other("only a received snapshot can be installed"))
     }
 
     async fn get_current_snapshot(
@@ -279,8 +279,9 @@ struct Empty;
 impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
     async fn build(&self) -> Result<((), Log, Machine), StorageError<Numbered>> {
         let range = RangeId(7);
-        let engine: Arc<dyn Engine> =
-            Arc::new(MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here"));
+        let engine: Arc<dyn Engine> = Arc::new(
+            MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open"),
+        );
         let meta = RangeMeta::new(range, KeyspaceId::DEFAULT, KeySpan::all(), 1 << 20, true);
         let mut staged = Staged::new(&*engine);
         Range::create(&meta, &mut staged);
@@ -297,7 +298,7 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
             snapshots: snapshots.expect("the disk is empty"),
         };
         let log = RangeLog::open(engine, committer, range, Generation(1), u64::MAX);
-        let log = log.expect("an empty log is whole");
+        let log = log.expect("an empty log is intact");
         let audits = Audits::new(Arc::clone(&place.snapshots.pace));
         let (machine, _) =
             StateMachine::open(place, ReplicaId::default(), log.clone(), Arc::default(), audits)
@@ -313,7 +314,7 @@ macro_rules! suite {
         #[tokio::test(start_paused = true)]
         async fn $test() {
             let ((), log, machine) = Empty.build().await.expect("an empty disk opens");
-            OurSuite::$test(log, machine).await.expect("the store does what the suite asks");
+            OurSuite::$test(log, machine).await.expect("the store passes the test");
         }
     )*};
 }

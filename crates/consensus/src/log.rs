@@ -214,7 +214,9 @@ impl RangeLog {
         let range = self.shared.range;
         let lost = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
         let Some(last) = self.state().last else {
-            return lost(format!("the log of range {range} is empty: not even its birth is there"));
+            return lost(format!(
+                "the log of range {range} is empty: even its first entry is missing"
+            ));
         };
         if last.index < applied {
             return lost(format!(

@@ -89,7 +89,7 @@ impl Deref for Origins {
 
 /// A membership change failed, or its outcome is unknown.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the members are not changed: {0}")]
+#[error("the membership change failed: {0}")]
 pub struct MembersError(String);
 
 /// Replicas that a snapshot has created and that are not members yet, each with the index after which it
@@ -164,7 +164,7 @@ impl Group {
         let sent = send::send(&self.network.peer(replica, Class::Bulk), vote).await;
         let made = match sent {
             Ok(response) if response.vote == vote => return Ok(()),
-            Ok(_) => Err(io::Error::other("it knows of a later leader")),
+            Ok(_) => Err(io::Error::other("the target has seen a later leader")),
             Err(error) => Err(io::Error::other(error.to_string())),
         };
         self.made.lock().remove(&replica);

@@ -33,7 +33,7 @@ pub struct Registry {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DispatchError {
     /// The node has no replica of the range, or not one of that generation.
-    #[error("no replica of range {0}, generation {1} here")]
+    #[error("this node has no replica of range {0} with generation {1}")]
     NotHere(RangeId, Generation),
     /// The message does not parse, or the replica stopped.
     #[error("{0}")]
@@ -210,8 +210,9 @@ mod tests {
 
     /// Opens one replica of a range with three voters. The other two are down.
     async fn follower() -> Group {
-        let engine: Arc<dyn Engine> =
-            Arc::new(MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here"));
+        let engine: Arc<dyn Engine> = Arc::new(
+            MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open"),
+        );
         let meta = RangeMeta::new(RANGE, KeyspaceId::DEFAULT, KeySpan::all(), 1 << 20, true);
         let birth = Birth { meta, voters: (1..=3).map(replica).collect(), learners: vec![] };
         let mut batch = Batch::new();
@@ -226,7 +227,7 @@ mod tests {
         let transport = Arc::new(Down);
         let context =
             GroupContext { engine, committer, transport, settings, snapshots, silent_until: None };
-        Group::open(&context, RANGE, replica(1)).await.expect("it was just born")
+        Group::open(&context, RANGE, replica(1)).await.expect("it was just created")
     }
 
     fn append(index: u64) -> Vec<u8> {

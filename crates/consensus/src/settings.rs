@@ -60,8 +60,8 @@ impl Settings {
         }
         if election_timeout_max < election_timeout_min * 5 / 4 {
             return Err(InvalidSettings(format!(
-                "the longest election timeout of {election_timeout_max:?} is not well above the shortest of \
-                 {election_timeout_min:?}: candidates would split votes again and again"
+                "the longest election timeout of {election_timeout_max:?} is less than 1.25 times the shortest of \
+                 {election_timeout_min:?}: candidates would repeatedly split votes"
             )));
         }
         Ok(self)

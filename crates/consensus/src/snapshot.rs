@@ -278,7 +278,7 @@ pub(crate) async fn ended(call: impl FnOnce(latitude_storage::Done)) -> io::Resu
     }));
     match receiver.await {
         Ok(result) => result.map_err(io::Error::other),
-        Err(_) => Err(io::Error::other("the store gave up")),
+        Err(_) => Err(io::Error::other("the store dropped the operation without a result")),
     }
 }
 

@@ -219,9 +219,9 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         [VERSION, rest @ ..] => {
             postcard::from_bytes(rest).map_err(|error| corrupt(&error.to_string()))
         }
-        [other, ..] => {
-            Err(corrupt(&format!("written in version {other}; this version knows {VERSION}")))
-        }
+        [other, ..] => Err(corrupt(&format!(
+            "it has encoding version {other}, but this program supports only {VERSION}"
+        ))),
         [] => Err(corrupt("empty")),
     }
 }
@@ -236,17 +236,18 @@ pub(crate) fn encode_entry(entry: &types::Entry) -> Vec<u8> {
 
 /// Decodes a stored log entry, and verifies its checksum.
 pub(crate) fn decode_entry(row: &[u8]) -> io::Result<types::Entry> {
-    let (checksum, body) = row.split_first_chunk::<4>().ok_or_else(|| corrupt("cut short"))?;
+    let (checksum, body) =
+        row.split_first_chunk::<4>().ok_or_else(|| corrupt("it is truncated"))?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {
         return Err(corrupt("its checksum is wrong"));
     }
-    decode::<Entry>(body)?.whole().ok_or_else(|| corrupt("it lacks its deltas"))
+    decode::<Entry>(body)?.whole().ok_or_else(|| corrupt("it is a thin entry without its deltas"))
 }
 
 fn corrupt(message: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("a stored or received structure cannot be read: {message}"),
+        format!("cannot decode a Raft message or row: {message}"),
     )
 }
 

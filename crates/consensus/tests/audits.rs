@@ -49,7 +49,7 @@ async fn replicas_are_compared_right_after_the_entry_whatever_is_applied_with_it
     cluster.crash(3).await;
     let indexes = audit_among_writes(&cluster).await;
     // Node 3 receives all audits at once, with the entries after them.
-    cluster.start(3).await.expect("what was synced is there");
+    cluster.start(3).await.expect("the synced writes survive");
     cluster.applied_everywhere(*indexes.last().expect("there are three")).await;
     let mut compared = Vec::new();
     for (round, index) in (1u64..).zip(&indexes) {
@@ -64,6 +64,6 @@ async fn replicas_are_compared_right_after_the_entry_whatever_is_applied_with_it
         assert!(keys.is_none_or(|keys| keys == round * BEFORE as u64), "{round}: {found:?}");
     }
     let last = compared.iter().filter(|index| **index == indexes[2]).count();
-    assert_eq!(last, 3, "no later one took its place: {compared:?}");
+    assert_eq!(last, 3, "no later audit replaced it: {compared:?}");
     assert_eq!(cluster.group(1).audit(indexes[2] + 1), None, "there is no such audit");
 }

@@ -251,7 +251,7 @@ async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhil
         })
         .await;
     cluster.net.cut(1, 3);
-    group.hand_over(replica(3)).await.expect("it had everything when it was last heard");
+    group.hand_over(replica(3)).await.expect("it was caught up at its last reply");
     let patience = Instant::now() + 4 * cluster.settings.election_timeout_max;
     while group.leadership().leader == Some(replica(1)) {
         assert!(Instant::now() < patience, "no other replica was elected");
@@ -260,7 +260,7 @@ async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhil
         tokio::time::sleep(cluster.settings.heartbeat_interval / 2).await;
     }
     let (leader, successor) = cluster.leader_other_than(1).await;
-    cluster.group(leader).read_index(WAIT).await.expect("it hears a quorum");
+    cluster.group(leader).read_index(WAIT).await.expect("it reaches a quorum");
     assert!(written(&cluster.put(leader, successor, "k", "after").await.expect("two are up")));
 }
 
@@ -328,7 +328,7 @@ async fn a_dead_peer_costs_a_few_messages_a_second_busy_or_idle() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let calls = cluster.net.calls(1, 3) - before;
-        assert!(calls > 0, "it is not forgotten either");
+        assert!(calls > 0, "the leader keeps trying");
         assert!(
             calls <= bound,
             "{calls} calls in a minute, busy: {busy}; at most {bound} expected"
@@ -471,7 +471,7 @@ async fn log_writes_count_as_folds_only_after_a_restart() {
 
     // The base does not record how far removed origins were folded.
     cluster.shut_down(2).await;
-    cluster.start(2).await.expect("its store is whole");
+    cluster.start(2).await.expect("its store is intact");
     let summary = cluster.group(2).summary().expect("it runs");
     assert!(summary.folded_up_to == summary.meta.last_stamp.time && before < summary.folded_up_to);
 }

@@ -18,12 +18,12 @@ async fn everything_acknowledged_outlives_a_power_cut_of_all_nodes() {
         assert!(written(&cluster.put(1, token, key, key).await.expect("all are up")));
     }
     let unsynced: usize = (1..=3).map(|node| cluster.disk(node).unsynced()).sum();
-    assert!(unsynced > 0, "something is lost: what was applied last");
+    assert!(unsynced > 0, "the last applied batches are unsynced");
     for node in 1..=3 {
         cluster.crash(node).await;
     }
     for node in 1..=3 {
-        cluster.start(node).await.expect("only what was unsynced is gone");
+        cluster.start(node).await.expect("only unsynced writes are lost");
         assert_eq!(cluster.node(node).engine.damage(), None);
     }
     let (leader, token) = cluster.leader().await;
@@ -49,7 +49,7 @@ async fn what_was_applied_and_lost_is_applied_again_from_the_log() {
     let lost = cluster.disk(3).unsynced();
     assert!(lost > 0, "the last batches applied are not synced");
     cluster.crash(3).await;
-    cluster.start(3).await.expect("only what was unsynced is gone");
+    cluster.start(3).await.expect("only unsynced writes are lost");
     let behind = cluster.group(3).applied_position().0.index;
     assert!(behind < applied, "{behind} of {applied}");
     cluster.applied_everywhere(applied).await;
@@ -73,8 +73,8 @@ async fn a_replica_that_was_stopped_opens_again_on_the_same_store() {
     let (_, entry) = cluster.entry("k", "last");
     let pending = before.propose(token, entry).await.expect("it leads");
     before.stop().await;
-    assert_eq!(cluster.disk(1).unsynced(), 0, "what it wrote is durable");
-    assert_eq!(before.leadership().token, None, "what has stopped leads nothing");
+    assert_eq!(cluster.disk(1).unsynced(), 0, "its writes are durable");
+    assert_eq!(before.leadership().token, None, "a stopped replica is not the leader");
     assert!(before.read_index(WAIT).await.is_err());
     assert!(pending.await.is_err(), "its outcome is unknown");
     let rows = |column| -> Vec<_> {
@@ -85,7 +85,7 @@ async fn a_replica_that_was_stopped_opens_again_on_the_same_store() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!((rows(Column::Log), rows(Column::Base)), stopped_with, "it writes nothing more");
 
-    let after = Group::open(&node.context, RANGE, replica(1)).await.expect("its rows are whole");
+    let after = Group::open(&node.context, RANGE, replica(1)).await.expect("its rows are intact");
     assert!(node.registry.insert(after.clone()).is_none());
     drop(before);
     let (leader, token) = cluster.leader_other_than(1).await;
@@ -101,7 +101,7 @@ async fn a_stopped_replica_lets_go_of_its_store() {
     let (mut cluster, _) = Cluster::led().await;
     cluster.shut_down(3).await;
     // Only one engine can be open on a disk.
-    cluster.start(3).await.expect("its rows are whole");
+    cluster.start(3).await.expect("its rows are intact");
 }
 
 #[tokio::test(start_paused = true)]
@@ -113,7 +113,7 @@ async fn a_store_that_lost_synced_writes_says_so_before_any_replica_votes() {
     cluster.crash(3).await;
     assert_eq!(cluster.disk(3).lose_synced(4), 4);
     let engine = latitude_storage::memory::MemoryEngine::open(cluster.disk(3));
-    let engine = engine.expect("it is open only here");
+    let engine = engine.expect("no other engine has the disk open");
     assert!(matches!(engine.damage(), Some(Damage::WritesMissing { .. })), "{:?}", engine.damage());
 }
 

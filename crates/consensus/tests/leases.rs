@@ -97,7 +97,7 @@ async fn a_voter_restarts(voter: u32, other: u32, down_for: Duration) {
         cluster.net.cut(voter, 1);
         cluster.crash(voter).await;
         sleep(down_for).await;
-        cluster.start(voter).await.expect("its disk is whole");
+        cluster.start(voter).await.expect("its disk is intact");
         let watched = watch_succession(&cluster, 5 * lease).await;
         assert!(watched.held > 0, "the lease outlasts the restart: {watched:?}");
         assert!(watched.successor.is_some(), "two of three elect a leader: {watched:?}");
@@ -126,7 +126,7 @@ async fn pitfall_9_2_a_voter_that_restarts_does_not_campaign_while_its_forgotten
         cluster.net.cut(1, 2);
         cluster.net.cut(2, 1);
         cluster.crash(2).await;
-        cluster.start(2).await.expect("its disk is whole");
+        cluster.start(2).await.expect("its disk is intact");
         let watched = watch_succession(&cluster, 5 * lease).await;
         assert!(watched.held > 0, "the lease outlasts the restart: {watched:?}");
         assert_eq!(watched.successor, Some(2), "{watched:?}");
@@ -144,9 +144,13 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
     sleep(Duration::from_millis(1)).await;
     cluster.net.set_delay(Duration::from_millis(5));
     cluster.crash(1).await;
-    cluster.start(1).await.expect("its disk is whole");
+    cluster.start(1).await.expect("its disk is intact");
     sleep(lease / 2).await;
-    assert_ne!(cluster.group(1).leadership().token, Some(token), "it does not lead on");
+    assert_ne!(
+        cluster.group(1).leadership().token,
+        Some(token),
+        "it does not resume its leadership"
+    );
     // Node 1 must not learn of node 2's campaign at once.
     cluster.net.cut(2, 1);
     let watched = watch_succession(&cluster, lease / 2).await;
@@ -158,9 +162,12 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
 async fn a_silent_node_refuses_transfers_and_votes_and_takes_entries_all_the_same() {
     let (mut cluster, token) = with_leases().await;
     cluster.crash(2).await;
-    cluster.start(2).await.expect("its disk is whole");
+    cluster.start(2).await.expect("its disk is intact");
     assert!(cluster.group(2).is_silent());
-    let put = cluster.put(1, token, "k", "2").await.expect("a leader needs no silence to end");
+    let put = cluster
+        .put(1, token, "k", "2")
+        .await
+        .expect("the leader does not wait for the silence to end");
     cluster.applied_everywhere(put.at.index).await;
     assert!(cluster.group(2).is_silent());
     assert!(leased(&cluster, 1).await.is_some(), "its acknowledgements count");
@@ -179,7 +186,7 @@ async fn after_a_restart_of_all_nodes_one_leads_again_once_the_silence_is_over()
     }
     let begun = Instant::now();
     for node in 1..=3 {
-        cluster.start(node).await.expect("its disk is whole");
+        cluster.start(node).await.expect("its disk is intact");
         // A replica that has voted does not campaign at birth.
         cluster.group(node).campaign_at_birth().await;
     }
@@ -196,7 +203,7 @@ async fn a_range_whose_replicas_never_voted_is_led_at_once_even_in_a_silence() {
     cluster.silence = Some(Duration::from_secs(60));
     for node in 1..=3 {
         cluster.shut_down(node).await;
-        cluster.start(node).await.expect("its disk is whole");
+        cluster.start(node).await.expect("its disk is intact");
     }
     cluster.group(1).campaign_at_birth().await;
     let begun = Instant::now();

@@ -73,7 +73,7 @@ async fn a_voter_is_replaced_by_a_replica_that_a_snapshot_makes_and_that_can_lea
     let read = cluster.group(1).read_index(WAIT).await.expect("all are up");
     cluster.applied_everywhere(read).await;
     let sent = cluster.node(1).context.snapshots.stats().sent();
-    assert_eq!(sent, 1, "the log has brought the rest");
+    assert_eq!(sent, 1, "the rest came from the log");
     configure(&cluster, token, &[&[one, two, three], &[one, two, NEW]], &[]).await;
     configure(&cluster, token, &[&[one, two, NEW]], &[three]).await;
     configure(&cluster, token, &[&[one, two, NEW]], &[]).await;
@@ -104,7 +104,7 @@ async fn a_new_replica_survives_the_loss_of_power_at_every_step() {
         assert_eq!(cluster.crashes_left(), 0, "{step}");
         expecting.crash().await;
         let is_there = cluster.restart_made(NEW).await;
-        assert_eq!(is_there, step >= Step::Mark, "{step}: it is there once it was noted");
+        assert_eq!(is_there, step >= Step::Mark, "{step}: it is there once its replica row exists");
         if is_there {
             let [one, two, three] = [1, 2, 3].map(replica);
             configure(&cluster, token, &[&[one, two, three]], &[NEW]).await;
@@ -126,7 +126,7 @@ async fn m30_a_replica_is_not_made_while_another_base_has_its_keys() {
     batch.put(Column::Base, key::local::meta(parent.id), parent.encode());
     expecting.powered.engine.write(batch).expect("there is room");
     let refused = cluster.group(1).make_replica(token, NEW).await.expect_err("INV-10");
-    assert!(refused.to_string().contains("r2 here still has its keys"), "{refused}");
+    assert!(refused.to_string().contains("r2 on this node still holds keys"), "{refused}");
     let mut batch = Batch::new();
     batch.delete(Column::Node, key::node::replica(parent.id));
     expecting.powered.engine.write(batch).expect("there is room");
@@ -179,7 +179,7 @@ async fn what_is_not_expected_is_not_made() {
     let other = ReplicaId { generation: Generation(3), ..NEW };
     cluster.group(1).make_replica(token, other).await.expect_err("another one is expected");
     expecting.powered.registry.expect_no_more(RANGE).await;
-    cluster.group(1).make_replica(token, NEW).await.expect_err("it is given up");
+    cluster.group(1).make_replica(token, NEW).await.expect_err("its creation is cancelled");
     let engine = &expecting.powered.engine;
     assert_eq!(engine.scan(Column::Base, latitude_storage::Scan::all()).count(), 0);
     assert_eq!(engine.staged(), Ok(vec![]));

@@ -59,7 +59,7 @@ impl Directory {
             return Err(no_store(path, &why));
         }
         let directory = Self { path: path.into(), handle, store: new };
-        directory.fill().map_err(|e| io_error(path, "cannot be filled", &e))?;
+        directory.fill().map_err(|e| io_error(path, "cannot be initialized", &e))?;
         Ok(directory)
     }
 
@@ -98,7 +98,9 @@ impl Directory {
             File::open(path)?.sync_data()?;
             self.handle.sync_all().map(|()| is_old)
         };
-        upgrade().map_err(|error| io_error(&self.path, "cannot be given a journal", &error))
+        upgrade().map_err(|error| {
+            io_error(&self.path, "cannot be upgraded to a store with a journal", &error)
+        })
     }
 
     /// The creation time of the identity file, in nanoseconds since the Unix epoch, if the file system
@@ -124,7 +126,7 @@ impl Directory {
 
     fn file_system(&self) -> Result<rustix::fs::StatVfs> {
         rustix::fs::fstatvfs(&self.handle)
-            .map_err(|e| io_error(&self.path, "does not tell its free space", &e.into()))
+            .map_err(|e| io_error(&self.path, "cannot be checked for free space", &e.into()))
     }
 
     /// Turns an empty directory into a store. The identity is written last: if it exists, everything else does.
@@ -191,7 +193,9 @@ fn read_identity(path: &Path) -> Result<Option<StoreId>> {
     let text = match fs::read(path.join(IDENTITY)) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_error(path, "does not let its file LATITUDE be read", &error)),
+        Err(error) => {
+            return Err(io_error(path, "has a file LATITUDE that cannot be read", &error));
+        }
     };
     parse_identity(&String::from_utf8_lossy(&text))
         .map(Some)
@@ -283,7 +287,7 @@ mod tests {
         assert_eq!(
             kind(Directory::open_or_create(path.path(), ID)),
             Some(Kind::Format),
-            "a database whose identity is lost is not made a new store"
+            "a database without its identity file is not reinitialized"
         );
     }
 

@@ -121,7 +121,7 @@ fn read_slot(file: &File, slot: u64) -> io::Result<Option<(u64, u64)>> {
         Err(error) => return Err(error),
     }
     let number = |at: usize| {
-        u64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes are eight bytes"))
+        u64::from_be_bytes(bytes[at..at + 8].try_into().expect("the slice has eight bytes"))
     };
     let whole = crc32c::crc32c(&bytes[..16]).to_be_bytes() == bytes[16..];
     Ok(whole.then(|| (number(0), number(8))))

@@ -145,7 +145,7 @@ fn open_database(
     // The next recovery cannot detect the missing part, so invalidate the marker to keep reporting the
     // damage.
     Marker::spoil(directory.path()).map_err(|error| {
-        io_error(directory.path(), "does not let its marker be written", &error)
+        io_error(directory.path(), "has a file SYNCED that cannot be written", &error)
     })?;
     database.set_track_and_verify_wals_in_manifest(false);
     let db = DB::open_cf_descriptors(&database, &path, families());

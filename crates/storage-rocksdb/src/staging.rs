@@ -62,10 +62,10 @@ impl StagingArea {
         file_bytes: u64,
     ) -> Result<Box<dyn Staging>> {
         if self.staged()?.contains(&set) {
-            return Err(Error::new(Kind::Io, format!("the set {set:?} is there already")));
+            return Err(Error::new(Kind::Io, format!("the staged set {set:?} already exists")));
         }
         let (unfinished, finished) = (self.unfinished(set), self.finished(set));
-        let cannot = |error| io_error(&unfinished, "cannot be made", &error);
+        let cannot = |error| io_error(&unfinished, "cannot be created", &error);
         DirBuilder::new().recursive(true).mode(0o700).create(&unfinished).map_err(cannot)?;
         let (commands, received) = mpsc::channel();
         let filling = Filling {
@@ -81,7 +81,9 @@ impl StagingArea {
         let thread = Builder::new()
             .name("storage-staging".into())
             .spawn(move || filling.run(&options, &received))
-            .map_err(|error| Error::new(Kind::Io, format!("no thread to stage: {error}")))?;
+            .map_err(|error| {
+                Error::new(Kind::Io, format!("cannot start the staging thread: {error}"))
+            })?;
         Ok(Box::new(Filler { commands: Some(commands), thread: Some(thread) }))
     }
 
@@ -117,7 +119,10 @@ impl StagingArea {
         match Builder::new().name("storage-replace".into()).spawn(ingestion) {
             Ok(_) => drop(sender.send(done)),
             Err(error) => {
-                done(Err(Error::new(Kind::Io, format!("no thread to replace rows: {error}"))));
+                done(Err(Error::new(
+                    Kind::Io,
+                    format!("cannot start the ingestion thread: {error}"),
+                )));
             }
         }
     }
@@ -151,7 +156,7 @@ fn ingest(db: &DB, directory: &Path) -> Result<()> {
     let cannot = |error| io_error(directory, "cannot be read", &error);
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let message = format!("{} is no whole set of staged rows", directory.display());
+            let message = format!("{} is not a complete set of staged rows", directory.display());
             return Err(Error::new(Kind::Corrupt, message));
         }
         entries => entries.map_err(cannot)?,
@@ -162,7 +167,8 @@ fn ingest(db: &DB, directory: &Path) -> Result<()> {
     }
     files.sort_unstable();
     let damaged = || {
-        let message = format!("{} holds what is no set of staged rows", directory.display());
+        let message =
+            format!("{} does not contain a valid set of staged rows", directory.display());
         Error::new(Kind::Corrupt, message)
     };
     let column = files.first().and_then(|file| {
@@ -268,7 +274,10 @@ impl Filling {
         if !ascends || !self.spans.iter().any(|span| span.contains(key)) {
             return Err(Error::new(
                 Kind::Corrupt,
-                format!("{} is out of place", key.escape_ascii()),
+                format!(
+                    "the staged key {} is out of order or outside the spans",
+                    key.escape_ascii()
+                ),
             ));
         }
         if writer.as_ref().is_some_and(|writer| writer.file_size() >= self.file_bytes)

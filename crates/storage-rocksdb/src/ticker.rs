@@ -26,7 +26,7 @@ impl Ticker {
         let thread =
             Builder::new().name(name.into()).spawn(move || run(&mut std::iter::from_fn(tick)));
         let thread = thread.map_err(|error| {
-            Error::new(Kind::Io, format!("the thread {name} does not start: {error}"))
+            Error::new(Kind::Io, format!("cannot start the thread {name}: {error}"))
         })?;
         Ok(Self { end: Some(end), thread: Some(thread) })
     }

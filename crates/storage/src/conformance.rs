@@ -54,7 +54,7 @@ pub fn check_reopening<E: Engine>(open: impl Fn() -> E) {
             let expected = [(Bytes::from("kept"), Bytes::from(column.name()))];
             assert_eq!(rows(&engine, column, Scan::all()), expected, "{column} after reopening");
         }
-        assert_eq!(engine.damage(), None, "a store closed in order is whole");
+        assert_eq!(engine.damage(), None, "a cleanly closed store is intact");
     }
 }
 
@@ -75,15 +75,15 @@ pub fn check_staging_reopened<E: Engine>(open: impl Fn() -> E) {
         assert_eq!(keys(&engine, Scan::all()), [&b"b"[..], b"x"], "staged is not yet replaced");
         assert_eq!(engine.staged().expect("the sets"), [SetName(1), SetName(2)]);
         assert_eq!(replace(&engine, SetName(2)).map_err(|e| e.kind), Err(Kind::Corrupt));
-        engine.discard(SetName(2)).expect("it goes");
-        replace(&engine, SetName(1)).expect("the set is whole");
+        engine.discard(SetName(2)).expect("the set is discarded");
+        replace(&engine, SetName(1)).expect("the set is complete");
         assert_eq!(keys(&engine, Scan::all()), [&b"c"[..], b"x"]);
     }
     let engine = open();
     assert_eq!(keys(&engine, Scan::all()), [&b"c"[..], b"x"], "without a sync");
     assert_eq!(engine.damage(), None);
     assert_eq!(engine.staged().expect("the sets"), [SetName(1)]);
-    engine.discard(SetName(1)).expect("it goes");
+    engine.discard(SetName(1)).expect("the set is discarded");
     assert_eq!(get(&engine, b"c").as_deref(), Some(&b"new"[..]), "the rows are the store's own");
 }
 
@@ -301,7 +301,7 @@ fn staged_rows_replace_what_their_spans_held_and_nothing_else(engine: &dyn Engin
     let spans = [("b", "d"), ("p", "r")];
     stage(engine, SetName(7), &spans, &[("b", "new"), ("bb", "new"), ("q", "new")]).expect("rows");
     assert_eq!(get(engine, b"bb"), None, "not before it is replaced");
-    replace(engine, SetName(7)).expect("the set is whole");
+    replace(engine, SetName(7)).expect("the set is complete");
     let expected: [(&[u8], &[u8]); 8] = [
         (b"a", b"old"),
         (b"b", b"new"),
@@ -323,14 +323,14 @@ fn an_empty_set_clears_its_spans(engine: &dyn Engine) {
         put(engine, Column::Base, key, b"old");
     }
     stage(engine, SetName(7), &[("a", "c")], &[]).expect("no rows");
-    replace(engine, SetName(7)).expect("the set is whole");
+    replace(engine, SetName(7)).expect("the set is complete");
     assert_eq!(keys(engine, Scan::all()), [&b"c"[..]]);
 }
 
 fn a_replacement_can_be_repeated_and_written_over(engine: &dyn Engine) {
     put(engine, Column::Base, b"a", b"old");
     stage(engine, SetName(7), &[("a", "c")], &[("b", "staged")]).expect("a row");
-    replace(engine, SetName(7)).expect("the set is whole");
+    replace(engine, SetName(7)).expect("the set is complete");
     put(engine, Column::Base, b"a", b"later");
     put(engine, Column::Base, b"b", b"later");
     assert_eq!(get(engine, b"b").as_deref(), Some(&b"later"[..]));
@@ -346,7 +346,7 @@ fn a_snapshot_does_not_see_a_replacement(engine: &dyn Engine) {
     let mut scan = engine.scan(Column::Base, Scan::all());
     let first = scan.next().expect("a row").expect("a read");
     stage(engine, SetName(7), &[("a", "c")], &[("b", "new"), ("bb", "new")]).expect("rows");
-    replace(engine, SetName(7)).expect("the set is whole");
+    replace(engine, SetName(7)).expect("the set is complete");
     assert_eq!(keys(&*before, Scan::all()), [&b"a"[..], b"b"]);
     assert_eq!(get(&*before, b"b").as_deref(), Some(&b"old"[..]));
     let rest: Vec<_> = scan.map(|row| row.expect("a read").0).collect();
@@ -364,7 +364,7 @@ fn a_set_that_is_not_whole_replaces_nothing(engine: &dyn Engine) {
     assert_eq!(replace(engine, SetName(7)).map_err(|e| e.kind), Err(Kind::Corrupt), "unfinished");
     assert_eq!(get(engine, b"a").as_deref(), Some(&b"old"[..]));
     put(engine, Column::Base, b"b", b"written");
-    engine.sync().expect("the store goes on");
+    engine.sync().expect("the store still works");
 }
 
 fn staged_rows_keep_their_order_and_their_spans(engine: &dyn Engine) {
@@ -374,21 +374,21 @@ fn staged_rows_keep_their_order_and_their_spans(engine: &dyn Engine) {
         assert_eq!(staged.map_err(|e| e.kind), Err(Kind::Corrupt), "{rows:?}");
         assert!(replace(engine, SetName(name)).is_err());
     }
-    engine.sync().expect("the store goes on");
+    engine.sync().expect("the store still works");
 }
 
 fn a_discarded_set_is_gone(engine: &dyn Engine) {
     stage(engine, SetName(9), &[("a", "c")], &[("b", "new")]).expect("a row");
     stage(engine, SetName(7), &[("a", "c")], &[("b", "new")]).expect("a row");
     assert_eq!(engine.staged().expect("the sets"), [SetName(7), SetName(9)]);
-    assert!(stage(engine, SetName(7), &[("a", "c")], &[]).is_err(), "it is there already");
-    engine.discard(SetName(7)).expect("it goes");
+    assert!(stage(engine, SetName(7), &[("a", "c")], &[]).is_err(), "the set already exists");
+    engine.discard(SetName(7)).expect("the set is discarded");
     engine.discard(SetName(7)).expect("it is gone already");
     assert_eq!(engine.staged().expect("the sets"), [SetName(9)]);
     assert!(replace(engine, SetName(7)).is_err());
     stage(engine, SetName(7), &[("a", "c")], &[("a", "second")]).expect("its name is free");
-    replace(engine, SetName(7)).expect("the set is whole");
-    engine.discard(SetName(7)).expect("it goes");
+    replace(engine, SetName(7)).expect("the set is complete");
+    engine.discard(SetName(7)).expect("the set is discarded");
     assert_eq!(get(engine, b"a").as_deref(), Some(&b"second"[..]), "the rows stay");
 }
 
@@ -407,8 +407,8 @@ fn many_staged_rows_arrive_whole(engine: &dyn Engine) {
     for rows in all.chunks(100) {
         wait(|done| staging.put(rows.to_vec(), done)).expect("rows");
     }
-    wait(|done| staging.finish(done)).expect("the set is whole");
-    replace(engine, SetName(7)).expect("it is whole");
-    assert!(rows(engine, Column::Base, Scan::all()) == all, "all of them, and nothing of before");
+    wait(|done| staging.finish(done)).expect("the set is complete");
+    replace(engine, SetName(7)).expect("the set is complete");
+    assert!(rows(engine, Column::Base, Scan::all()) == all, "all staged rows, and no old ones");
     assert!(get(engine, &key(7)).is_none() && get(engine, &key(14)).is_some());
 }

@@ -196,10 +196,10 @@ impl fmt::Display for Damage {
                 "the store ends at write {recovered}, though writes up to {synced} were durable"
             ),
             Self::LogIncomplete(what) => {
-                write!(f, "a part of the store's log that was durable is missing ({what})")
+                write!(f, "a synced part of the store's write-ahead log is missing ({what})")
             }
             Self::MarkerUnreadable => {
-                f.write_str("the store's note of how far it is durable is missing or damaged")
+                f.write_str("the store's record of its last synced write is missing or damaged")
             }
         }
     }

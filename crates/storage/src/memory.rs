@@ -100,7 +100,10 @@ struct StagedSet {
 
 impl MemoryDisk {
     /// An empty disk.
-    #[expect(clippy::new_without_default, reason = "a disk is a thing, not a value")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "a disk has an identity, so it has no default value"
+    )]
     pub fn new() -> Self {
         let state = State { free_space: FREE_SPACE_DEFAULT, ..State::default() };
         Self { state: Arc::new(Mutex::new(state)) }
@@ -159,7 +162,7 @@ impl MemoryDisk {
     /// At most [`LOG_KEPT_MAX`] can be lost; returns how many were. The disk must not be open.
     pub fn lose_synced(&self, count: usize) -> usize {
         let mut state = self.lock();
-        assert!(!state.open, "batches are lost under a store that is not open: crash it first");
+        assert!(!state.open, "cannot lose batches while the store is open: crash it first");
         let synced = (state.synced - state.checkpoint_len) as usize;
         let lost = count.min(synced);
         state.truncate(synced - lost);
@@ -177,7 +180,7 @@ impl MemoryDisk {
     pub fn put_back(&self, other: &Self) {
         let copy = other.copied().lock().clone();
         let mut state = self.lock();
-        assert!(!state.open, "files are replaced under a store that is not open: crash it first");
+        assert!(!state.open, "cannot replace files while the store is open: crash it first");
         let opening = state.opening.max(copy.opening) + 1;
         *state = State { opening, ..copy };
     }
@@ -207,7 +210,7 @@ impl MemoryDisk {
                 Change::Replaced(set) if set.clears(column, key) => {
                     let set = Arc::make_mut(set);
                     let at = set.rows.binary_search_by(|(row, _)| row[..].cmp(key));
-                    let at = at.expect("the tables hold what the last replacement brought");
+                    let at = at.expect("the key comes from the last replacement");
                     set.rows[at].1 = value;
                     return true;
                 }
@@ -299,7 +302,7 @@ impl Engine for MemoryEngine {
         let mut state = self.writable()?;
         if std::mem::take(&mut state.sync_fails) {
             state.failed = true;
-            return Err(Error::new(Kind::Io, "the sync failed, as it was told to"));
+            return Err(Error::new(Kind::Io, "the sync failed (injected fault)"));
         }
         state.synced = state.written();
         state.marker = state.synced;
@@ -319,7 +322,7 @@ impl Engine for MemoryEngine {
     fn stage(&self, set: SetName, column: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>> {
         let mut state = self.writable()?;
         if state.sets.contains_key(&set) {
-            return Err(Error::new(Kind::Io, format!("the set {set:?} is there already")));
+            return Err(Error::new(Kind::Io, format!("the staged set {set:?} already exists")));
         }
         let begun = StagedSet { column, spans, rows: Vec::new(), finished: false };
         state.sets.insert(set, Arc::new(begun));
@@ -333,7 +336,10 @@ impl Engine for MemoryEngine {
     fn replace(&self, set: SetName, done: Done) {
         let replaced = self.writable().and_then(|mut state| {
             let Some(rows) = state.sets.get(&set).filter(|set| set.finished).map(Arc::clone) else {
-                return Err(Error::new(Kind::Corrupt, format!("the set {set:?} is not whole")));
+                return Err(Error::new(
+                    Kind::Corrupt,
+                    format!("the staged set {set:?} is not complete"),
+                ));
             };
             state.tables.replace(&rows);
             state.log.push_back(Change::Replaced(rows));
@@ -411,7 +417,10 @@ impl Staging for MemoryStaging {
                 let last = set.rows.last().map(|(last, _)| last);
                 if last.is_some_and(|last| *last >= key) || !set.clears(set.column, &key) {
                     let key = key.escape_ascii();
-                    return Err(Error::new(Kind::Corrupt, format!("{key} is out of place")));
+                    return Err(Error::new(
+                        Kind::Corrupt,
+                        format!("the staged key {key} is out of order or outside the spans"),
+                    ));
                 }
                 set.rows.push((key, value));
             }

@@ -30,7 +30,7 @@ const HANDSHAKE: u8 = 0x16;
 const ALERT: [u8; 7] = [0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 70];
 const HTTP: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
-    This node speaks TLS: ask for https, with its certificate authority.\n";
+    This node speaks TLS: use https, with its certificate authority.\n";
 /// The maximum number of concurrent handshakes. A further one aborts the oldest.
 const HANDSHAKES_MAX: usize = 512;
 /// The time limit for a handshake.
@@ -90,7 +90,7 @@ impl Door {
         }
         let (inner, failures) = (Arc::clone(&self.inner), Arc::clone(&self.failures));
         let (handshake, handle) = abortable(async move {
-            let late = || io::Error::new(io::ErrorKind::TimedOut, "the handshake took too long");
+            let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
             let greeted = timeout(PATIENCE, greet(&inner, stream)).await;
             let greeted = greeted.unwrap_or_else(|_| Err(late()));
             let greeted = greeted.inspect_err(|error| failures.note(from, error)).ok().flatten();
@@ -119,8 +119,8 @@ async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<C
     }
     let configs = inner.keeper.configs();
     let server = configs.server.clone();
-    let server =
-        server.ok_or_else(|| io::Error::other("there is no certificate to listen with"))?;
+    let server = server
+        .ok_or_else(|| io::Error::other("cannot accept TLS connections without a certificate"))?;
     let stream = TlsAcceptor::from(server).accept(stream).await.map_err(explained)?;
     let opener = match stream.get_ref().1.peer_certificates().and_then(<[_]>::first) {
         Some(certificate) => configs.verifier.identity(certificate).map_err(io::Error::other)?,

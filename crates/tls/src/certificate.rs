@@ -112,7 +112,7 @@ impl Certificate {
         }
         if names == 0 || self.name != node_name {
             return Err(format!(
-                "its common name is {:?}, and other nodes take only one with {node_name:?} for a node's: name it with \
+                "its common name is {:?}, but a node certificate needs {node_name:?}: issue it again, or set \
                  --node-cert-name",
                 self.name
             ));

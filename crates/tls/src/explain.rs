@@ -53,7 +53,7 @@ pub(crate) fn defect(error: &CertificateError) -> String {
             "has expired, or the clock of this machine is wrong"
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: the clock of this machine, or of the one that made it, is wrong"
+            "is not valid yet: the clock of this machine, or of the one that issued it, is wrong"
         }
         // Two authorities may have the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
@@ -78,7 +78,7 @@ pub(crate) fn defect(error: &CertificateError) -> String {
         // rustls passes these on from its verifier, without a type that could be matched here.
         other => match format!("{other:?}") {
             name if name.contains("CaUsedAsEndEntity") => {
-                "is that of an authority: use one that the authority has signed"
+                "is a CA certificate: use one that the authority has signed"
             }
             name if name.contains("UnsupportedCertVersion") => {
                 "is not of X.509 version 3: issue it again with an extension such as subjectAltName"
@@ -109,13 +109,13 @@ fn bare_host(name: &str) -> &str {
 fn of_ours(alert: AlertDescription) -> Option<String> {
     let text = match alert {
         AlertDescription::CertificateExpired => {
-            "it says that our certificate has expired, or is not valid yet"
+            "it reports that our certificate has expired, or is not valid yet"
         }
         AlertDescription::CertificateRevoked => {
-            "it says that our certificate is revoked: issue a new one"
+            "it reports that our certificate is revoked: issue a new one"
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it says that another authority signed our certificate"
+            "it reports that another authority signed our certificate"
         }
         AlertDescription::AccessDenied => {
             return Some(format!("it refuses the name in our certificate: {NAME_RULES}"));
@@ -124,7 +124,7 @@ fn of_ours(alert: AlertDescription) -> Option<String> {
             "it refuses our certificate, which lacks the extended key usage clientAuth or serverAuth"
         }
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "it refuses our certificate: its log says why"
+            "it refuses our certificate: see its log for the reason"
         }
         AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => VERSION,
         AlertDescription::NoApplicationProtocol => PROTOCOL,

@@ -112,7 +112,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
         _ => FileError::new(path, format!("the file cannot be read: {error}")),
     })?;
     if len as u64 > FILE_LEN_MAX {
-        let message = format!("it has more than {} MiB: name a file in PEM", FILE_LEN_MAX >> 20);
+        let message = format!("it is larger than {} MiB: specify a PEM file", FILE_LEN_MAX >> 20);
         return Err(FileError::new(path, message));
     }
     Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())

@@ -203,7 +203,7 @@ fn server_name(address: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host.to_owned()).map_err(|_| {
         io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("{host} is not a name that a certificate can have"),
+            format!("{host} is not a valid host name for a certificate"),
         )
     })
 }

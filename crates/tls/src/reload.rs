@@ -53,7 +53,7 @@ impl Keeper {
                 && let Err(error) = self.load(&mut current)
                 && before != current.failure
             {
-                tracing::warn!(%error, "changed certificates cannot be used: the former ones stay in use");
+                tracing::warn!(%error, "the changed certificates cannot be used: the previous ones stay in use");
             }
         }
         Arc::clone(&current.configs)
@@ -95,7 +95,7 @@ impl Keeper {
             authority = %self.files.authority.display(),
             serial = own.map(Certificate::serial_text),
             expires = own.map(|own| own.expires_text.as_str()),
-            "certificates were read again"
+            "certificates reloaded"
         );
         Ok(())
     }

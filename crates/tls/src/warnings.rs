@@ -20,7 +20,7 @@ pub(crate) fn all(keeper: &Keeper) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(failure) = keeper.failure() {
         warnings.push(format!(
-            "the certificates cannot be reloaded, and the former ones stay in use: {failure}"
+            "the certificates cannot be reloaded, and the previous ones stay in use: {failure}"
         ));
     }
     let in_file =
@@ -48,7 +48,7 @@ pub(crate) fn all(keeper: &Keeper) -> Vec<String> {
 )]
 fn expiry(certificate: &Certificate, which: &str) -> Option<String> {
     let on = &certificate.expires_text;
-    let advice = "replace the file; the node reads it again while it runs";
+    let advice = "replace the file; the node reloads it without a restart";
     match certificate.expires.duration_since(SystemTime::now()) {
         Err(_) => Some(format!("the certificate {which} expired on {on}: {advice}")),
         Ok(left) if left < SOON => {

@@ -74,8 +74,9 @@ impl Audits {
         let Audit { format } = audit;
         let mut state = self.state();
         if format != AUDIT_FORMAT {
-            let why =
-                format!("it makes checksums of format {AUDIT_FORMAT}, and was asked for {format}");
+            let why = format!(
+                "this replica computes checksums in format {AUDIT_FORMAT}, but the audit needs format {format}"
+            );
             state.settle(index, AuditOutcome::NotMade(why));
             return;
         }
@@ -87,7 +88,7 @@ impl Audits {
         }
         state.settle(index, AuditOutcome::UnderWay);
         if let Some((older, _)) = state.next.replace((index, made)) {
-            let why = format!("the audit at {index} took its place");
+            let why = format!("replaced by the audit at index {index}");
             state.settle(older, AuditOutcome::NotMade(why));
         }
         drop(state);
@@ -237,7 +238,7 @@ mod tests {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         (1..=3).for_each(|index| audits.begin(&engine, RANGE, index, AUDIT));
         settled(&audits).await;
-        let overtaken = AuditOutcome::NotMade("the audit at 2 took its place".into());
+        let overtaken = AuditOutcome::NotMade("replaced by the audit at index 2".into());
         assert_eq!(audits.outcome(1), Some(overtaken));
         done(&audits, 3);
         for index in 4..=20 {

@@ -143,7 +143,7 @@ impl View for Register {
 }
 
 fn not_read() -> Error {
-    Error::new(Kind::Io, "a view of one register was asked for other rows")
+    Error::new(Kind::Io, "a view of one register cannot read other rows")
 }
 
 #[cfg(test)]

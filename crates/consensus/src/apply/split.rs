@@ -81,7 +81,8 @@ impl Group {
     /// The node is unreachable, or rejected the snapshot.
     pub async fn seed(&self, member: ReplicaId) -> io::Result<()> {
         let (last, _) = read_applied(&*self.network.place.engine, self.range())?;
-        let last = last.ok_or_else(|| io::Error::other("nothing is applied yet"))?;
+        let last =
+            last.ok_or_else(|| io::Error::other("the replica has not applied any entry yet"))?;
         let vote = Vote { leader_id: last.leader_id, committed: true };
         let sent = send::send(&self.network.peer(member, Class::Bulk), vote).await;
         sent.map(drop).map_err(|error| io::Error::other(error.to_string()))

@@ -282,7 +282,7 @@ impl StateMachine {
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "ALARM: range {} brings an entry stamped {} after everything up to {used} was closed",
+                "ALARM: range {} has an entry with commit timestamp {}, at or below the closed timestamp {used}",
                 self.id, entry.stamp
             ),
         ))
@@ -388,10 +388,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         let SnapshotData::Staged { header, set } = snapshot else {
-            return Err(io::Error::other("only what was received can be installed"));
+            return Err(io::Error::other("only a received snapshot can be installed"));
         };
         let set = set.take().filter(|_| meta.last_log_id == Some(header.last));
-        let set = set.ok_or_else(|| io::Error::other("this is another snapshot's data"))?;
+        let set =
+            set.ok_or_else(|| io::Error::other("the staged rows belong to another snapshot"))?;
         self.published.withdraw();
         self.recent = Recent::new(&self.place.snapshots.recent);
         install::install(&self.place, &header, set).await?;
@@ -400,7 +401,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.folded_up_to = self.range.last_stamp().time;
         self.publish(self.applied_row());
         self.log.raise_stamp_max(self.range.last_stamp());
-        tracing::debug!(range = %self.id, upto = header.last.index, "a snapshot is installed");
+        tracing::debug!(range = %self.id, upto = header.last.index, "snapshot installed");
         self.tell();
         Ok(())
     }
@@ -419,6 +420,6 @@ impl RaftSnapshotBuilder<TypeConfig> for Built {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotData>> {
-        self.0.take().ok_or_else(|| io::Error::other("nothing is applied yet"))
+        self.0.take().ok_or_else(|| io::Error::other("the replica has not applied any entry yet"))
     }
 }

@@ -78,7 +78,7 @@ impl Group {
             self.announced.send_replace(Some((leadership, to)));
         } else if self.promises_lease() {
             return Err(io::Error::other(
-                "this node promises a lease, and refuses early elections",
+                "this node promises a lease, so it rejects early elections",
             ));
         }
         Ok(())

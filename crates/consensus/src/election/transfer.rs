@@ -26,7 +26,7 @@ pub enum TransferError {
     #[error("this replica does not lead the range")]
     NotLeader,
     /// The target is not a voter.
-    #[error("{0} holds no voter of the range")]
+    #[error("{0} is not a voter of the range")]
     NotVoter(NodeId),
     /// The target's log is behind: the range would be without a leader until it caught up.
     #[error("{0} has not caught up")]

@@ -52,7 +52,9 @@ impl Group {
                 }
                 Request::PreVote(_) if group.trusts_leader() => refuse_vote(raft).await?,
                 Request::TransferLeader { .. } if silent => {
-                    return Err(io::Error::other("the node has just started and keeps silent"));
+                    return Err(io::Error::other(
+                        "the node has just restarted, and accepts no leader transfer until its previous lease has expired",
+                    ));
                 }
                 Request::Append { vote, prev, entries, leader_commit } => {
                     match wire::append_request(vote, prev, entries, leader_commit) {

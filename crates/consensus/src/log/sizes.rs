@@ -98,11 +98,7 @@ mod tests {
         sizes.push(90, 30);
         assert_eq!(sizes.held(), 1_230);
         sizes.purge(1_000);
-        assert_eq!(
-            sizes.held(),
-            30,
-            "the bytes since the last mark are known as long as they grow"
-        );
+        assert_eq!(sizes.held(), 30, "the bytes after the last mark still count");
         (91..=94).for_each(|index| sizes.push(index, 30));
         sizes.truncate(0);
         assert_eq!(sizes.held(), 0);

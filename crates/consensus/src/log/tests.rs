@@ -34,7 +34,7 @@ fn open(disk: &MemoryDisk) -> (Arc<dyn Engine>, io::Result<RangeLog>) {
 }
 
 fn open_whole(disk: &MemoryDisk) -> RangeLog {
-    open(disk).1.expect("the log is whole")
+    open(disk).1.expect("the log is intact")
 }
 
 /// Reopens the log after a power loss, which drops all unsynced writes.
@@ -57,11 +57,11 @@ fn ids(entries: &[Entry]) -> Vec<(u64, u64)> {
 }
 
 fn indexes(entries: io::Result<Vec<Entry>>) -> Vec<u64> {
-    entries.expect("the log is whole").iter().map(|entry| entry.log_id.index).collect()
+    entries.expect("the log is intact").iter().map(|entry| entry.log_id.index).collect()
 }
 
 async fn all(log: &mut RangeLog) -> Vec<(u64, u64)> {
-    ids(&log.try_get_log_entries(..).await.expect("the log is whole"))
+    ids(&log.try_get_log_entries(..).await.expect("the log is intact"))
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn every_read_finds_the_same_entries_whether_they_are_cached_or_only_store
         }
         for start in 0..12 {
             for end in start..14 {
-                let read = log.try_get_log_entries(start..end).await.expect("the log is whole");
+                let read = log.try_get_log_entries(start..end).await.expect("the log is intact");
                 assert_eq!(read, written[start as usize..end.min(12) as usize], "{start}..{end}");
             }
         }
@@ -93,9 +93,9 @@ async fn an_entry_larger_than_the_cache_is_kept_in_it_alone_and_read_whole() {
     append(&mut log, [entry(1, 0, 10), huge.clone()]).await;
     assert_eq!(log.state().cached_from(), 1);
     append(&mut log, [entry(1, 2, 10)]).await;
-    assert_eq!(log.state().cached_from(), 2, "it goes as soon as there is another");
+    assert_eq!(log.state().cached_from(), 2, "the next entry evicts it");
     assert_eq!(log.state().cache_bytes, payload_len(&entry(1, 2, 10)));
-    let read = log.try_get_log_entries(0..3).await.expect("the log is whole");
+    let read = log.try_get_log_entries(0..3).await.expect("the log is intact");
     assert_eq!(read, [entry(1, 0, 10), huge, entry(1, 2, 10)]);
 }
 
@@ -118,8 +118,8 @@ async fn a_limited_read_keeps_to_its_bytes_and_returns_at_least_one_entry() {
     append(&mut log, (0..3).map(|index| entry(1, index, LARGE))).await;
     assert_eq!(log.state().cached_from(), 0);
     assert_eq!(indexes(log.limited_get_log_entries(0, 3).await), [0, 1, 2]);
-    assert_eq!(ids(&log.read(0, 3, LARGE).expect("the log is whole")), [(1, 0)]);
-    assert_eq!(ids(&log.read(1, 3, 0).expect("the log is whole")), [(1, 1)]);
+    assert_eq!(ids(&log.read(0, 3, LARGE).expect("the log is intact")), [(1, 0)]);
+    assert_eq!(ids(&log.read(1, 3, 0).expect("the log is intact")), [(1, 1)]);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn a_stream_of_entries_is_read_in_pieces_and_misses_none() {
     let written: Vec<_> = (0..12).map(|index| entry(1, index, LARGE)).collect();
     append(&mut log, written.clone()).await;
     let read: Vec<_> =
-        log.entries_stream(1..12).await.try_collect().await.expect("the log is whole");
+        log.entries_stream(1..12).await.try_collect().await.expect("the log is intact");
     assert_eq!(read, written[1..]);
 }
 
@@ -235,7 +235,7 @@ async fn the_callback_of_an_append_reports_the_sync_that_failed() {
 async fn a_missing_entry_is_noticed_when_it_is_read_and_when_the_log_is_opened() {
     let disk = MemoryDisk::new();
     let (engine, log) = open(&disk);
-    let mut log = log.expect("the log is whole");
+    let mut log = log.expect("the log is intact");
     append(&mut log, (0..8).map(|index| entry(1, index, LARGE))).await;
     for (missing, reads) in [(1, 0..3), (0, 0..1)] {
         let mut batch = Batch::new();
@@ -283,7 +283,7 @@ async fn the_largest_stamp_is_known_again_after_reopening() {
     append(&mut log, [first, second, entry(1, 2, LARGE)]).await;
     assert_eq!(log.stamp_max(), high);
     log.truncate_after(Some(id(1, 0))).await.expect("the disk has space");
-    assert_eq!(log.stamp_max(), high, "a stamp given is never given again");
+    assert_eq!(log.stamp_max(), high, "a commit timestamp is never reused");
     append(&mut log, [entry(2, 1, 10)]).await;
     assert_eq!(reopen(log, &disk).stamp_max(), low);
 }

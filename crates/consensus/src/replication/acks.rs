@@ -198,7 +198,10 @@ mod tests {
         assert!(acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
         assert!(!acks.are_fresh(leadership(1), &[voters(1..=5)], AGE), "two of five");
         tokio::time::advance(AGE / 2).await;
-        assert!(!acks.are_fresh(leadership(1), &[voters(1..=3)], AGE), "the answer was no newer");
+        assert!(
+            !acks.are_fresh(leadership(1), &[voters(1..=3)], AGE),
+            "the age counts from the send time"
+        );
     }
 
     #[tokio::test(start_paused = true)]

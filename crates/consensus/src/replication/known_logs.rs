@@ -104,11 +104,11 @@ mod tests {
         assert!(!known.hold(replica(2), &append(5, 18)), "above the voter's log");
         assert!(
             !known.hold(replica(2), &append(6, 17)),
-            "another leadership: the log may be another"
+            "under another leadership the log may differ"
         );
         assert!(!known.hold(replica(3), &append(5, 17)), "another voter");
         let question = AppendEntriesRequest { entries: Vec::new(), ..append(5, 17) };
-        assert!(!known.hold(replica(2), &question), "a sign of life is sent");
+        assert!(!known.hold(replica(2), &question), "a heartbeat is always sent");
         known.forget(replica(2));
         assert!(!known.hold(replica(2), &append(5, 17)));
     }

@@ -183,7 +183,7 @@ fn unreachable(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfi
 
 /// The error for a reply of the wrong kind.
 pub(crate) fn unexpected(response: &Response) -> RPCError<TypeConfig> {
-    unreachable(&TransportError(format!("the peer answered something else: {response:?}")))
+    unreachable(&TransportError(format!("unexpected reply from the peer: {response:?}")))
 }
 
 fn into_append(
@@ -407,7 +407,7 @@ where
     ) -> BoxFuture<'static, Option<Answer>> {
         if !is_of_one_leadership(request) {
             let error =
-                TransportError("the log changed under the stream: it is another leader's".into());
+                TransportError("another leader has overwritten the log during replication".into());
             return async move { Some(Err(unreachable(&error))) }.boxed();
         }
         let prev = request.prev_log_id;
@@ -484,8 +484,9 @@ mod tests {
 
     fn peer(transport: Arc<dyn Transport>) -> Peer {
         let settings = Settings::for_round_trip(Duration::from_millis(10));
-        let engine: Arc<dyn Engine> =
-            Arc::new(MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here"));
+        let engine: Arc<dyn Engine> = Arc::new(
+            MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open"),
+        );
         let snapshots =
             Snapshots::open(&*engine, SnapshotSettings::default(), Arc::new(NoFailpoints));
         let (committer, _) = Committer::new(FlushInline(Arc::clone(&engine)));
@@ -677,7 +678,7 @@ mod tests {
             peer.stream_append(input, option).await.expect("making the stream never fails");
         assert!(futures::poll!(answers.next()).is_pending());
         let mut waiting = std::mem::take(&mut *transport.0.lock());
-        assert_eq!(waiting.len(), 3, "all three are under way before any is answered");
+        assert_eq!(waiting.len(), 3, "all three are in flight before the first reply");
         let success = || Bytes::from(wire::encode(&Response::Append(AppendAnswer::Success)));
         for sender in waiting.drain(..).rev() {
             sender.send(success()).expect("the stream waits for it");

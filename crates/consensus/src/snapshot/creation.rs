@@ -125,7 +125,9 @@ impl Creation {
         body: &[u8],
     ) -> io::Result<impl Future<Output = io::Result<Vec<u8>>> + Send + use<>> {
         let Request::Snapshot(part) = wire::decode::<Request>(body)? else {
-            return Err(io::Error::other("the replica is not there yet"));
+            return Err(io::Error::other(
+                "the replica does not exist yet: it is waiting for its first snapshot",
+            ));
         };
         let creation = self.clone();
         Ok(async move {
@@ -138,9 +140,9 @@ impl Creation {
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
         match spans::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
             Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
-            Some(other) => {
-                Err(io::Error::other(format!("the replica of {other} here still has its keys")))
-            }
+            Some(other) => Err(io::Error::other(format!(
+                "the replica of {other} on this node still holds keys of the snapshot"
+            ))),
             None => Ok(()),
         }
     }
@@ -157,7 +159,9 @@ impl Creation {
         match *state {
             State::Expected => {}
             State::Made => return Ok(()),
-            State::GivenUp => return Err(io::Error::other("the replica is not wanted any more")),
+            State::GivenUp => {
+                return Err(io::Error::other("the creation of the replica was cancelled"));
+            }
         }
         let _changing = place.snapshots.bases().lock().await;
         self.check_keys(header)?;
@@ -172,7 +176,9 @@ impl Creation {
             let vote_key = key::log::vote(place.range, place.generation);
             batch.put(Column::Log, vote_key, wire::encode(&wire::Vote::from(&vote)));
         }
-        let set = set.take().ok_or_else(|| io::Error::other("the snapshot is gone"))?;
+        let set = set
+            .take()
+            .ok_or_else(|| io::Error::other("the staged rows of the snapshot were discarded"))?;
         install::install_with(place, header, set, batch).await?;
         *state = State::Made;
         made();

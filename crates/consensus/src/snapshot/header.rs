@@ -73,7 +73,8 @@ impl Header {
         let Stored { meta, applied, closed } = wire::decode(bytes)?;
         let meta = RangeMeta::decode(&meta).map_err(io::Error::other)?;
         let (last, membership) = applied.into_parts();
-        let last = last.ok_or_else(|| io::Error::other("a snapshot of nothing"))?;
+        let last =
+            last.ok_or_else(|| io::Error::other("the snapshot header has no applied entry"))?;
         Ok(Self { meta, last, membership, closed })
     }
 
@@ -95,7 +96,10 @@ impl Header {
     pub(crate) fn unfit_for(&self, own: &RangeMeta) -> Option<String> {
         let RangeMeta { id, keyspace, span, .. } = &self.meta;
         if (id, keyspace) != (&own.id, &own.keyspace) {
-            return Some(format!("it is of {id} in keyspace {keyspace}, and this is {}", own.id));
+            return Some(format!(
+                "the snapshot is for {id} in keyspace {keyspace}, but this replica belongs to {}",
+                own.id
+            ));
         }
         // A split raises the epoch and lowers the end of the span. Either the snapshot or the replica may be
         // the later one.
@@ -109,12 +113,12 @@ impl Header {
             }
         };
         if !fits {
-            return Some(format!("{id} has another span there than here"));
+            return Some(format!("the span of {id} in the snapshot does not match this replica's"));
         }
         if self.meta.feature_level > FEATURE_LEVEL {
             let level = self.meta.feature_level;
             return Some(format!(
-                "{id} is at feature level {level}; this version knows {FEATURE_LEVEL}"
+                "{id} is at feature level {level}, but this version supports at most {FEATURE_LEVEL}: upgrade this node"
             ));
         }
         None

@@ -112,7 +112,7 @@ pub(crate) fn interrupted(
 /// Finishes an installation that a crash interrupted, if there is one.
 pub(crate) async fn resume(place: &Place) -> io::Result<()> {
     let Some((header, set)) = interrupted(&*place.engine, place.range)? else { return Ok(()) };
-    tracing::info!(range = %place.range, upto = header.last.index, "installing a snapshot, again");
+    tracing::info!(range = %place.range, upto = header.last.index, "resuming an interrupted snapshot installation");
     finish(place, &header, set).await
 }
 

@@ -39,7 +39,11 @@ mod tests {
         for _ in 0..5 {
             pace.pass(500).await;
         }
-        assert_eq!(begun.elapsed(), Duration::from_secs(2), "the last of them is not yet paid for");
+        assert_eq!(
+            begun.elapsed(),
+            Duration::from_secs(2),
+            "the last call does not wait for its own bytes"
+        );
         tokio::time::sleep(Duration::from_secs(60)).await;
         let begun = Instant::now();
         for _ in 0..3 {

@@ -175,7 +175,9 @@ impl Receiver {
         if matches!(whom, For::New(creation) if creation.replaces().is_some()) {
             // The node may have dropped deltas that the damaged base has folded. That base may also be unreadable.
             if matches!(&before, Ok(Some(old)) if old.last.index > header.last.index) {
-                return Err(refused("it is older than the replica that it would replace"));
+                return Err(refused(
+                    "the snapshot is older than the replica that it would replace",
+                ));
             }
             before = Ok(None);
         }
@@ -186,7 +188,9 @@ impl Receiver {
                 creation.meta().clone()
             }
             // The old replica's rows and vote must be deleted first.
-            (Some(_), For::New(_)) => return Err(refused("an older replica is still there")),
+            (Some(_), For::New(_)) => {
+                return Err(refused("an older replica of the range still exists on this node"));
+            }
             (Some(before), For::Replica(_)) => before.meta.clone(),
             (None, For::Replica(_)) => {
                 let row = engine.get(Column::Base, &key::local::meta(*range));
@@ -198,7 +202,7 @@ impl Receiver {
             return Err(refused(&why));
         }
         if header.last.leader_id > vote.leader_id {
-            return Err(refused("it holds entries of a leader after its sender"));
+            return Err(refused("the snapshot holds entries from a later leader than its sender"));
         }
         if before.is_some_and(|before| before.last.index >= header.last.index) {
             return Ok(SnapshotAnswer::Installed((&own).into()));
@@ -260,7 +264,7 @@ impl Receiver {
         }
         let staged = match written.await {
             Ok(staged) => staged.map_err(io::Error::other),
-            Err(_) => Err(refused("the store gave up")),
+            Err(_) => Err(refused("the store dropped the operation without a result")),
         };
         if staged.is_err() {
             // The set is lost, so abort the transfer, unless another one has replaced it.
@@ -274,10 +278,12 @@ impl Receiver {
     fn end(&self, vote: Vote, transfer: u64, rows: u64, checksum: u64) -> io::Result<Incoming> {
         let incoming = current(&mut self.lock(), vote, transfer)?;
         if (incoming.rows, incoming.checksum.value()) != (rows, checksum) {
-            return Err(refused("it is not what its sender had"));
+            return Err(refused(
+                "the snapshot's row count or checksum does not match the sender's",
+            ));
         }
         if incoming.repeated != [true; 2] {
-            return Err(refused("its rows are not those of its header"));
+            return Err(refused("the snapshot's rows do not match its header"));
         }
         Ok(incoming)
     }
@@ -314,7 +320,7 @@ fn current(slot: &mut Option<Incoming>, vote: Vote, transfer: u64) -> io::Result
         Some(incoming) if (incoming.vote, incoming.transfer) == (vote, transfer) => Ok(incoming),
         other => {
             *slot = other;
-            Err(refused("this part is of a transfer that is over"))
+            Err(refused("this part belongs to a transfer that has ended"))
         }
     }
 }
@@ -323,14 +329,16 @@ impl Incoming {
     /// Checks that a part is the next one, is undamaged, and fits into `free` bytes.
     fn check(&mut self, seq: u32, crc: u32, bytes: &[u8], free: u64) -> io::Result<()> {
         if seq != self.seq {
-            return Err(refused(&format!("part {seq} came where {} was due", self.seq)));
+            return Err(refused(&format!("received part {seq}, but expected part {}", self.seq)));
         }
         if crc32c::crc32c(bytes) != crc {
-            return Err(refused(&format!("part {seq} was damaged on its way")));
+            return Err(refused(&format!(
+                "part {seq} was damaged in transit: its CRC does not match"
+            )));
         }
         self.bytes += bytes.len() as u64;
         if free < self.bytes.saturating_add(SPARE_BYTES) {
-            return Err(refused("there is no room for it on the disk"));
+            return Err(refused("the disk has too little free space for the snapshot"));
         }
         self.seq += 1;
         self.heard = Instant::now();

@@ -35,7 +35,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
     let snapshots = &peer.network.place.snapshots;
     // One at a time, so that a snapshot competes only with the log.
     let turn = Arc::clone(&snapshots.outgoing).acquire_owned().await;
-    let turn = turn.map_err(|_| broken("the node stops sending snapshots"))?;
+    let turn = turn.map_err(|_| broken("the node has stopped sending snapshots"))?;
     let number = snapshots.next();
     let mut transfer = Transfer { peer, vote, number, begun: false, under_way: VecDeque::new() };
     let sent = async {
@@ -75,10 +75,10 @@ impl Transfer<'_> {
         let engine = Arc::clone(&place.engine);
         let view = engine.snapshot();
         let header = Header::read(range, &*view).map_err(|error| broken(&error.to_string()))?;
-        let header = header.ok_or_else(|| broken("nothing is applied yet"))?;
+        let header = header.ok_or_else(|| broken("the replica has not applied any entry yet"))?;
         if header.last.leader_id > self.vote.leader_id {
             // This replica has been deposed since the snapshot was requested.
-            return Err(broken("the base is another leader's by now"));
+            return Err(broken("the base already holds entries from a later leader"));
         }
         tracing::debug!(%range, to = %self.peer.target, upto = header.last.index, "sending a snapshot");
         snapshots.reached(range, Step::Build).map_err(|error| broken(&error.to_string()))?;
@@ -171,7 +171,7 @@ impl Transfer<'_> {
     /// Waits for the reply to the oldest part.
     async fn drain(&mut self) -> Result<SnapshotAnswer, StreamingError<TypeConfig>> {
         let oldest = self.under_way.pop_front();
-        let answer = oldest.ok_or_else(|| broken("no part is under way"))?.await?;
+        let answer = oldest.ok_or_else(|| broken("no part is in flight"))?.await?;
         match answer {
             Response::Snapshot(answer) => Ok(answer),
             other => Err(unexpected(&other).into()),
@@ -186,7 +186,9 @@ impl SnapshotAnswer {
                 Ok(SnapshotResponse::new(vote.into()))
             }
             Self::Refused(why) => Err(broken(&why)),
-            Self::Taken => Err(broken("the receiver took the end of a snapshot for a part of it")),
+            Self::Taken => Err(broken(
+                "the receiver acknowledged the end of the snapshot without installing it",
+            )),
         }
     }
 }

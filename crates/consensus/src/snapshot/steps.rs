@@ -71,7 +71,7 @@ impl FromStr for Step {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|step| step.name() == name);
-        found.ok_or_else(|| format!("{name:?} is no step of a snapshot"))
+        found.ok_or_else(|| format!("{name:?} is not a snapshot step"))
     }
 }
 

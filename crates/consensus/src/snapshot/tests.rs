@@ -50,8 +50,9 @@ fn vote() -> Vote {
 
 /// A follower that has applied only its birth, and its engine.
 async fn follower() -> (Group, Arc<dyn Engine>) {
-    let engine: Arc<dyn Engine> =
-        Arc::new(MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here"));
+    let engine: Arc<dyn Engine> = Arc::new(
+        MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open"),
+    );
     let birth = Birth { meta: meta(), voters: (1..=3).map(replica).collect(), learners: vec![] };
     let mut batch = Batch::new();
     birth.stage(replica(1), &*engine, &mut batch);
@@ -70,7 +71,7 @@ async fn follower() -> (Group, Arc<dyn Engine>) {
         snapshots: snapshots.expect("the disk is new"),
         silent_until: None,
     };
-    (Group::open(&context, RANGE, replica(1)).await.expect("it was just born"), engine)
+    (Group::open(&context, RANGE, replica(1)).await.expect("it was just created"), engine)
 }
 
 fn value_key(name: &str) -> Vec<u8> {
@@ -192,7 +193,7 @@ async fn refused_of(mut parts: Vec<Part>, what: &str, change: impl FnOnce(&mut V
     assert!(!answers.iter().any(|answer| matches!(answer, SnapshotAnswer::Installed(_))), "{what}");
     assert_eq!(rows_of(&*engine, Column::Base), before, "{what}");
     assert_eq!(group.applied_position().0.index, 0, "{what}");
-    assert_eq!(engine.staged(), Ok(vec![]), "{what}: what was staged is gone");
+    assert_eq!(engine.staged(), Ok(vec![]), "{what}: the staged rows are removed");
     // The next transfer is accepted.
     let (_, rows, parts) = stream();
     hand_over(&group, &parts).await;
@@ -213,10 +214,10 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
     refused("a chunk is missing", |parts| drop(parts.remove(2))).await;
     refused("the last chunk is missing", |parts| drop(parts.remove(4))).await;
     refused("a chunk comes twice", |parts| parts.insert(2, parts[2].clone())).await;
-    refused("chunks change places", |parts| parts.swap(2, 3)).await;
+    refused("chunks are reordered", |parts| parts.swap(2, 3)).await;
     refused("the beginning is missing", |parts| drop(parts.remove(0))).await;
     for byte in [0, 1, 30, 150] {
-        refused("a bit is turned on the way", |parts| {
+        refused("a bit is flipped in transit", |parts| {
             let Part::Chunk { rows, .. } = &mut parts[2] else { panic!("a chunk") };
             let mut turned = rows.to_vec();
             turned[byte] ^= 4;
@@ -230,20 +231,20 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
         parts.insert(piece, parts[piece].clone());
     })
     .await;
-    refused_of(in_pieces(), "pieces change places", |parts| parts.swap(piece, piece + 1)).await;
+    refused_of(in_pieces(), "pieces are reordered", |parts| parts.swap(piece, piece + 1)).await;
     refused_of(in_pieces(), "the rest of a chunk is missing", |parts| {
         let last = parts.len() - 2;
         drop(parts.remove(last));
     })
     .await;
-    refused_of(in_pieces(), "a bit of a piece is turned on the way", |parts| {
+    refused_of(in_pieces(), "a bit of a piece is flipped in transit", |parts| {
         let Part::Piece { bytes, .. } = &mut parts[piece] else { panic!("a piece") };
         let mut turned = bytes.to_vec();
         turned[60] ^= 4;
         *bytes = turned.into();
     })
     .await;
-    refused("a value is another", |parts| {
+    refused("a value is changed", |parts| {
         parts[3] = rewritten(&parts[3], |rows| rows[0].1 = "other".into());
     })
     .await;
@@ -251,17 +252,17 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
         parts[3] = rewritten(&parts[3], |rows| drop(rows.pop()));
     })
     .await;
-    refused("rows change places", |parts| {
+    refused("rows are reordered", |parts| {
         parts[3] = rewritten(&parts[3], |rows| rows.swap(0, 1));
     })
     .await;
-    refused("a row is of another range", |parts| {
+    refused("a row belongs to another range", |parts| {
         parts[4] = rewritten(&parts[4], |rows| {
             rows[1].0 = key::local::meta(RangeId(8)).into();
         });
     })
     .await;
-    refused("the header is of another entry", |parts| {
+    refused("the header has another index", |parts| {
         let (mut header, ..) = stream();
         header.last.index += 1;
         parts[0] = Part::Begin(header.encode());
@@ -273,7 +274,7 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
         parts[0] = Part::Begin(encoded.slice(..encoded.len() - 1));
     })
     .await;
-    refused("it holds what was written after its sender led", |parts| {
+    refused("it holds entries from a later leader than its sender", |parts| {
         let (mut header, ..) = stream();
         header.last.leader_id.term = 4;
         parts[0] = Part::Begin(header.encode());
@@ -297,7 +298,7 @@ async fn a_transfer_that_falls_silent_is_given_up() {
 
 #[test]
 fn what_a_crash_left_of_transfers_is_removed_but_not_what_is_being_installed() {
-    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here");
+    let engine = MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open");
     for set in [3, 8] {
         engine.stage(SetName(set), Column::Base, image_spans(&meta())).expect("it begins");
     }

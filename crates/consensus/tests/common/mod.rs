@@ -111,7 +111,7 @@ impl Net {
 
     fn passes(&self, from: NodeId, to: NodeId) -> Result<(), TransportError> {
         if self.lock().cut.contains(&(from.0, to.0)) {
-            return Err(TransportError(format!("no way from {from} to {to}")));
+            return Err(TransportError(format!("the link from {from} to {to} is cut")));
         }
         Ok(())
     }
@@ -316,14 +316,15 @@ impl Cluster {
         let birth =
             Birth { meta: range_meta(), voters: (1..=3).map(replica).collect(), learners: vec![] };
         for node in 1..=3 {
-            let engine = MemoryEngine::open(cluster.disk(node)).expect("it is open only here");
+            let engine =
+                MemoryEngine::open(cluster.disk(node)).expect("no other engine has the disk open");
             let mut batch = Batch::new();
             birth.stage(replica(node), &engine, &mut batch);
             engine.write(batch).expect("the disk has space");
             engine.sync().expect("the sync succeeds");
         }
         for node in 1..=3 {
-            cluster.start(node).await.expect("the replica was just born");
+            cluster.start(node).await.expect("the replica was just created");
         }
         cluster
     }
@@ -364,7 +365,9 @@ impl Cluster {
 
     /// Starts a node without opening its replica.
     fn power_on(&self, node: u32) -> Powered {
-        let engine = Arc::new(MemoryEngine::open(self.disk(node)).expect("it is open only here"));
+        let engine = Arc::new(
+            MemoryEngine::open(self.disk(node)).expect("no other engine has the disk open"),
+        );
         let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine) as Arc<dyn Engine>));
         let run = tokio::spawn(run);
         let crashes = Crashes { node, disk: self.disk(node).clone(), plan: Arc::clone(&self.plan) };
@@ -429,7 +432,7 @@ impl Cluster {
         let Expecting { node, powered, made } = expecting;
         made.notified().await;
         powered.registry.expect_no_more(RANGE).await;
-        self.open(node, powered).await.expect("it was just made");
+        self.open(node, powered).await.expect("it was just created");
     }
 
     /// Restarts a node that lost power while its replica was being created. Returns whether the replica
@@ -442,7 +445,7 @@ impl Cluster {
             powered.run.abort();
             return false;
         }
-        self.open(replica.node.0, powered).await.expect("it was noted");
+        self.open(replica.node.0, powered).await.expect("its replica row exists");
         true
     }
 

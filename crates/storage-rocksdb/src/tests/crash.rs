@@ -33,7 +33,7 @@ fn a_power_cut_spares_what_was_synced_and_a_prefix_of_the_rest() {
         let found = open(left.path());
         let count = keys(&found).len();
         assert_eq!(keys(&found), KEYS[..count]);
-        assert_eq!(found.damage(), None, "what was not synced may be lost");
+        assert_eq!(found.damage(), None, "unsynced writes may be lost");
         counts.insert(count);
 
         put(&found, KEYS[count]);
@@ -193,7 +193,7 @@ fn a_bit_flipped_in_the_synced_log_is_noticed() {
     fs::write(&log, bytes).unwrap();
 
     let engine = open(directory.path());
-    assert_eq!(keys(&engine), ["a"], "recovery ends where the log does not check");
+    assert_eq!(keys(&engine), ["a"], "recovery ends at the first bad checksum");
     assert_eq!(engine.damage(), Some(&Damage::WritesMissing { recovered: 2, synced: 6 }));
 }
 
@@ -263,7 +263,8 @@ fn what_was_told_to_be_durable_is_there_at_the_next_opening() {
 fn a_copy_of_the_files_is_told_from_files_that_were_moved() {
     let parent = tempfile::tempdir().unwrap();
     let (here, there) = (parent.path().join("here"), parent.path().join("there"));
-    let made_at = |path: &Path| open(path).made_at().expect("the file system of the tests tells");
+    let made_at =
+        |path: &Path| open(path).made_at().expect("the file system records creation times");
     let made = made_at(&here);
     fs::rename(&here, &there).unwrap();
     assert_eq!(made_at(&there), made);

@@ -122,7 +122,7 @@ mod tests {
         let row = id_key(keyspace, &key, &id());
         assert_eq!(key_of_value(&row), None);
         assert_eq!(decode(&row), Some(Row { keyspace, key, kind: RowKind::Id(id()) }));
-        assert_eq!(decode(&row[..row.len() - 1]), None, "a row cut short is no row");
+        assert_eq!(decode(&row[..row.len() - 1]), None, "a truncated key is invalid");
     }
 
     #[test]
