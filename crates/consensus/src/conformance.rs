@@ -38,7 +38,7 @@ use crate::apply::state_machine::{Built, StateMachine};
 use crate::log::RangeLog;
 use crate::log::committer::{Committer, FlushInline};
 use crate::runtime::NodeRuntime;
-use crate::snapshot::install::Place;
+use crate::snapshot::install::ReplicaStore;
 use crate::snapshot::{NoFailpoints, SnapshotData, SnapshotSettings, Snapshots};
 use crate::types::{self, Proposal, TypeConfig};
 
@@ -290,7 +290,7 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
         tokio::spawn(run);
         let settings = SnapshotSettings::default();
         let snapshots = Snapshots::open(&*engine, settings, Arc::new(NoFailpoints));
-        let place = Place {
+        let store = ReplicaStore {
             engine: Arc::clone(&engine),
             committer: committer.clone(),
             range,
@@ -299,9 +299,9 @@ impl StoreBuilder<Numbered, Log, Machine, ()> for Empty {
         };
         let log = RangeLog::open(engine, committer, range, Generation(1), u64::MAX);
         let log = log.expect("an empty log is intact");
-        let audits = Audits::new(Arc::clone(&place.snapshots.pace));
+        let audits = Audits::new(Arc::clone(&store.snapshots.pace));
         let (machine, _) =
-            StateMachine::open(place, ReplicaId::default(), log.clone(), Arc::default(), audits)
+            StateMachine::open(store, ReplicaId::default(), log.clone(), Arc::default(), audits)
                 .expect("the base was just written");
         Ok(((), Log(log), Machine(machine)))
     }

@@ -34,7 +34,7 @@ const CHECK_EVERY: u64 = 128;
 /// The number of batches that those checks are spread over.
 const CHECK_BATCHES: u64 = 8;
 
-type Asked = FuturesUnordered<BoxFuture<'static, ()>>;
+type Pending = FuturesUnordered<BoxFuture<'static, ()>>;
 
 impl Registry {
     /// Drives the replicas. Never returns. The node must run this.
@@ -44,25 +44,25 @@ impl Registry {
     pub async fn drive(self, settings: Settings, kept_awake: usize) {
         let mut rounds = interval(settings.heartbeat_interval);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut asked = Asked::new();
+        let mut pending = Pending::new();
         let mut round = 0;
         loop {
             tokio::select! {
                 biased;
-                Some(()) = asked.next() => continue,
+                Some(()) = pending.next() => continue,
                 _ = rounds.tick() => round = (round + 1) % CHECK_EVERY,
             }
-            self.visit_awake(settings, kept_awake, &mut asked).await;
+            self.visit_awake(settings, kept_awake, &mut pending).await;
             let apart = CHECK_EVERY / CHECK_BATCHES;
             if round.is_multiple_of(apart) {
                 let check = |group: Arc<Group>| async move { group.check_leader().await }.boxed();
                 let due = self.quiet(|range| range.0 % CHECK_BATCHES == round / apart);
-                asked.extend(due.into_iter().map(check));
+                pending.extend(due.into_iter().map(check));
             }
         }
     }
 
-    async fn visit_awake(&self, settings: Settings, kept_awake: usize, asked: &mut Asked) {
+    async fn visit_awake(&self, settings: Settings, kept_awake: usize, pending: &mut Pending) {
         let mut leaders = Vec::new();
         for group in self.awake().into_iter().filter_map(|range| self.shared(range)) {
             if group.leadership().token.is_some() {
@@ -75,11 +75,11 @@ impl Registry {
         }
         leaders.sort_by_key(|(used, _)| *used);
         let surplus = leaders.len().saturating_sub(kept_awake);
-        for (place, (used, group)) in leaders.into_iter().enumerate() {
+        for (rank, (used, group)) in leaders.into_iter().enumerate() {
             let is_unused = used.elapsed() >= settings.heartbeat_interval * QUIET_AFTER;
-            let may_rest = place < surplus && is_unused && group.range() != RangeId::META;
-            match may_rest.then(|| group.begin_quiet(used)).flatten() {
-                Some(answers) => asked.push(answers.boxed()),
+            let may_become_quiet = rank < surplus && is_unused && group.range() != RangeId::META;
+            match may_become_quiet.then(|| group.begin_quiet(used)).flatten() {
+                Some(replies) => pending.push(replies.boxed()),
                 None => group.drive_leader(),
             }
             consume_budget().await;
@@ -111,13 +111,13 @@ impl Group {
         let Some((token, elected)) = *self.leads_since() else { return };
         let mut state = self.activity.state();
         self.set_ticks(&mut state, false);
-        let asks_for = state.woke.map_or(elected, |woke| woke.max(elected)).elapsed();
+        let sending_for = state.woke.map_or(elected, |woke| woke.max(elected)).elapsed();
         drop(state);
-        let unanswered = self.since_quorum().map_or(asks_for, |age| age.min(asks_for));
+        let unacknowledged = self.since_quorum().map_or(sending_for, |age| age.min(sending_for));
         if self.handed_over_to(token).is_some() {
             // If the transfer message was lost, the members must be awake to detect the missing heartbeats.
             self.wake_members();
-        } else if may_send_heartbeat(unanswered, self.settings().election_timeout_max)
+        } else if may_send_heartbeat(unacknowledged, self.settings().election_timeout_max)
             || self.raft.voter_ids().eq([self.replica()])
         {
             self.send_heartbeat();
@@ -128,7 +128,7 @@ impl Group {
         let Settings { heartbeat_interval, election_timeout_min, election_timeout_max } =
             *self.settings();
         let mut state = self.activity.state();
-        let is_led = state.is_quiet || is_within(state.heard, 2 * heartbeat_interval);
+        let is_led = state.is_quiet || is_within(state.last_append, 2 * heartbeat_interval);
         let trusts = is_within(state.trusted, election_timeout_max + election_timeout_min);
         self.set_ticks(&mut state, !is_led && !trusts);
         drop(state);
@@ -160,8 +160,8 @@ impl Group {
 /// could block each other forever (openraft issue 2080). After its lease, the leader therefore alternates
 /// between pausing and sending, each long enough for an election. openraft's `quorum_loss_probe_interval`
 /// does the same, but would count a quiet period as unacknowledged.
-fn may_send_heartbeat(unanswered: Duration, lease: Duration) -> bool {
-    matches!(unanswered.as_nanos() / lease.as_nanos() % 4, 0 | 3)
+fn may_send_heartbeat(unacknowledged: Duration, lease: Duration) -> bool {
+    matches!(unacknowledged.as_nanos() / lease.as_nanos() % 4, 0 | 3)
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 }
 
 #[test]
-fn messages_of_replicas() {
+fn peer_messages() {
     let mut seeds: Vec<_> = [
         "0101030201010000",
         "010303020101010100",
@@ -91,7 +91,7 @@ fn messages_of_replicas() {
 }
 
 #[test]
-fn rows_of_a_log() {
+fn log_rows() {
     let stored = StoredMembership::new(Some(id()), membership());
     let mut seeds: Vec<_> =
         entries().iter().map(|entry| wire::encode_entry(entry)[4..].to_vec()).collect();
@@ -111,13 +111,13 @@ fn rows_of_a_log() {
 }
 
 #[test]
-fn headers_of_snapshots() {
+fn snapshot_headers() {
     let seed = "011e01040110016101016d008008008080801201000000000000000000000001\
                 01030201080103020107010201010201020101020101030880808014";
     fuzz([bytes(seed)], |bytes| {
         let Ok(header) = Header::decode(bytes) else { return false };
         assert_eq!(Header::decode(&header.encode()).unwrap(), header);
-        let _ = (header.raft_meta(), header.unfit_for(&header.meta));
+        let _ = (header.raft_meta(), header.mismatch_with(&header.meta));
         true
     });
 }

@@ -27,7 +27,7 @@ use crate::apply::point_read::Published;
 use crate::apply::state_machine::{ClosedUsed, Progress, StateMachine, Watched};
 use crate::log::RangeLog;
 use crate::log::committer::Committer;
-use crate::members::{Configuration, Made, Origins};
+use crate::members::{Configuration, NewReplicas, Origins};
 use crate::quiet::Activity;
 use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
@@ -35,7 +35,7 @@ use crate::replication::network::{Network, Transport};
 use crate::replication::spare::Spares;
 use crate::settings::Settings;
 use crate::snapshot::Snapshots;
-use crate::snapshot::install::{self, Place};
+use crate::snapshot::install::{self, ReplicaStore};
 use crate::snapshot::receive::Receiver;
 use crate::types::{LeaderToken, LogId, TypeConfig};
 
@@ -96,7 +96,7 @@ pub struct Group {
     origins: watch::Receiver<Arc<Origins>>,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     published: Published,
-    pub(crate) made: Made,
+    pub(crate) new_replicas: NewReplicas,
     closed_used: Arc<ClosedUsed>,
     audits: Audits,
     settings: Settings,
@@ -130,14 +130,14 @@ impl Group {
         let fail = |source| OpenError { range, replica, source };
         let GroupContext { engine, committer, transport, settings, snapshots, silent_until } =
             context;
-        let place = Place {
+        let store = ReplicaStore {
             engine: Arc::clone(engine),
             committer: committer.clone(),
             range,
             generation: replica.generation,
             snapshots: snapshots.clone(),
         };
-        install::resume(&place).await.map_err(fail)?;
+        install::resume(&store).await.map_err(fail)?;
         let log = RangeLog::open(
             Arc::clone(engine),
             committer.clone(),
@@ -150,7 +150,7 @@ impl Group {
         let audits = Audits::new(Arc::clone(&snapshots.pace));
         let (machine, Watched { progress, origins, configuration, published }) =
             StateMachine::open(
-                place.clone(),
+                store.clone(),
                 replica,
                 log.clone(),
                 Arc::clone(&closed_used),
@@ -163,7 +163,7 @@ impl Group {
             range,
             from: replica,
             settings: *settings,
-            place: place.clone(),
+            store: store.clone(),
             acks: Acks::default(),
             known_logs: KnownLogs::default(),
             spares: Spares::default(),
@@ -184,12 +184,12 @@ impl Group {
             origins,
             configuration,
             published,
-            made: Made::default(),
+            new_replicas: NewReplicas::default(),
             closed_used,
             audits,
             settings: *settings,
             snapshots: snapshots.clone(),
-            receiver: Receiver::new(place),
+            receiver: Receiver::new(store),
             silent_until,
             network,
             activity: Arc::new(Activity::new()),

@@ -111,7 +111,7 @@ mod tests {
     use crate::types::{Entry, LeaderId, LogId, Proposal};
 
     #[test]
-    fn rows_say_what_was_written_into_them() {
+    fn rows_decode_to_the_values_that_were_encoded() {
         let node_id = ReplicaId { node: NodeId(3), generation: Generation(1) };
         let leader_id = LeaderId { term: 7, node_id };
         let id = LogId { leader_id, index: 5 };

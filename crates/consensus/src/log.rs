@@ -70,7 +70,7 @@ struct State {
     /// The rows from this index on were truncated in memory. The next append deletes them.
     stale_from: Option<u64>,
     /// The highest commit timestamp ever appended. A truncation does not lower it.
-    stamp_max: CommitTimestamp,
+    commit_ts_max: CommitTimestamp,
     /// A contiguous tail of the log.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
@@ -106,7 +106,7 @@ impl RangeLog {
             last: purged,
             truncations: 0,
             stale_from: None,
-            stamp_max: CommitTimestamp::ZERO,
+            commit_ts_max: CommitTimestamp::ZERO,
             cache: VecDeque::new(),
             cache_bytes: 0,
             charged_at: 0,
@@ -143,14 +143,14 @@ impl RangeLog {
 
     /// The highest commit timestamp that this log holds or has held. A new leader's clock must pass it before
     /// the leader assigns commit timestamps.
-    pub(crate) fn stamp_max(&self) -> CommitTimestamp {
-        self.state().stamp_max
+    pub(crate) fn commit_ts_max(&self) -> CommitTimestamp {
+        self.state().commit_ts_max
     }
 
     /// Raises the highest commit timestamp to one from the base, which covers the purged entries.
-    pub(crate) fn raise_stamp_max(&self, stamp: CommitTimestamp) {
+    pub(crate) fn raise_commit_ts_max(&self, commit_ts: CommitTimestamp) {
         let mut state = self.state();
-        state.stamp_max = state.stamp_max.max(stamp);
+        state.commit_ts_max = state.commit_ts_max.max(commit_ts);
     }
 
     /// The approximate size of the log's entries, in bytes.
@@ -187,7 +187,7 @@ impl RangeLog {
     }
 
     /// Updates the state in memory after a batch from [`RangeLog::stage_purge`] was written.
-    pub(crate) fn note_purged(&self, upto: LogId) {
+    pub(crate) fn record_purge(&self, upto: LogId) {
         let mut state = self.state();
         if state.purged.as_ref().is_some_and(|purged| purged.index >= upto.index) {
             return;
@@ -212,7 +212,7 @@ impl RangeLog {
     /// `applied`, and a vote for at least the term of its last entry.
     pub(crate) fn check_complete(&self, applied: u64) -> io::Result<()> {
         let range = self.shared.range;
-        let lost = |what: String| Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        let lost = |message: String| Err(io::Error::new(io::ErrorKind::InvalidData, message));
         let Some(last) = self.state().last else {
             return lost(format!(
                 "the log of range {range} is empty: even its first entry is missing"
@@ -273,7 +273,7 @@ impl RangeLog {
     /// # Errors
     /// An entry is damaged or missing: the replica has lost entries that it may have acknowledged.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let mut taken = Taken { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut buffer = ReadBuffer { entries: Vec::new(), bytes: 0, bytes_max };
         let (mut next, end, truncations) = {
             let state = self.state();
             (start.max(state.first), end.min(state.end()), state.truncations)
@@ -287,25 +287,25 @@ impl RangeLog {
                 }
                 let cached_from = state.cached_from();
                 if next >= cached_from {
-                    state.take_cached(next, end, &mut taken);
+                    state.take_cached(next, end, &mut buffer);
                     break;
                 }
                 cached_from
             };
             // Entries before the cache come from the store. The next iteration continues with the cache, or
             // with entries that were evicted in the meantime.
-            match self.take_stored(next, end.min(cached_from), &mut taken) {
-                Ok(Ended::Full) => break,
-                Ok(Ended::Whole) => next = end.min(cached_from),
+            match self.take_stored(next, end.min(cached_from), &mut buffer) {
+                Ok(ReadEnd::Full) => break,
+                Ok(ReadEnd::Whole) => next = end.min(cached_from),
                 // Entries that were truncated during the read are not a hole.
                 Err(_) if self.state().truncations != truncations => break,
                 Err(error) => return Err(error),
             }
         }
-        Ok(taken.entries)
+        Ok(buffer.entries)
     }
 
-    fn take_stored(&self, start: u64, end: u64, taken: &mut Taken) -> io::Result<Ended> {
+    fn take_stored(&self, start: u64, end: u64, buffer: &mut ReadBuffer) -> io::Result<ReadEnd> {
         let mut expected = start;
         let Shared { engine, range, generation, .. } = &*self.shared;
         let span = key::log::entries(*range, *generation, start..end);
@@ -315,17 +315,17 @@ impl RangeLog {
             if entry.log_id.index != expected {
                 break;
             }
-            if !taken.take(&entry) {
-                return Ok(Ended::Full);
+            if !buffer.take(&entry) {
+                return Ok(ReadEnd::Full);
             }
             expected += 1;
         }
-        if expected == end { Ok(Ended::Whole) } else { Err(hole(*range, expected)) }
+        if expected == end { Ok(ReadEnd::Whole) } else { Err(hole(*range, expected)) }
     }
 }
 
 /// Why a read from the store ended.
-enum Ended {
+enum ReadEnd {
     /// All requested entries were read.
     Whole,
     /// The size limit was reached.
@@ -340,13 +340,13 @@ fn hole(range: RangeId, missing: u64) -> io::Error {
 }
 
 /// The entries that one read has collected.
-struct Taken {
+struct ReadBuffer {
     entries: Vec<Entry>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Taken {
+impl ReadBuffer {
     /// Adds the entry, unless the read would exceed its size limit.
     fn take(&mut self, entry: &Entry) -> bool {
         let size = payload_len(entry);
@@ -375,11 +375,11 @@ impl State {
     }
 
     /// Takes cached entries `start..end`; `start` is not before the cache.
-    fn take_cached(&self, start: u64, end: u64, taken: &mut Taken) {
+    fn take_cached(&self, start: u64, end: u64, buffer: &mut ReadBuffer) {
         let skipped = (start - self.cached_from()) as usize;
         let wanted = self.cache.iter().skip(skipped);
         for entry in wanted.take_while(|entry| entry.log_id.index < end) {
-            if !taken.take(entry) {
+            if !buffer.take(entry) {
                 break;
             }
         }
@@ -390,9 +390,9 @@ impl State {
             self.first = entry.log_id.index;
         }
         if let EntryPayload::Normal(proposal) = &entry.payload
-            && let Some(stamp) = Proposal::stamp(proposal)
+            && let Some(commit_ts) = Proposal::commit_ts(proposal)
         {
-            self.stamp_max = self.stamp_max.max(stamp);
+            self.commit_ts_max = self.commit_ts_max.max(commit_ts);
         }
         self.last = Some(entry.log_id);
         self.sizes.push(entry.log_id.index, payload_len(&entry) as u64);
@@ -576,7 +576,7 @@ impl RaftLogStorage<TypeConfig> for RangeLog {
         let mut batch = Batch::new();
         Self::stage_purge(*range, *generation, from, &upto, &mut batch);
         self.write(batch)?;
-        self.note_purged(upto);
+        self.record_purge(upto);
         Ok(())
     }
 }

@@ -95,18 +95,19 @@ pub struct MembersError(String);
 /// Replicas that a snapshot has created and that are not members yet, each with the index after which it
 /// needs the log.
 #[derive(Clone, Default)]
-pub(crate) struct Made(Arc<Mutex<BTreeMap<ReplicaId, (u64, Instant)>>>);
+pub(crate) struct NewReplicas(Arc<Mutex<BTreeMap<ReplicaId, (u64, Instant)>>>);
 
-impl Made {
+impl NewReplicas {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u64, Instant)>> {
         self.0.lock()
     }
 
     /// The last entry that none of these replicas needs. Drops those that have become members or timed out.
-    pub(crate) fn spare(&self, is_member: impl Fn(&ReplicaId) -> bool) -> Option<u64> {
-        let mut made = self.lock();
-        made.retain(|replica, (_, since)| since.elapsed() < KEPT_FOR && !is_member(replica));
-        made.values().map(|(index, _)| *index).min()
+    pub(crate) fn last_unneeded(&self, is_member: impl Fn(&ReplicaId) -> bool) -> Option<u64> {
+        let mut new_replicas = self.lock();
+        new_replicas
+            .retain(|replica, (_, since)| since.elapsed() < KEPT_FOR && !is_member(replica));
+        new_replicas.values().map(|(index, _)| *index).min()
     }
 }
 
@@ -160,15 +161,15 @@ impl Group {
         self.wake();
         let vote = Vote { leader_id: leadership.leader_id(), committed: true };
         let applied = self.progress.borrow().index;
-        self.made.lock().insert(replica, (applied, Instant::now()));
+        self.new_replicas.lock().insert(replica, (applied, Instant::now()));
         let sent = send::send(&self.network.peer(replica, Class::Bulk), vote).await;
-        let made = match sent {
+        let result = match sent {
             Ok(response) if response.vote == vote => return Ok(()),
             Ok(_) => Err(io::Error::other("the target has seen a later leader")),
             Err(error) => Err(io::Error::other(error.to_string())),
         };
-        self.made.lock().remove(&replica);
-        made
+        self.new_replicas.lock().remove(&replica);
+        result
     }
 
     /// On the leader: the index up to which another member's log is known to match the leader's.

@@ -62,7 +62,7 @@ pub(crate) struct State {
     /// The time of the last request or message.
     pub(crate) used: Instant,
     /// The time of the last append that was accepted from a leader.
-    pub(crate) heard: Option<Instant>,
+    pub(crate) last_append: Option<Instant>,
     /// The end of the last quiet period.
     pub(crate) woke: Option<Instant>,
     /// Equal to `woke`, until an append or an election restarts Raft's own timers.
@@ -78,7 +78,7 @@ impl Activity {
         let state = State {
             is_quiet: false,
             used: Instant::now(),
-            heard: None,
+            last_append: None,
             woke: None,
             trusted: None,
             ticks: true,
@@ -92,16 +92,16 @@ impl Activity {
     }
 
     /// Records that an append was accepted.
-    pub(crate) fn heard_leader(&self) {
+    pub(crate) fn record_append(&self) {
         let mut state = self.state();
-        (state.heard, state.trusted) = (Some(Instant::now()), None);
+        (state.last_append, state.trusted) = (Some(Instant::now()), None);
     }
 
     /// Whether quiescence explains a member's missing replies: its node is live, and the range is quiet or
     /// woke less than `timeout` ago.
-    pub(crate) fn excuses(&self, member: ReplicaId, patience: Duration) -> bool {
+    pub(crate) fn explains_missing_reply(&self, member: ReplicaId, timeout: Duration) -> bool {
         let state = self.state();
-        (state.is_quiet || is_within(state.woke, patience)) && !state.absent.contains(&member)
+        (state.is_quiet || is_within(state.woke, timeout)) && !state.absent.contains(&member)
     }
 }
 
@@ -184,10 +184,10 @@ impl Group {
         self.become_quiet(&mut state, roster);
         drop((state, live));
         let request = Request::Quiet { vote: token.into(), last_index: status.last_index };
-        let answers: Vec<_> = present.iter().map(|member| self.agrees(*member, &request)).collect();
+        let replies: Vec<_> = present.iter().map(|member| self.agrees(*member, &request)).collect();
         let group = self.clone();
         Some(async move {
-            if futures::future::join_all(answers).await.contains(&false) {
+            if futures::future::join_all(replies).await.contains(&false) {
                 group.wake();
                 group.send_heartbeat();
             }
@@ -277,9 +277,9 @@ impl Group {
     /// rejection.
     fn agrees(&self, other: ReplicaId, request: &Request) -> impl Future<Output = bool> + use<> {
         let (class, wait) = (Class::Heartbeat, self.settings().vote_timeout());
-        let answer =
+        let reply =
             self.network.peer(other, class).call(RPCTypes::AppendEntries, class, request, wait);
-        async move { matches!(answer.await, Ok(Response::Agreed(true))) }
+        async move { matches!(reply.await, Ok(Response::Agreed(true))) }
     }
 
     fn other_members(&self) -> BTreeSet<ReplicaId> {

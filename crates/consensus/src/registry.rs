@@ -17,7 +17,7 @@ use crate::quiet::{LiveNodes, Roster};
 use crate::snapshot::creation::Creation;
 
 /// How long the first vote request of a child range waits for its replica to open.
-const OPENED_WITHIN: Duration = Duration::from_millis(500);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The replicas of a node, by range. Cheap to clone; clones share the registry.
 #[derive(Clone, Default)]
@@ -135,9 +135,9 @@ impl Registry {
         // Do not deliver a message that is addressed to another generation of this node's replica.
         let group = self.shared(range).filter(|group| group.replica().generation == generation);
         let failed = |error: std::io::Error| DispatchError::Failed(error.to_string());
-        let answer = match group {
+        let reply = match group {
             Some(group) => group.handle(sender, body).map_err(failed)?.boxed(),
-            None if split::asks_first_vote(generation, body) => {
+            None if split::is_first_vote_request(generation, body) => {
                 let (registry, body) = (self.clone(), body.to_vec());
                 async move {
                     let find = || {
@@ -145,7 +145,7 @@ impl Registry {
                             .shared(range)
                             .filter(|group| group.replica().generation == generation)
                     };
-                    timeout(OPENED_WITHIN, registry.wait_for(find))
+                    timeout(OPEN_TIMEOUT, registry.wait_for(find))
                         .await?
                         .handle(sender, &body)?
                         .await
@@ -154,14 +154,15 @@ impl Registry {
             }
             None => {
                 let expected = self.expected.read();
-                let made =
-                    expected.get(&range).filter(|made| made.replica().generation == generation);
-                let made = made.ok_or(DispatchError::NotHere(range, generation))?;
-                made.handle(body).map_err(failed)?.boxed()
+                let creation = expected
+                    .get(&range)
+                    .filter(|creation| creation.replica().generation == generation);
+                let creation = creation.ok_or(DispatchError::NotHere(range, generation))?;
+                creation.handle(body).map_err(failed)?.boxed()
             }
         };
         Ok(async move {
-            answer.await.map(Bytes::from).map_err(|error| DispatchError::Failed(error.to_string()))
+            reply.await.map(Bytes::from).map_err(|error| DispatchError::Failed(error.to_string()))
         })
     }
 }
@@ -186,7 +187,7 @@ mod tests {
     use crate::settings::Settings;
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
     use crate::types::{Entry, LeaderId, LogId, Vote};
-    use crate::wire::{self, AppendAnswer, Request, Response};
+    use crate::wire::{self, AppendReply, Request, Response};
 
     const RANGE: RangeId = RangeId(7);
 
@@ -250,19 +251,19 @@ mod tests {
     async fn messages_keep_the_order_in_which_they_are_first_polled() {
         let registry = Registry::default();
         registry.insert(follower().await);
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for index in 1..=300 {
-            let answer = registry.dispatch(NodeId(1), RANGE, Generation(1), &append(index));
-            let mut answer = Box::pin(answer.expect("the replica is here"));
-            let polled = futures::poll!(&mut answer);
+            let reply = registry.dispatch(NodeId(1), RANGE, Generation(1), &append(index));
+            let mut reply = Box::pin(reply.expect("the replica is here"));
+            let polled = futures::poll!(&mut reply);
             assert!(polled.is_pending(), "the group has had no turn yet");
-            answers.push(answer);
+            replies.push(reply);
         }
         // The order of the later polls does not matter.
-        for answer in answers.into_iter().rev() {
-            let answer = answer.await.expect("the group runs");
-            let response = wire::decode::<Response>(&answer).expect("it was just encoded");
-            assert_eq!(response, Response::Append(AppendAnswer::Success));
+        for reply in replies.into_iter().rev() {
+            let reply = reply.await.expect("the group runs");
+            let response = wire::decode::<Response>(&reply).expect("it was just encoded");
+            assert_eq!(response, Response::Append(AppendReply::Success));
         }
     }
 }

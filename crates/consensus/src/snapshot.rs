@@ -270,7 +270,7 @@ pub(crate) enum SnapshotData {
 }
 
 /// Waits for an operation that reports its result through a callback.
-pub(crate) async fn ended(call: impl FnOnce(latitude_storage::Done)) -> io::Result<()> {
+pub(crate) async fn wait_for_callback(call: impl FnOnce(latitude_storage::Done)) -> io::Result<()> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     call(Box::new(move |result| {
         // A caller that stopped waiting does not need the result.

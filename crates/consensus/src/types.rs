@@ -30,7 +30,7 @@ pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfi
 pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl Proposal {
-    pub(crate) fn stamp(&self) -> Option<CommitTimestamp> {
+    pub(crate) fn commit_ts(&self) -> Option<CommitTimestamp> {
         RangeEntry::stamp_of(&self.0)
     }
 }

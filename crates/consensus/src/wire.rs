@@ -49,7 +49,7 @@ pub(crate) enum Payload {
     Normal(Bytes),
     Membership(Membership),
     /// A thin entry. It is never stored, and is sent only to nodes whose greeting allows it.
-    Named(NamedEntry),
+    Thin(NamedEntry),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -159,17 +159,17 @@ impl Request {
 /// The reply to a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    Append(AppendAnswer),
+    Append(AppendReply),
     Vote { vote: Vote, granted: bool, last: Option<LogId> },
     TransferLeader(Result<(), TransferRefused>),
-    Snapshot(SnapshotAnswer),
+    Snapshot(SnapshotReply),
     Agreed(bool),
     // A thin entry could not be restored, so Raft has not seen the append.
     LacksDeltas,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum SnapshotAnswer {
+pub(crate) enum SnapshotReply {
     /// The part is staged, and the next one may follow.
     Taken,
     /// The replica has applied all entries that the snapshot covers.
@@ -185,9 +185,9 @@ impl Response {
     /// leader, even if it rejected the entries.
     pub(crate) fn acknowledges(&self) -> bool {
         match self {
-            Self::Append(AppendAnswer::HigherVote(_)) => InjectedBug::AckWithoutVote.is_on(),
+            Self::Append(AppendReply::HigherVote(_)) => InjectedBug::AckWithoutVote.is_on(),
             Self::Append(
-                AppendAnswer::Success | AppendAnswer::PartialSuccess(_) | AppendAnswer::Conflict,
+                AppendReply::Success | AppendReply::PartialSuccess(_) | AppendReply::Conflict,
             ) => true,
             _ => false,
         }
@@ -195,7 +195,7 @@ impl Response {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum AppendAnswer {
+pub(crate) enum AppendReply {
     Success,
     PartialSuccess(Option<LogId>),
     Conflict,
@@ -328,7 +328,7 @@ impl Entry {
     /// Converts the entry to openraft's type. `None` for a thin entry.
     fn whole(self) -> Option<types::Entry> {
         let payload = match self.payload {
-            Payload::Named(_) => return None,
+            Payload::Thin(_) => return None,
             Payload::Blank => EntryPayload::Blank,
             Payload::Normal(bytes) => EntryPayload::Normal(Proposal(bytes)),
             Payload::Membership(membership) => EntryPayload::Membership(membership.into()),
@@ -389,23 +389,23 @@ impl From<&TransferLeaderRequest<TypeConfig>> for Request {
 impl From<AppendEntriesResponse<TypeConfig>> for Response {
     fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
         Self::Append(match response {
-            AppendEntriesResponse::Success => AppendAnswer::Success,
+            AppendEntriesResponse::Success => AppendReply::Success,
             AppendEntriesResponse::PartialSuccess(last) => {
-                AppendAnswer::PartialSuccess(log_id(last.as_ref()))
+                AppendReply::PartialSuccess(log_id(last.as_ref()))
             }
-            AppendEntriesResponse::Conflict => AppendAnswer::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => AppendAnswer::HigherVote((&vote).into()),
+            AppendEntriesResponse::Conflict => AppendReply::Conflict,
+            AppendEntriesResponse::HigherVote(vote) => AppendReply::HigherVote((&vote).into()),
         })
     }
 }
 
-impl From<AppendAnswer> for AppendEntriesResponse<TypeConfig> {
-    fn from(answer: AppendAnswer) -> Self {
-        match answer {
-            AppendAnswer::Success => Self::Success,
-            AppendAnswer::PartialSuccess(last) => Self::PartialSuccess(into_log_id(last)),
-            AppendAnswer::Conflict => Self::Conflict,
-            AppendAnswer::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
+    fn from(reply: AppendReply) -> Self {
+        match reply {
+            AppendReply::Success => Self::Success,
+            AppendReply::PartialSuccess(last) => Self::PartialSuccess(into_log_id(last)),
+            AppendReply::Conflict => Self::Conflict,
+            AppendReply::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }
@@ -522,7 +522,7 @@ mod tests {
 
     /// Replicas of different versions exchange these messages, so new kinds are only added at the end.
     #[test]
-    fn requests_and_answers_keep_their_numbers() {
+    fn requests_and_replies_keep_their_encoding() {
         let vote = Vote { term: 3, replica: replica(2), committed: true };
         let part = |part| Request::Snapshot(SnapshotPart { vote, transfer: 9, part });
         let rows = Bytes::from_static(b"rows");
@@ -544,29 +544,29 @@ mod tests {
         ] {
             assert_eq!(hex::encode(encode(&request)), expected, "{request:?}");
         }
-        for (answer, expected) in [
-            (SnapshotAnswer::Taken, "010300"),
-            (SnapshotAnswer::Installed(vote), "01030103020101"),
-            (SnapshotAnswer::HigherVote(vote), "01030203020101"),
-            (SnapshotAnswer::Refused("no".into()), "010303026e6f"),
+        for (reply, expected) in [
+            (SnapshotReply::Taken, "010300"),
+            (SnapshotReply::Installed(vote), "01030103020101"),
+            (SnapshotReply::HigherVote(vote), "01030203020101"),
+            (SnapshotReply::Refused("no".into()), "010303026e6f"),
         ] {
             assert_eq!(
-                hex::encode(encode(&Response::Snapshot(answer.clone()))),
+                hex::encode(encode(&Response::Snapshot(reply.clone()))),
                 expected,
-                "{answer:?}"
+                "{reply:?}"
             );
         }
     }
 
     #[test]
-    fn an_entry_of_any_kind_survives_its_row() {
+    fn every_kind_of_entry_round_trips() {
         for entry in entries() {
             assert_eq!(decode_entry(&encode_entry(&entry)).expect("it was just written"), entry);
         }
     }
 
     #[test]
-    fn a_row_with_any_bit_turned_is_noticed() {
+    fn any_flipped_bit_in_a_row_is_detected() {
         let row = encode_entry(&entries()[1]);
         for bit in 0..row.len() * 8 {
             let mut damaged = row.clone();

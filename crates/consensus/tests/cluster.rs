@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const WAIT: Duration = Duration::from_secs(10);
 
 #[tokio::test(start_paused = true)]
-async fn a_range_whose_replicas_are_born_alike_elects_at_once_and_takes_writes() {
+async fn a_new_range_elects_a_leader_at_once_and_accepts_writes() {
     let begun = Instant::now();
     let (cluster, token) = Cluster::led().await;
     assert!(
@@ -39,7 +39,7 @@ async fn a_range_whose_replicas_are_born_alike_elects_at_once_and_takes_writes()
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_campaign_at_birth_an_election_timeout_makes_a_leader() {
+async fn without_a_campaign_at_birth_a_leader_is_elected_after_a_timeout() {
     let cluster = Cluster::new().await;
     let (leader, token) = cluster.leader().await;
     cluster.group(leader).read_index(WAIT).await.expect("all are up");
@@ -60,7 +60,7 @@ async fn a_first_campaign_that_reached_no_replica_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_campaign_at_birth_of_one_that_missed_the_election_deposes_nobody() {
+async fn a_late_campaign_at_birth_does_not_depose_the_leader() {
     let cluster = Cluster::new().await;
     // Node 3 receives no messages, but the other nodes receive its messages.
     cluster.net.cut(1, 3);
@@ -118,7 +118,7 @@ async fn transfer_when_caught_up(cluster: &Cluster, from: u32, to: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_refuses_proposals_until_a_quorum_has_answered_it() {
+async fn a_new_leader_rejects_proposals_until_a_quorum_has_acknowledged_it() {
     let cluster = Cluster::with_delay(Duration::from_millis(100)).await;
     cluster.group(1).campaign_at_birth().await;
     let (_, token) = cluster.leader().await;
@@ -131,7 +131,7 @@ async fn a_new_leader_refuses_proposals_until_a_quorum_has_answered_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_cut_off_confirms_nothing_and_its_successor_decides() {
+async fn an_isolated_leader_commits_nothing_and_its_successor_overwrites_its_entries() {
     let (cluster, token) = Cluster::led().await;
     cluster.put(1, token, "k", "before").await.expect("all are up");
     cluster.net.isolate(1);
@@ -165,7 +165,7 @@ async fn a_leader_cut_off_confirms_nothing_and_its_successor_decides() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_nobody_answers_any_more_says_so_at_once() {
+async fn a_leader_without_a_quorum_rejects_proposals_at_once() {
     let (cluster, token) = Cluster::led().await;
     // No message reaches the leader, so it does not learn of any election.
     cluster.net.isolate(1);
@@ -191,7 +191,7 @@ async fn reads_and_proposals_at_a_follower_name_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leadership_is_handed_over_to_a_voter_that_keeps_up_and_to_no_other() {
+async fn leadership_is_transferred_only_to_a_voter_that_keeps_up() {
     let (cluster, token) = Cluster::led().await;
     let group = cluster.group(1);
     cluster.applied_everywhere(1).await;
@@ -241,7 +241,7 @@ async fn leadership_is_transferred_while_entries_are_always_in_flight() {
 /// A regression test from the simulation: a leader starts a transfer while connections break and clients keep
 /// reading. Its read-index messages must not keep the other replicas from electing a new leader.
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhile() {
+async fn reads_do_not_block_the_election_after_a_lost_transfer() {
     let (cluster, token) = Cluster::led().await;
     let group = cluster.group(1);
     cluster.put(1, token, "k", "before").await.expect("all are up");
@@ -252,9 +252,9 @@ async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhil
         .await;
     cluster.net.cut(1, 3);
     group.hand_over(replica(3)).await.expect("it was caught up at its last reply");
-    let patience = Instant::now() + 4 * cluster.settings.election_timeout_max;
+    let deadline = Instant::now() + 4 * cluster.settings.election_timeout_max;
     while group.leadership().leader == Some(replica(1)) {
-        assert!(Instant::now() < patience, "no other replica was elected");
+        assert!(Instant::now() < deadline, "no other replica was elected");
         let read = group.read_index(cluster.settings.heartbeat_interval).await;
         assert!(matches!(read, Err(ReadError::NotLeader(_))), "{read:?}");
         tokio::time::sleep(cluster.settings.heartbeat_interval / 2).await;
@@ -265,7 +265,7 @@ async fn a_transfer_that_is_lost_costs_an_election_however_much_is_read_meanwhil
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caught_up_voter_that_has_fallen_silent_is_handed_nothing() {
+async fn leadership_is_not_transferred_to_an_unresponsive_voter() {
     let (cluster, _) = Cluster::led().await;
     let group = cluster.group(1);
     cluster.wait("all are caught up", || (group.status().caught_up.len() == 3).then_some(())).await;
@@ -280,7 +280,7 @@ async fn a_caught_up_voter_that_has_fallen_silent_is_handed_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_never_answered_is_silent_once_it_had_the_time_to() {
+async fn a_voter_that_never_replied_is_unresponsive_after_the_timeout() {
     let cluster = Cluster::new().await;
     cluster.net.isolate(3);
     cluster.group(1).campaign_at_birth().await;
@@ -294,7 +294,7 @@ async fn a_voter_that_never_answered_is_silent_once_it_had_the_time_to() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_for_another_replica_than_the_one_here_is_refused() {
+async fn a_message_for_another_range_or_generation_is_rejected() {
     let (cluster, _) = Cluster::led().await;
     let registry = &cluster.node(2).registry;
     for (range, generation) in
@@ -354,7 +354,7 @@ async fn a_replica_that_missed_more_than_a_request_carries_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_ask_only_a_prompt_quorum_and_the_others_when_it_fails() {
+async fn reads_contact_only_a_prompt_quorum_until_it_fails() {
     let (cluster, _) = Cluster::led().await;
     cluster.net.set_delay(Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -436,7 +436,7 @@ async fn a_spare_follower_takes_the_place_of_one_that_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spare_follower_can_be_handed_a_busy_range() {
+async fn a_busy_range_can_be_transferred_to_a_spare_follower() {
     let (cluster, token) = with_a_spare_follower().await;
     let (mut last, mut refused) = (0, 0);
     while cluster.group(1).transfer_leader(NodeId(3)).await.is_err() {

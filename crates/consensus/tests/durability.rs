@@ -11,7 +11,7 @@ const WAIT: Duration = Duration::from_secs(10);
 const GENERATION: Generation = Generation(1);
 
 #[tokio::test(start_paused = true)]
-async fn everything_acknowledged_outlives_a_power_cut_of_all_nodes() {
+async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() {
     let (mut cluster, token) = Cluster::led().await;
     let keys: Vec<_> = (0..20).map(|i| format!("k{i}")).collect();
     for key in &keys {
@@ -39,7 +39,7 @@ async fn everything_acknowledged_outlives_a_power_cut_of_all_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_applied_and_lost_is_applied_again_from_the_log() {
+async fn lost_apply_batches_are_replayed_from_the_log() {
     let (mut cluster, token) = Cluster::led().await;
     for i in 0..5 {
         cluster.put(1, token, "counter", &i.to_string()).await.expect("all are up");
@@ -97,7 +97,7 @@ async fn a_replica_that_was_stopped_opens_again_on_the_same_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stopped_replica_lets_go_of_its_store() {
+async fn a_stopped_replica_releases_its_store() {
     let (mut cluster, _) = Cluster::led().await;
     cluster.shut_down(3).await;
     // Only one engine can be open on a disk.
@@ -105,7 +105,7 @@ async fn a_stopped_replica_lets_go_of_its_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_lost_synced_writes_says_so_before_any_replica_votes() {
+async fn a_store_reports_lost_synced_writes_before_any_replica_votes() {
     let (mut cluster, token) = Cluster::led().await;
     for i in 0..5 {
         cluster.put(1, token, "k", &i.to_string()).await.expect("all are up");
@@ -164,7 +164,7 @@ async fn a_replica_that_lost_its_vote_is_not_opened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_that_fails_stops_the_replica_and_is_told_to_the_node() {
+async fn a_failed_sync_stops_the_replica_and_is_reported_to_the_node() {
     let (cluster, token) = Cluster::led().await;
     cluster.disk(1).fail_next_sync();
     let failed = cluster.put(1, token, "k", "v").await;

@@ -84,7 +84,7 @@ async fn watch_succession(cluster: &Cluster, within: Duration) -> Watched {
 /// cut off from the leader, requests its vote. Execution 2: the voter that acknowledged the leader restarts
 /// and campaigns before its promise would have expired.
 async fn a_voter_restarts(voter: u32, other: u32, down_for: Duration) {
-    let mut asked = 0;
+    let mut calls_while_held = 0;
     for turn in 0..8 {
         let (mut cluster, _) = with_leases().await;
         let lease = cluster.settings.election_timeout_max;
@@ -101,9 +101,9 @@ async fn a_voter_restarts(voter: u32, other: u32, down_for: Duration) {
         let watched = watch_succession(&cluster, 5 * lease).await;
         assert!(watched.held > 0, "the lease outlasts the restart: {watched:?}");
         assert!(watched.successor.is_some(), "two of three elect a leader: {watched:?}");
-        asked += watched.calls_while_held;
+        calls_while_held += watched.calls_while_held;
     }
-    assert!(asked > 0, "a node campaigned while the lease held");
+    assert!(calls_while_held > 0, "a node campaigned while the lease held");
 }
 
 #[tokio::test(start_paused = true)]
@@ -159,7 +159,7 @@ async fn pitfall_9_3_a_transfer_that_a_leader_began_before_it_restarted_bypasses
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_refuses_transfers_and_votes_and_takes_entries_all_the_same() {
+async fn a_silent_node_accepts_entries_and_can_lead_after_its_silence() {
     let (mut cluster, token) = with_leases().await;
     cluster.crash(2).await;
     cluster.start(2).await.expect("its disk is intact");
@@ -198,7 +198,7 @@ async fn after_a_restart_of_all_nodes_one_leads_again_once_the_silence_is_over()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_range_whose_replicas_never_voted_is_led_at_once_even_in_a_silence() {
+async fn replicas_that_never_voted_elect_a_leader_at_once_even_on_silent_nodes() {
     let mut cluster = Cluster::new().await;
     cluster.silence = Some(Duration::from_secs(60));
     for node in 1..=3 {

@@ -55,17 +55,17 @@ async fn configure(
 /// Node 1 creates the new replica.
 async fn make(cluster: &mut Cluster, token: LeaderToken, expecting: Expecting) {
     cluster.group(1).make_replica(token, NEW).await.expect("the node expects it");
-    cluster.open_made(expecting).await;
+    cluster.open_created(expecting).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_is_replaced_by_a_replica_that_a_snapshot_makes_and_that_can_lead() {
+async fn a_replica_created_from_a_snapshot_replaces_a_voter_and_can_lead() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "before", 150).await;
     let expecting = cluster.expect(NEW);
     make(&mut cluster, token, expecting).await;
-    let noted = cluster.node(4).engine.get(Column::Node, &key::node::replica(RANGE));
-    assert_eq!(noted.expect("the store reads").as_deref(), Some(&b"noted"[..]));
+    let replica_row = cluster.node(4).engine.get(Column::Node, &key::node::replica(RANGE));
+    assert_eq!(replica_row.expect("the store reads").as_deref(), Some(&b"noted"[..]));
     // The replica is not a member yet. The leader must keep the following writes in its log for it.
     fill(&cluster, 1, token, "between", 60).await;
     let [one, two, three] = [1, 2, 3].map(replica);
@@ -103,8 +103,8 @@ async fn a_new_replica_survives_the_loss_of_power_at_every_step() {
         cluster.group(1).make_replica(token, NEW).await.expect_err("it has crashed");
         assert_eq!(cluster.crashes_left(), 0, "{step}");
         expecting.crash().await;
-        let is_there = cluster.restart_made(NEW).await;
-        assert_eq!(is_there, step >= Step::Mark, "{step}: it is there once its replica row exists");
+        let is_there = cluster.restart_created(NEW).await;
+        assert_eq!(is_there, step >= Step::Mark, "{step}: it exists once its marker is durable");
         if is_there {
             let [one, two, three] = [1, 2, 3].map(replica);
             configure(&cluster, token, &[&[one, two, three]], &[NEW]).await;
@@ -119,7 +119,8 @@ async fn m30_a_replica_is_not_made_while_another_base_has_its_keys() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "key", 5).await;
     let expecting = cluster.expect(NEW);
-    let (mut parent, _) = Bases::read(&*cluster.node(1).engine, RANGE).expect("it is there");
+    let (mut parent, _) =
+        Bases::read(&*cluster.node(1).engine, RANGE).expect("node 1 has the range");
     parent.id = RangeId(2);
     let mut batch = Batch::new();
     batch.put(Column::Node, key::node::replica(parent.id), vec![0, 0, 0, 1]);
@@ -146,7 +147,7 @@ async fn a_second_follower_does_not_cancel_the_snapshot_of_the_first() {
     let (first, second) = tokio::join!(cluster.group(2).seed(NEW), later);
     first.expect("it goes on");
     second.expect_err("it is refused");
-    cluster.open_made(expecting).await;
+    cluster.open_created(expecting).await;
 }
 
 /// The writes during the snapshot exceed the log's hard limit, and are less than the snapshot.
@@ -164,7 +165,7 @@ async fn m20_one_snapshot_is_enough_under_steady_writes() {
     };
     let (made, ()) = tokio::join!(cluster.group(1).make_replica(token, NEW), writes);
     made.expect("the node expects it");
-    cluster.open_made(expecting).await;
+    cluster.open_created(expecting).await;
     configure(&cluster, token, &[&[1, 2, 3].map(replica)], &[NEW]).await;
     let read = cluster.group(1).read_index(WAIT).await.expect("all are up");
     cluster.applied_everywhere(read).await;
@@ -172,7 +173,7 @@ async fn m20_one_snapshot_is_enough_under_steady_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_expected_is_not_made() {
+async fn a_snapshot_creates_only_an_expected_replica() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "key", 5).await;
     let expecting = cluster.expect(NEW);
@@ -186,7 +187,7 @@ async fn what_is_not_expected_is_not_made() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_change_only_as_their_leader_last_saw_them() {
+async fn a_membership_change_needs_the_latest_configuration_and_leadership() {
     let (cluster, token) = cluster().await;
     let group = cluster.group(1);
     let seen = group.configuration().borrow().clone();

@@ -92,7 +92,7 @@ async fn a_follower_behind_a_purge_is_caught_up_by_one_snapshot_and_can_lead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_answers_but_waits_for_a_snapshot_is_not_made_the_leader() {
+async fn leadership_is_not_transferred_to_a_follower_that_needs_a_snapshot() {
     let slow = SnapshotSettings { bytes_per_second: 32 << 10, ..SMALL };
     let (cluster, token) = Cluster::with(Duration::from_millis(5), slow).await.lead().await;
     behind(&cluster, token).await;
@@ -118,7 +118,7 @@ async fn a_short_absence_needs_no_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_purged_replica_opens_again_and_knows_the_stamps_it_held() {
+async fn a_purged_replica_reopens_with_its_highest_commit_timestamp() {
     let (mut cluster, token) = cluster().await;
     fill(&cluster, 1, token, "key", 100).await;
     purged(&cluster, 2, 10).await;
@@ -149,7 +149,7 @@ async fn a_replica_without_an_entry_after_the_purged_ones_is_not_opened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_is_sent_no_faster_than_it_may_be() {
+async fn a_snapshot_respects_the_rate_limit() {
     let slow = SnapshotSettings { bytes_per_second: 10 << 10, ..SMALL };
     let (cluster, token) = Cluster::with(Duration::from_millis(5), slow).await.lead().await;
     behind(&cluster, token).await;

@@ -19,7 +19,7 @@ use rocksdb::{
 
 use crate::Options;
 use crate::database::convert;
-use crate::journal::{Journal, Place, Position};
+use crate::journal::{Journal, Location, Position};
 
 const KEY: &[u8] = b"checkpoint";
 
@@ -44,7 +44,7 @@ pub(crate) fn family(options: &Options, gate: Gate) -> ColumnFamilyDescriptor {
 
 /// Adds the position after a batch to its writes.
 pub(crate) fn stage(position: Position, writes: &mut WriteBatch) {
-    let Position { place: Place { segment, offset }, sequence, chain } = position;
+    let Position { location: Location { segment, offset }, sequence, chain } = position;
     let row = [segment, offset, sequence, chain].map(u64::to_be_bytes);
     writes.put(KEY, []);
     writes.merge(KEY, row.as_flattened());
@@ -70,6 +70,6 @@ fn read(db: &DB, tier: ReadTier) -> Result<Option<Position>> {
 
 fn decode(mut row: &[u8]) -> Option<Position> {
     let mut next = || row.try_get_u64().ok();
-    let place = Place { segment: next()?, offset: next()? };
-    Some(Position { place, sequence: next()?, chain: next()? })
+    let location = Location { segment: next()?, offset: next()? };
+    Some(Position { location, sequence: next()?, chain: next()? })
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use latitude_storage::{Column, Kind, Result, Scan};
 
 use crate::journal::{Pointer, Segment, Segments};
-use crate::store::{Pointed, Store};
+use crate::store::{PointerRow, Store};
 use crate::ticker::Ticker;
 use crate::{Options, checkpoint, database};
 
@@ -22,7 +22,7 @@ const REPLAYED_MAX: u64 = 6;
 /// own size.
 const SPACE_DIVISOR: u64 = 8;
 /// After this many rounds without a new segment, only one file is kept for reuse.
-const CALM_ROUNDS: u32 = 80;
+const IDLE_ROUNDS: u32 = 80;
 /// The maximum number of segments whose values move before one flush.
 const MOVED_MAX: u64 = 8;
 /// A failed flush is retried after this many rounds, and only once a write has succeeded. RocksDB takes a
@@ -41,12 +41,12 @@ pub(crate) struct Collector {
     /// After a failed flush: the rounds left to wait, and the sequence number at that time.
     paused: Option<(u32, u64)>,
     /// The number of the last segment, and the rounds since it was started.
-    calm: (u64, u32),
+    idle: (u64, u32),
 }
 
 impl Collector {
     pub(crate) fn new(store: Arc<Store>, options: Options) -> Self {
-        Self { store, options, retired: Vec::new(), must_flush: false, paused: None, calm: (0, 0) }
+        Self { store, options, retired: Vec::new(), must_flush: false, paused: None, idle: (0, 0) }
     }
 
     /// Starts a thread that runs one round per interval.
@@ -72,8 +72,8 @@ impl Collector {
     /// Runs one round as if the disk had `free` free bytes.
     pub(crate) fn round_with(&mut self, free: u64) -> Result<()> {
         self.store.status.check()?;
-        let last = self.store.journal.end().place.segment;
-        self.calm = (last, if last == self.calm.0 { self.calm.1.saturating_add(1) } else { 0 });
+        let last = self.store.journal.end().location.segment;
+        self.idle = (last, if last == self.idle.0 { self.idle.1.saturating_add(1) } else { 0 });
         let free = free / self.options.segment_bytes;
         let used = self.store.journal.segments().len() as u64;
         let most = ((free + used) / SPACE_DIVISOR)
@@ -93,7 +93,7 @@ impl Collector {
             }
         }
         let room = (most as usize).saturating_sub(journal.segments().len());
-        journal.keep_spares(if self.calm.1 < CALM_ROUNDS { room } else { room.min(1) });
+        journal.keep_spares(if self.idle.1 < IDLE_ROUNDS { room } else { room.min(1) });
         retired
     }
 
@@ -118,7 +118,7 @@ impl Collector {
             }
         }
         let flushed =
-            || checkpoint::flushed(&store.db).map(|at| at.unwrap_or_default().place.segment);
+            || checkpoint::flushed(&store.db).map(|at| at.unwrap_or_default().location.segment);
         if self.must_flush || flushed()? + REPLAYED_MAX <= last {
             database::flush(&store.db).inspect_err(|_| {
                 self.paused = Some((PAUSED_ROUNDS, store.journal.end().sequence))
@@ -145,8 +145,9 @@ impl Collector {
         column: Column,
         scan: Scan,
     ) -> impl Iterator<Item = Result<(Vec<u8>, Pointer)>> {
-        database::pointers(&self.store.db, column, scan)
-            .filter(move |row| !matches!(row, Ok((_, pointer)) if pointer.place.segment != segment))
+        database::pointers(&self.store.db, column, scan).filter(
+            move |row| !matches!(row, Ok((_, pointer)) if pointer.location.segment != segment),
+        )
     }
 
     /// Moves the values of these rows into RocksDB.
@@ -160,7 +161,7 @@ impl Collector {
                 read => Some(read?),
             };
             bytes += value.as_ref().map_or(0, |value| value.len());
-            rows.push(Pointed { key, pointer, value });
+            rows.push(PointerRow { key, pointer, value });
             if bytes >= MOVED_BYTES || pointers.peek().is_none() {
                 self.store.inline(column, &rows)?;
                 (rows, bytes) = (Vec::new(), 0);

@@ -76,16 +76,16 @@ fn missing_segment(
     options: &Options,
 ) -> Result<Option<u64>> {
     let is_missing = |number: &u64| !segments.contains_key(number);
-    if checkpoint.place.offset > 0 && is_missing(&checkpoint.place.segment) {
-        return Ok(Some(checkpoint.place.segment));
+    if checkpoint.location.offset > 0 && is_missing(&checkpoint.location.segment) {
+        return Ok(Some(checkpoint.location.segment));
     }
     // Rows that point to a missing segment. That is harmless if the journal deletes or overwrites them.
     let mut dangling = BTreeMap::new();
     for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
         for row in database::pointers(db, column, Scan::all()) {
             let (key, pointer) = row?;
-            if is_missing(&pointer.place.segment) {
-                dangling.insert((column, Bytes::from(key)), pointer.place.segment);
+            if is_missing(&pointer.location.segment) {
+                dangling.insert((column, Bytes::from(key)), pointer.location.segment);
             }
         }
     }
@@ -94,7 +94,7 @@ fn missing_segment(
         Ok(())
     })?;
     if synced > Some(end.sequence) {
-        let next = end.place.segment + u64::from(end.place.offset >= options.segment_bytes);
+        let next = end.location.segment + u64::from(end.location.offset >= options.segment_bytes);
         return Ok(Some(next).filter(is_missing));
     }
     Ok(dangling.into_values().min())

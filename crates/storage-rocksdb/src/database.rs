@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_told_from_a_broken_one() {
+    fn a_full_disk_is_distinguished_from_a_broken_one() {
         let full = "IO error: No space left on device: While appending to file: 000004.log";
         assert_eq!(kind_of(ErrorKind::IOError, full), Kind::Full);
         let broken = "IO error: While fdatasync: 000004.log: Input/output error";

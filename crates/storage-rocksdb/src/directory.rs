@@ -227,12 +227,12 @@ fn no_store(path: &Path, why: &str) -> Error {
     Error::new(Kind::Format, format!("{} is not a Latitude store: {why}", path.display()))
 }
 
-pub(crate) fn io_error(path: &Path, what: &str, error: &io::Error) -> Error {
+pub(crate) fn io_error(path: &Path, problem: &str, error: &io::Error) -> Error {
     let kind = match error.kind() {
         io::ErrorKind::StorageFull => Kind::Full,
         _ => Kind::Io,
     };
-    Error::new(kind, format!("{} {what}: {error}", path.display()))
+    Error::new(kind, format!("{} {problem}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_opener_is_refused_until_the_first_lets_go() {
+    fn a_store_cannot_be_opened_twice_at_the_same_time() {
         let path = tempfile::tempdir().unwrap();
         let first = Directory::open_or_create(path.path(), ID).unwrap();
         let error = Directory::open(path.path()).err().unwrap();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_creation_that_was_cut_off_is_taken_up_again() {
+    fn an_interrupted_creation_is_completed() {
         let path = tempfile::tempdir().unwrap();
         fs::write(path.path().join(IDENTITY_NEW), "Lati").unwrap();
         fs::create_dir(path.path().join(DATABASE)).unwrap();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_is_named_and_a_damaged_file_is_not_guessed_at() {
+    fn a_newer_format_and_a_damaged_identity_file_are_reported() {
         let text = identity(1, ID);
         assert_eq!(parse_identity(&text), Ok(ID));
         let newer = "Latitude store\nformat 4\nanything";

@@ -36,7 +36,7 @@ pub struct RocksEngine {
     options: Options,
     /// Locked during a sync, so that the recorded sequence numbers ascend.
     trail: Mutex<Trail>,
-    _noter: Ticker,
+    _marker_thread: Ticker,
     /// `None` in tests that run the collector themselves.
     _collector: Option<Ticker>,
     /// The sequence number of the last write that recovery found.
@@ -89,7 +89,7 @@ impl RocksEngine {
 
     /// Stops the collector's thread, and returns a collector for the test to run.
     #[cfg(test)]
-    pub(crate) fn collect_by_hand(&mut self) -> Collector {
+    pub(crate) fn take_collector(&mut self) -> Collector {
         self._collector = None;
         Collector::new(Arc::clone(&self.store), self.options.clone())
     }
@@ -114,7 +114,7 @@ impl RocksEngine {
             staging: StagingArea::new(directory.path()),
             options: options.clone(),
             trail: Mutex::new(marker.trail()),
-            _noter: status::start_noting(marker, Arc::clone(&store.status))?,
+            _marker_thread: status::start_marker_thread(marker, Arc::clone(&store.status))?,
             _collector: Some(Collector::new(Arc::clone(&store), options.clone()).start()?),
             recovered,
             damage,
@@ -165,7 +165,7 @@ impl Engine for RocksEngine {
         let sequence = self.store.sync()?;
         self.store.status.synced.fetch_max(sequence, Ordering::Release);
         // If this fails, the marker's slots still have the sequence number of a second ago.
-        let _ = trail.note(sequence);
+        let _ = trail.record(sequence);
         Ok(())
     }
 
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_to_a_stalled_store_waits_where_it_is_told_to() {
+    fn a_stalled_write_waits_through_the_given_function() {
         static STALLED: Mutex<Option<Arc<Store>>> = Mutex::new(None);
         fn set_files_max(db: &rocksdb::DB, files: &str) {
             let column = db.cf_handle(Column::Base.name()).unwrap();

@@ -49,12 +49,12 @@ const COPIES_MAX: u64 = 2;
 
 /// The location of a byte in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
 }
 
-impl Place {
+impl Location {
     fn plus(self, len: u64) -> Self {
         Self { offset: self.offset + len, ..self }
     }
@@ -63,7 +63,7 @@ impl Place {
 /// The end of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Position {
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     /// The number of writes that the store has received up to here.
     pub(crate) sequence: u64,
     /// The record's checksum.
@@ -72,7 +72,7 @@ pub(crate) struct Position {
 
 #[derive(Clone)]
 struct Record {
-    place: Place,
+    location: Location,
     end: Position,
     bytes: Bytes,
 }
@@ -135,14 +135,14 @@ impl Journal {
     /// The caller must commit or abort it before the next call.
     pub(crate) fn prepare(&self, batch: &Batch) -> (Position, Vec<Option<Pointer>>) {
         let before = self.end();
-        let place = match before.place.offset < self.segment_bytes {
-            true => before.place,
-            false => Place { segment: before.place.segment + 1, offset: 0 },
+        let location = match before.location.offset < self.segment_bytes {
+            true => before.location,
+            false => Location { segment: before.location.segment + 1, offset: 0 },
         };
-        let (bytes, chain, pointers) = self.encode(batch, place, before.chain);
+        let (bytes, chain, pointers) = self.encode(batch, location, before.chain);
         let sequence = before.sequence + batch.len() as u64;
-        let end = Position { place: place.plus(bytes.len() as u64), sequence, chain };
-        let record = Record { place, end, bytes };
+        let end = Position { location: location.plus(bytes.len() as u64), sequence, chain };
+        let record = Record { location, end, bytes };
         let mut tail = self.tail.lock();
         if pointers.iter().any(Option::is_some) {
             tail.recent_bytes += record.bytes.len();
@@ -156,11 +156,11 @@ impl Journal {
     fn encode(
         &self,
         batch: &Batch,
-        place: Place,
+        location: Location,
         chain: u64,
     ) -> (Bytes, u64, Vec<Option<Pointer>>) {
-        let (segment, mut window) = (self.segment(place.segment), self.window.lock());
-        window.continue_at(place);
+        let (segment, mut window) = (self.segment(location.segment), self.window.lock());
+        window.continue_at(location);
         let repeats = batch.iter().map(|write| match write {
             Write::Put { column: Column::Log | Column::Base, value, .. } => window.repeats(value),
             _ => Vec::new(),
@@ -171,8 +171,8 @@ impl Journal {
             let (offset, stored) = record.push(write, repeats);
             let Write::Put { column, key, value } = write else { return None };
             (is_transient(*column) && value.len() >= POINTED_LEN_MIN).then(|| {
-                segment.note(*column, key);
-                Pointer::new(place.plus(offset), stored, !repeats.is_empty())
+                segment.record(*column, key);
+                Pointer::new(location.plus(offset), stored, !repeats.is_empty())
             })
         });
         let pointers: Vec<_> = pointers.collect();
@@ -182,7 +182,7 @@ impl Journal {
             let has_deltas = batch
                 .iter()
                 .any(|write| matches!(write, Write::Put { column: Column::Stream, .. }));
-            window.push(place.offset, bytes.clone(), has_deltas);
+            window.push(location.offset, bytes.clone(), has_deltas);
         }
         (bytes, chain, pointers)
     }
@@ -204,7 +204,7 @@ impl Journal {
     pub(crate) fn abort(&self) {
         let mut tail = self.tail.lock();
         let Some(record) = tail.pending.take() else { return };
-        if tail.recent.pop_back_if(|last| last.place == record.place).is_some() {
+        if tail.recent.pop_back_if(|last| last.location == record.location).is_some() {
             tail.recent_bytes -= record.bytes.len();
         }
     }
@@ -217,8 +217,8 @@ impl Journal {
         let mut writer = self.writer.lock();
         self.status.check()?;
         let records = std::mem::take(&mut self.tail.lock().unwritten);
-        for records in records.chunk_by(|a, b| a.place.segment == b.place.segment) {
-            let segment = self.segment(records[0].place.segment);
+        for records in records.chunk_by(|a, b| a.location.segment == b.location.segment) {
+            let segment = self.segment(records[0].location.segment);
             let failed = |e| self.status.fail(io_error(&segment.path, "cannot be written", &e));
             writer.write(&segment, records).map_err(failed)?;
         }
@@ -226,7 +226,7 @@ impl Journal {
         self.durable.store(last.end.sequence, Ordering::Release);
         let mut tail = self.tail.lock();
         while tail.recent_bytes > RECENT_BYTES
-            && let Some(old) = tail.recent.pop_front_if(|old| old.place <= last.place)
+            && let Some(old) = tail.recent.pop_front_if(|old| old.location <= last.location)
         {
             tail.recent_bytes -= old.bytes.len();
         }
@@ -251,27 +251,27 @@ impl Journal {
     /// Reads the value behind a pointer of a [pinned](Self::pinned) view.
     pub(crate) fn read(&self, segments: &Segments, pointer: &Pointer) -> Result<Bytes> {
         let missing = || {
-            let path = Segment::new(&self.path, pointer.place.segment).path;
+            let path = Segment::new(&self.path, pointer.location.segment).path;
             Error::new(Kind::Corrupt, format!("{} is missing", path.display()))
         };
-        let segment = segments.get(&pointer.place.segment).ok_or_else(missing)?;
+        let segment = segments.get(&pointer.location.segment).ok_or_else(missing)?;
         let read = |offset, len| {
-            let recent = self.recent(Place { offset, ..pointer.place }, len);
+            let recent = self.recent(Location { offset, ..pointer.location }, len);
             recent.map_or_else(|| segment.read(offset, len), Ok)
         };
-        match read(pointer.place.offset, pointer.len)? {
-            stored if !pointer.matches(&stored) => Err(segment.damaged(pointer.place.offset)),
+        match read(pointer.location.offset, pointer.len)? {
+            stored if !pointer.matches(&stored) => Err(segment.damaged(pointer.location.offset)),
             stored if pointer.is_packed => packed::unpack(&stored, read),
             stored => Ok(stored),
         }
     }
 
     /// Bytes of a record that rows point to, if it is still in memory.
-    fn recent(&self, place: Place, len: u32) -> Option<Bytes> {
+    fn recent(&self, location: Location, len: u32) -> Option<Bytes> {
         let tail = self.tail.lock();
         let record = &tail.recent
-            [tail.recent.partition_point(|record| record.place <= place).checked_sub(1)?];
-        let start = (place.offset - record.place.offset) as usize;
+            [tail.recent.partition_point(|record| record.location <= location).checked_sub(1)?];
+        let start = (location.offset - record.location.offset) as usize;
         Some(record.bytes.slice(start..start + len as usize))
     }
 

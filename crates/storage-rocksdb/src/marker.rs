@@ -51,7 +51,7 @@ impl Marker {
         let file = File::create(directory.join(NAME))?;
         // Allocate the blocks of all slots here, so that later writes cannot fail on a full disk.
         file.write_all_at(&[0; (TRAIL + 1) as usize * SLOT_DISTANCE as usize], 0)?;
-        Self { file: Arc::new(file), count: Arc::default() }.note(0)
+        Self { file: Arc::new(file), count: Arc::default() }.record(0)
     }
 
     /// Opens the marker and reads its value. `None` if the marker is missing or damaged, which it stays until
@@ -72,7 +72,7 @@ impl Marker {
     }
 
     /// Durably invalidates the marker, so that the store reports damage until the next write of the marker.
-    pub(crate) fn spoil(directory: &Path) -> io::Result<()> {
+    pub(crate) fn invalidate(directory: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(directory.join(NAME))?;
         for slot in 0..=TRAIL {
             file.write_all_at(&[0; SLOT_LEN], slot * SLOT_DISTANCE)?;
@@ -86,7 +86,7 @@ impl Marker {
     }
 
     /// Records that all writes up to `sequence` are durable, and syncs the marker.
-    pub(crate) fn note(&mut self, sequence: u64) -> io::Result<()> {
+    pub(crate) fn record(&mut self, sequence: u64) -> io::Result<()> {
         let count = self.count.load(Ordering::Relaxed);
         self.file.write_all_at(&slot(count, sequence), count % 2 * SLOT_DISTANCE)?;
         self.file.sync_data()?;
@@ -97,7 +97,7 @@ impl Marker {
 
 impl Trail {
     /// Records that all writes up to `sequence` are durable, without syncing the marker.
-    pub(crate) fn note(&self, sequence: u64) -> io::Result<()> {
+    pub(crate) fn record(&self, sequence: u64) -> io::Result<()> {
         let last = self.count.load(Ordering::Relaxed).saturating_sub(1);
         self.file.write_all_at(&slot(last, sequence), TRAIL * SLOT_DISTANCE)
     }
@@ -135,77 +135,77 @@ mod tests {
         Marker::open(directory).unwrap().1
     }
 
-    fn spoil(directory: &Path, slot: u64) {
+    fn invalidate(directory: &Path, slot: u64) {
         let file = OpenOptions::new().write(true).open(directory.join(NAME)).unwrap();
         file.write_all_at(b"?", slot * SLOT_DISTANCE + 15).unwrap();
     }
 
     #[test]
-    fn it_says_what_was_noted_last_even_if_that_is_less() {
+    fn the_last_recorded_sequence_wins_even_if_it_is_lower() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
         assert_eq!(read(directory.path()), Some(0));
         for sequence in [5, 9, 4] {
-            Marker::open(directory.path()).unwrap().0.note(sequence).unwrap();
+            Marker::open(directory.path()).unwrap().0.record(sequence).unwrap();
             assert_eq!(read(directory.path()), Some(sequence));
         }
     }
 
     #[test]
-    fn with_the_newer_slot_torn_the_older_one_holds_and_with_both_none() {
+    fn a_torn_slot_falls_back_to_the_other_and_two_torn_slots_give_no_value() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
         let (mut marker, _) = Marker::open(directory.path()).unwrap();
-        marker.note(5).unwrap(); // slot 1
-        marker.note(9).unwrap(); // slot 0
-        spoil(directory.path(), 0);
+        marker.record(5).unwrap(); // slot 1
+        marker.record(9).unwrap(); // slot 0
+        invalidate(directory.path(), 0);
         assert_eq!(read(directory.path()), Some(5));
-        spoil(directory.path(), 1);
+        invalidate(directory.path(), 1);
         assert_eq!(read(directory.path()), None);
-        Marker::open(directory.path()).unwrap().0.note(7).unwrap();
+        Marker::open(directory.path()).unwrap().0.record(7).unwrap();
         assert_eq!(read(directory.path()), Some(7));
     }
 
     #[test]
-    fn the_trail_says_what_was_synced_since_the_last_note() {
+    fn the_trail_records_syncs_after_the_last_slot() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
         let (mut marker, _) = Marker::open(directory.path()).unwrap();
         for sequence in [5, 6] {
-            marker.trail().note(sequence).unwrap();
+            marker.trail().record(sequence).unwrap();
             assert_eq!(read(directory.path()), Some(sequence));
         }
-        marker.note(6).unwrap();
-        marker.trail().note(7).unwrap();
+        marker.record(6).unwrap();
+        marker.trail().record(7).unwrap();
         assert_eq!(read(directory.path()), Some(7));
         // After damage, the store continues from a lower sequence number.
-        marker.trail().note(3).unwrap();
-        marker.note(3).unwrap();
+        marker.trail().record(3).unwrap();
+        marker.record(3).unwrap();
         assert_eq!(read(directory.path()), Some(3));
     }
 
     #[test]
-    fn a_trail_that_another_version_left_behind_says_nothing() {
+    fn a_stale_trail_from_another_version_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
         let (mut marker, _) = Marker::open(directory.path()).unwrap();
-        marker.trail().note(9).unwrap();
+        marker.trail().record(9).unwrap();
         for sequence in [4, 5, 6] {
-            marker.note(sequence).unwrap();
+            marker.record(sequence).unwrap();
         }
         assert_eq!(read(directory.path()), Some(6));
     }
 
     #[test]
-    fn a_spoilt_marker_says_nothing_until_something_is_noted() {
+    fn an_invalidated_marker_has_no_value_until_the_next_write() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
         let (mut marker, _) = Marker::open(directory.path()).unwrap();
-        marker.trail().note(5).unwrap();
-        marker.note(5).unwrap();
-        Marker::spoil(directory.path()).unwrap();
+        marker.trail().record(5).unwrap();
+        marker.record(5).unwrap();
+        Marker::invalidate(directory.path()).unwrap();
         assert_eq!(read(directory.path()), None);
-        Marker::open(directory.path()).unwrap().0.note(2).unwrap();
+        Marker::open(directory.path()).unwrap().0.record(2).unwrap();
         assert_eq!(read(directory.path()), Some(2));
     }
 

@@ -17,7 +17,7 @@ use rocksdb::{DB, ErrorKind, properties};
 use crate::checkpoint::{self, Gate};
 use crate::database::{self, convert};
 use crate::directory::{Directory, io_error};
-use crate::journal::{Journal, Place, Position, Segment, Segments, replay};
+use crate::journal::{Journal, Location, Position, Segment, Segments, replay};
 use crate::marker::Marker;
 use crate::options::is_transient;
 use crate::store::Store;
@@ -56,22 +56,22 @@ pub(crate) fn open(directory: Directory, options: &Options) -> Result<Opened> {
         // it.
         None => Position { sequence: db.latest_sequence_number(), ..Position::default() },
     };
-    let last = segments.keys().copied().fold(end.place.segment, u64::max);
+    let last = segments.keys().copied().fold(end.location.segment, u64::max);
     let start = Position {
-        place: Place { segment: last + 1, offset: 0 },
+        location: Location { segment: last + 1, offset: 0 },
         sequence: end.sequence,
         chain: RandomState::new().hash_one(last),
     };
     if checkpoint.is_none() || synced > Some(end.sequence) {
         // Without this file, the next opening would attribute writes that are already lost to a missing segment.
-        let first = Segment::new(&directory.journal(), start.place.segment).path;
+        let first = Segment::new(&directory.journal(), start.location.segment).path;
         let created = File::options().append(true).create(true).mode(0o600).open(&first);
         let durable = created.and_then(|_| File::open(directory.journal())?.sync_all());
         durable.map_err(|error| io_error(&first, "cannot be created", &error))?;
     }
     apply(&Batch::new(), start)?;
     database::flush(&db)?;
-    let missing = note_pointers(&db, &segments)?;
+    let missing = record_pointers(&db, &segments)?;
 
     let status = Arc::default();
     let journal = Journal::new(
@@ -108,15 +108,15 @@ fn write(db: &DB, batch: &Batch, end: Position) -> Result<()> {
 
 /// Records in each segment the rows that point into it. Returns the damage if a segment is missing or too
 /// short.
-fn note_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
+fn record_pointers(db: &DB, segments: &Segments) -> Result<Option<Damage>> {
     let mut needed = BTreeMap::<u64, u64>::new();
     for column in Column::ALL.into_iter().filter(|column| is_transient(*column)) {
         for row in database::pointers(db, column, Scan::all()) {
             let (key, pointer) = row?;
-            let len = needed.entry(pointer.place.segment).or_default();
-            *len = (pointer.place.offset + u64::from(pointer.len)).max(*len);
-            if let Some(segment) = segments.get(&pointer.place.segment) {
-                segment.note(column, &key);
+            let len = needed.entry(pointer.location.segment).or_default();
+            *len = (pointer.location.offset + u64::from(pointer.len)).max(*len);
+            if let Some(segment) = segments.get(&pointer.location.segment) {
+                segment.record(column, &key);
             }
         }
     }
@@ -144,7 +144,7 @@ fn open_database(
     }
     // The next recovery cannot detect the missing part, so invalidate the marker to keep reporting the
     // damage.
-    Marker::spoil(directory.path()).map_err(|error| {
+    Marker::invalidate(directory.path()).map_err(|error| {
         io_error(directory.path(), "has a file SYNCED that cannot be written", &error)
     })?;
     database.set_track_and_verify_wals_in_manifest(false);

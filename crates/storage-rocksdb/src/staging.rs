@@ -68,7 +68,7 @@ impl StagingArea {
         let cannot = |error| io_error(&unfinished, "cannot be created", &error);
         DirBuilder::new().recursive(true).mode(0o700).create(&unfinished).map_err(cannot)?;
         let (commands, received) = mpsc::channel();
-        let filling = Filling {
+        let staging = StagingWriter {
             directory: unfinished,
             finished,
             column,
@@ -80,11 +80,11 @@ impl StagingArea {
         };
         let thread = Builder::new()
             .name("storage-staging".into())
-            .spawn(move || filling.run(&options, &received))
+            .spawn(move || staging.run(&options, &received))
             .map_err(|error| {
                 Error::new(Kind::Io, format!("cannot start the staging thread: {error}"))
             })?;
-        Ok(Box::new(Filler { commands: Some(commands), thread: Some(thread) }))
+        Ok(Box::new(StagingHandle { commands: Some(commands), thread: Some(thread) }))
     }
 
     /// The existing sets.
@@ -187,14 +187,14 @@ enum Command {
 }
 
 /// The caller's end of a set that is being filled.
-struct Filler {
+struct StagingHandle {
     /// `None` only while it is dropped.
     commands: Option<mpsc::Sender<Command>>,
     /// `None` once the set is being finished.
     thread: Option<JoinHandle<()>>,
 }
 
-impl Filler {
+impl StagingHandle {
     fn send(&self, command: Command) {
         let Some(commands) = &self.commands else { return };
         if let Err(mpsc::SendError(Command::Put(_, done) | Command::Finish(done))) =
@@ -205,7 +205,7 @@ impl Filler {
     }
 }
 
-impl Drop for Filler {
+impl Drop for StagingHandle {
     fn drop(&mut self) {
         self.commands = None;
         if let Some(thread) = self.thread.take() {
@@ -216,7 +216,7 @@ impl Drop for Filler {
     }
 }
 
-impl Staging for Filler {
+impl Staging for StagingHandle {
     fn put(&mut self, rows: Vec<(Bytes, Bytes)>, done: Done) {
         self.send(Command::Put(rows, done));
     }
@@ -228,7 +228,7 @@ impl Staging for Filler {
 }
 
 /// A set that is being filled, on its thread.
-struct Filling {
+struct StagingWriter {
     directory: PathBuf,
     /// The name of the directory once the set is complete.
     finished: PathBuf,
@@ -242,7 +242,7 @@ struct Filling {
     files: u32,
 }
 
-impl Filling {
+impl StagingWriter {
     /// Runs until the set is finished or abandoned, or a write fails.
     fn run(mut self, options: &rocksdb::Options, commands: &Receiver<Command>) {
         let mut writer = None;

@@ -12,7 +12,7 @@ use crate::marker::Marker;
 use crate::ticker::Ticker;
 
 /// The longest time until the marker's slots record a sync.
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+const MARKER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the store since it was opened. The marker thread shares it.
 #[derive(Default)]
@@ -59,23 +59,23 @@ impl Status {
 
 /// Starts a thread that writes the synced sequence number to the marker once a second. A timer also covers
 /// the last sync before an idle period, which no later sync would record.
-pub(crate) fn start_noting(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
+pub(crate) fn start_marker_thread(marker: Marker, status: Arc<Status>) -> Result<Ticker> {
     // One more tick at the end.
-    Ticker::start("storage-marker", NOTE_INTERVAL, move |ticks| {
-        note_at(ticks.chain([()]), &status, marker)
+    Ticker::start("storage-marker", MARKER_INTERVAL, move |ticks| {
+        record_at(ticks.chain([()]), &status, marker)
     })
 }
 
 /// Writes the marker at each tick, if the synced sequence number has advanced.
-fn note_at(ticks: impl Iterator<Item = ()>, status: &Status, mut marker: Marker) {
-    let mut noted = 0;
+fn record_at(ticks: impl Iterator<Item = ()>, status: &Status, mut marker: Marker) {
+    let mut recorded = 0;
     for () in ticks {
         let synced = status.synced.load(Ordering::Acquire);
-        if synced <= noted || status.check().is_err() {
+        if synced <= recorded || status.check().is_err() {
             continue;
         }
-        noted = synced;
-        if let Err(error) = marker.note(synced) {
+        recorded = synced;
+        if let Err(error) = marker.record(synced) {
             status.fail(Error::new(Kind::Io, format!("the marker cannot be written: {error}")));
         }
     }
@@ -86,20 +86,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_tick_notes_what_was_synced_before_it() {
+    fn each_tick_records_the_last_synced_sequence() {
         let directory = tempfile::tempdir().unwrap();
         Marker::create(directory.path()).unwrap();
-        let noted = || Marker::open(directory.path()).unwrap().1;
+        let recorded = || Marker::open(directory.path()).unwrap().1;
         let status = Status::default();
         let mut tick = 0;
         let ticks = std::iter::from_fn(|| {
-            assert_eq!(noted(), Some([0, 0, 5, 5][tick]));
+            assert_eq!(recorded(), Some([0, 0, 5, 5][tick]));
             status.synced.store([0, 5, 5, 9][tick], Ordering::Release);
             tick += 1;
             (tick <= 3).then_some(())
         });
-        note_at(ticks, &status, Marker::open(directory.path()).unwrap().0);
-        assert_eq!(noted(), Some(5), "synced after the last tick");
+        record_at(ticks, &status, Marker::open(directory.path()).unwrap().0);
+        assert_eq!(recorded(), Some(5), "synced after the last tick");
     }
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(synced, None);
         let status = Status::default();
         status.synced.store(5, Ordering::Release);
-        note_at([()].into_iter(), &status, marker);
+        record_at([()].into_iter(), &status, marker);
         assert_eq!(status.check().unwrap_err().kind, Kind::Fatal);
     }
 }

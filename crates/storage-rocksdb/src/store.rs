@@ -19,7 +19,7 @@ use crate::{Wait, checkpoint};
 const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(128));
 
 /// A row whose value is in the journal.
-pub(crate) struct Pointed {
+pub(crate) struct PointerRow {
     pub(crate) key: Vec<u8>,
     pub(crate) pointer: Pointer,
     /// `None`: it is damaged.
@@ -62,7 +62,7 @@ impl Store {
 
     /// Writes a batch to memory, without a system call.
     pub(crate) fn write(&self, batch: &Batch, wait: Wait) -> Result<()> {
-        self.in_turn(wait, |options| {
+        self.write_serialized(wait, |options| {
             let (end, pointers) = self.journal.prepare(batch);
             let written =
                 self.db.write_opt(database::writes(&self.db, batch, end, &pointers), options);
@@ -75,13 +75,13 @@ impl Store {
     }
 
     /// Moves values from the journal into RocksDB, unless their rows have changed. Only a flush makes that durable.
-    pub(crate) fn inline(&self, column: Column, rows: &[Pointed]) -> Result<()> {
+    pub(crate) fn inline(&self, column: Column, rows: &[PointerRow]) -> Result<()> {
         let family = database::family(&self.db, column);
-        self.in_turn(
+        self.write_serialized(
             |write| write(),
             |options| {
                 let mut writes = WriteBatch::default();
-                for Pointed { key, pointer, value } in rows {
+                for PointerRow { key, pointer, value } in rows {
                     if self.db.get_pinned_cf(family, key)?.as_deref() == Some(&pointer.encode()) {
                         writes.put_cf(
                             family,
@@ -112,7 +112,7 @@ impl Store {
     /// HAZARD: no write may wait inside RocksDB. Its recovery from a full disk would queue behind that write
     /// forever.
     #[expect(clippy::disallowed_methods, reason = "this is the adapter behind the port")]
-    fn in_turn(
+    fn write_serialized(
         &self,
         wait: Wait,
         write: impl Fn(&WriteOptions) -> Result<(), rocksdb::Error>,

@@ -14,19 +14,19 @@ pub fn check<E: Engine>(open: impl Fn() -> E) {
     the_last_write_of_a_batch_wins(&open());
     columns_do_not_share_keys(&open());
     a_scan_walks_its_span_in_its_direction(&open());
-    deleting_a_range_spares_its_end(&open());
+    deleting_a_range_excludes_its_end(&open());
     writes_of_a_batch_take_effect_in_order(&open());
-    a_snapshot_stands_still(&open());
+    a_snapshot_does_not_see_later_writes(&open());
     a_scan_shows_the_moment_it_began(&open());
     any_bytes_are_a_key_and_a_value(&open());
     syncing_changes_nothing_visible(&open());
-    a_whole_store_has_space_and_no_damage(&open());
+    a_new_store_has_space_and_no_damage(&open());
     the_size_of_a_span_is_that_of_its_own_rows(&open());
-    staged_rows_replace_what_their_spans_held_and_nothing_else(&open());
+    staged_rows_replace_exactly_the_rows_in_their_spans(&open());
     an_empty_set_clears_its_spans(&open());
     a_replacement_can_be_repeated_and_written_over(&open());
     a_snapshot_does_not_see_a_replacement(&open());
-    a_set_that_is_not_whole_replaces_nothing(&open());
+    an_unfinished_set_replaces_nothing(&open());
     staged_rows_keep_their_order_and_their_spans(&open());
     a_discarded_set_is_gone(&open());
     many_staged_rows_arrive_whole(&open());
@@ -206,7 +206,7 @@ fn a_scan_walks_its_span_in_its_direction(engine: &dyn Engine) {
     }
 }
 
-fn deleting_a_range_spares_its_end(engine: &dyn Engine) {
+fn deleting_a_range_excludes_its_end(engine: &dyn Engine) {
     for key in [&b"a"[..], b"b", b"b\0", b"c", b"d"] {
         put(engine, Column::Base, key, b"");
     }
@@ -231,7 +231,7 @@ fn writes_of_a_batch_take_effect_in_order(engine: &dyn Engine) {
     assert_eq!(get(engine, b"old").as_deref(), Some(&b"2"[..]), "a deleted range can be refilled");
 }
 
-fn a_snapshot_stands_still(engine: &dyn Engine) {
+fn a_snapshot_does_not_see_later_writes(engine: &dyn Engine) {
     put(engine, Column::Base, b"a", b"1");
     put(engine, Column::Base, b"b", b"1");
     let snapshot = engine.snapshot();
@@ -280,7 +280,7 @@ fn syncing_changes_nothing_visible(engine: &dyn Engine) {
     assert_eq!(keys(engine, Scan::all()), [&b"a"[..]]);
 }
 
-fn a_whole_store_has_space_and_no_damage(engine: &dyn Engine) {
+fn a_new_store_has_space_and_no_damage(engine: &dyn Engine) {
     assert_eq!(engine.damage(), None);
     assert!(engine.free_space().expect("the free space") > 0);
     assert!(engine.total_space().is_ok());
@@ -293,7 +293,7 @@ fn the_size_of_a_span_is_that_of_its_own_rows(engine: &dyn Engine) {
     assert_eq!(engine.size_of(Column::Log, &span(b"b", b"c")), 0);
 }
 
-fn staged_rows_replace_what_their_spans_held_and_nothing_else(engine: &dyn Engine) {
+fn staged_rows_replace_exactly_the_rows_in_their_spans(engine: &dyn Engine) {
     for key in [&b"a"[..], b"b", b"c", b"d", b"m", b"p", b"q", b"r"] {
         put(engine, Column::Base, key, b"old");
         put(engine, Column::Log, key, b"old");
@@ -354,7 +354,7 @@ fn a_snapshot_does_not_see_a_replacement(engine: &dyn Engine) {
     assert_eq!(keys(&*engine.snapshot(), Scan::all()), [&b"b"[..], b"bb"]);
 }
 
-fn a_set_that_is_not_whole_replaces_nothing(engine: &dyn Engine) {
+fn an_unfinished_set_replaces_nothing(engine: &dyn Engine) {
     put(engine, Column::Base, b"a", b"old");
     assert_eq!(replace(engine, SetName(7)).map_err(|e| e.kind), Err(Kind::Corrupt), "not there");
     let span = Span { start: b"a".to_vec(), end: b"c".to_vec() };

@@ -195,8 +195,8 @@ impl fmt::Display for Damage {
                 f,
                 "the store ends at write {recovered}, though writes up to {synced} were durable"
             ),
-            Self::LogIncomplete(what) => {
-                write!(f, "a synced part of the store's write-ahead log is missing ({what})")
+            Self::LogIncomplete(detail) => {
+                write!(f, "a synced part of the store's write-ahead log is missing ({detail})")
             }
             Self::MarkerUnreadable => {
                 f.write_str("the store's record of its last synced write is missing or damaged")

@@ -539,7 +539,7 @@ impl Tables {
         if scan.is_empty() {
             return Box::new(std::iter::empty());
         }
-        Box::new(Walk {
+        Box::new(TableScan {
             table: self.0[column as usize].clone(),
             lower: Bound::Included(scan.start.into()),
             upper: scan.end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
@@ -549,14 +549,14 @@ impl Tables {
 }
 
 /// A scan. It owns a snapshot of the table, and seeks to its position again at each step.
-struct Walk {
+struct TableScan {
     table: Table,
     lower: Bound<Bytes>,
     upper: Bound<Bytes>,
     reverse: bool,
 }
 
-impl Iterator for Walk {
+impl Iterator for TableScan {
     type Item = Result<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -593,12 +593,12 @@ mod tests {
     }
 
     #[test]
-    fn it_is_an_engine() {
+    fn the_engine_passes_the_conformance_suite() {
         crate::conformance::check(|| MemoryEngine::open(&MemoryDisk::new()).unwrap());
     }
 
     #[test]
-    fn it_reopens_as_an_engine_does() {
+    fn the_engine_passes_the_reopening_suite() {
         let disk = MemoryDisk::new();
         crate::conformance::check_reopening(|| MemoryEngine::open(&disk).unwrap());
         let disk = MemoryDisk::new();
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_what_was_synced_and_the_prefix_it_was_told() {
+    fn a_crash_keeps_the_synced_batches_and_the_chosen_prefix() {
         for kept in 0..=2 {
             let disk = MemoryDisk::new();
             let engine = MemoryEngine::open(&disk).unwrap();
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_crash_the_old_engine_fails_and_spares_the_new_one() {
+    fn after_a_crash_the_old_engine_fails_and_does_not_affect_the_new_one() {
         let disk = MemoryDisk::new();
         let old = MemoryEngine::open(&disk).unwrap();
         disk.crash(|_| 0);
@@ -677,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_a_write_whole_and_takes_it_once_there_is_space() {
+    fn a_full_disk_rejects_the_whole_batch_and_accepts_it_once_there_is_space() {
         let disk = MemoryDisk::new();
         let engine = MemoryEngine::open(&disk).unwrap();
         disk.set_free_space(1);
@@ -716,7 +716,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_synced_batches_can_be_lost() {
+    fn only_the_last_synced_batches_can_be_lost() {
         let disk = MemoryDisk::new();
         let engine = MemoryEngine::open(&disk).unwrap();
         for i in 0..LOG_KEPT_MAX + 10 {
@@ -732,7 +732,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_outlives_a_crash_that_loses_what_was_written_before_and_after() {
+    fn a_replacement_survives_a_crash_that_loses_earlier_and_later_writes() {
         let disk = MemoryDisk::new();
         let engine = MemoryEngine::open(&disk).unwrap();
         put(&engine, "a", "old").unwrap();
@@ -758,7 +758,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_that_was_not_finished_when_the_power_went_can_only_be_discarded() {
+    fn a_set_left_unfinished_by_a_crash_can_only_be_discarded() {
         let disk = MemoryDisk::new();
         let engine = MemoryEngine::open(&disk).unwrap();
         let span = Span { start: b"a".to_vec(), end: b"m".to_vec() };

@@ -34,30 +34,30 @@ const HTTP: &[u8] =
 /// The maximum number of concurrent handshakes. A further one aborts the oldest.
 const HANDSHAKES_MAX: usize = 512;
 /// The time limit for a handshake.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two log lines about failed handshakes.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A finished handshake: its number and its connection, if it succeeded.
 type Finished = (u64, Result<Option<Connection>, Aborted>);
 
-pub(crate) struct Door {
+pub(crate) struct Acceptor {
     inner: Arc<Inner>,
     listener: TcpListener,
     handshakes: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// The handshakes in progress, oldest first.
-    under_way: BTreeMap<u64, AbortHandle>,
+    in_flight: BTreeMap<u64, AbortHandle>,
     next: u64,
     failures: Arc<Failures>,
 }
 
-impl Door {
+impl Acceptor {
     pub(crate) fn new(inner: Arc<Inner>, listener: TcpListener) -> Self {
         Self {
             inner,
             listener,
             handshakes: FuturesUnordered::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             next: 0,
             failures: Arc::default(),
         }
@@ -68,7 +68,7 @@ impl Door {
         loop {
             tokio::select! {
                 Some((number, finished)) = self.handshakes.next() => {
-                    self.under_way.remove(&number);
+                    self.in_flight.remove(&number);
                     if let Ok(Some(connection)) = finished {
                         return Ok(connection);
                     }
@@ -83,29 +83,29 @@ impl Door {
     }
 
     fn begin(&mut self, stream: TcpStream, from: SocketAddr) {
-        if self.under_way.len() >= HANDSHAKES_MAX
-            && let Some((_, oldest)) = self.under_way.pop_first()
+        if self.in_flight.len() >= HANDSHAKES_MAX
+            && let Some((_, oldest)) = self.in_flight.pop_first()
         {
             oldest.abort();
         }
         let (inner, failures) = (Arc::clone(&self.inner), Arc::clone(&self.failures));
         let (handshake, handle) = abortable(async move {
             let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
-            let greeted = timeout(PATIENCE, greet(&inner, stream)).await;
-            let greeted = greeted.unwrap_or_else(|_| Err(late()));
-            let greeted = greeted.inspect_err(|error| failures.note(from, error)).ok().flatten();
-            greeted.map(|connection| connection.opened_from(from))
+            let result = timeout(HANDSHAKE_TIMEOUT, authenticate(&inner, stream)).await;
+            let result = result.unwrap_or_else(|_| Err(late()));
+            let result = result.inspect_err(|error| failures.record(from, error)).ok().flatten();
+            result.map(|connection| connection.opened_from(from))
         });
         let number = self.next;
         self.next += 1;
-        self.under_way.insert(number, handle);
+        self.in_flight.insert(number, handle);
         self.handshakes.push(Box::pin(async move { (number, handshake.await) }));
     }
 }
 
 /// Runs the handshake and identifies the peer. `None` if the peer closed the connection without sending a
 /// byte.
-async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<Connection>> {
+async fn authenticate(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<Connection>> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Ok(None);
@@ -117,7 +117,7 @@ async fn greet(inner: &Arc<Inner>, mut stream: TcpStream) -> io::Result<Option<C
         refuse(&mut stream, first[0]).await?;
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS"));
     }
-    let configs = inner.keeper.configs();
+    let configs = inner.reloader.configs();
     let server = configs.server.clone();
     let server = server
         .ok_or_else(|| io::Error::other("cannot accept TLS connections without a certificate"))?;
@@ -152,7 +152,7 @@ struct Failures {
 }
 
 impl Failures {
-    fn note(&self, from: SocketAddr, error: &io::Error) {
+    fn record(&self, from: SocketAddr, error: &io::Error) {
         let mut logged = self.logged.lock().expect("nothing panics while it holds the lock");
         if let Some((at, since)) = &mut *logged
             && at.elapsed() < WARN_INTERVAL

@@ -35,12 +35,13 @@ impl Configs {
         let roots = Arc::new(roots(&files.authority, &authorities)?);
         let chain = files.own.as_ref().map(|(path, _)| Certificate::from_file(path));
         let chain = chain.transpose()?.unwrap_or_default();
-        let of_servers =
+        let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let client_verifier =
+            WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = Arc::new(Verifier {
-            of_servers: of_servers.build().expect(NOT_EMPTY),
-            of_clients: of_clients.build().expect(NOT_EMPTY),
+            server_verifier: server_verifier.build().expect(NOT_EMPTY),
+            client_verifier: client_verifier.build().expect(NOT_EMPTY),
             revocations: RevocationList::from_file(&files.revocations())?,
             node_name: node_name.to_owned(),
             is_node: chain.first().is_some_and(|own| own.check_node(node_name).is_ok()),
@@ -56,14 +57,14 @@ impl Configs {
         };
         let key = files::key(key_path)?;
         let ders = || chain.iter().map(|certificate| certificate.der().clone()).collect();
-        let of_pair = |error| unusable_pair(path, key_path, &error);
-        let client = client.with_client_auth_cert(ders(), key.clone_key()).map_err(of_pair)?;
+        let pair_error = |error| unusable_pair(path, key_path, &error);
+        let client = client.with_client_auth_cert(ders(), key.clone_key()).map_err(pair_error)?;
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .expect(SUPPORTED)
             .with_client_cert_verifier(verifier.clone())
             .with_single_cert(ders(), key)
-            .map_err(of_pair)?;
+            .map_err(pair_error)?;
         // A resumed session would skip certificate verification, and so accept a certificate that has expired
         // since.
         server.session_storage = Arc::new(NoServerSessionStorage {});

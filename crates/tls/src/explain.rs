@@ -7,11 +7,11 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
 /// Replaces the message of a TLS error with one that gives the cause. Other errors pass through.
 pub(crate) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        Some(of_tls) => match cause(of_tls) {
+        Some(tls_error) => match cause(tls_error) {
             Some(cause) => io::Error::new(io::ErrorKind::PermissionDenied, cause),
             None => {
                 let message =
-                    format!("TLS failed ({of_tls}): check any proxy between the two ends");
+                    format!("TLS failed ({tls_error}): check any proxy between the two ends");
                 io::Error::new(error.kind(), message)
             }
         },
@@ -36,7 +36,7 @@ const NAME_RULES: &str = "a certificate has one common name, and a node's certif
 fn cause(error: &Error) -> Option<String> {
     match error {
         Error::InvalidCertificate(theirs) => Some(format!("its certificate {}", defect(theirs))),
-        Error::AlertReceived(alert) => of_ours(*alert),
+        Error::AlertReceived(alert) => alert_cause(*alert),
         Error::InvalidMessage(_) => {
             Some("it does not speak TLS: is it a node without --certs?".to_owned())
         }
@@ -106,7 +106,7 @@ fn bare_host(name: &str) -> &str {
     inside.unwrap_or(name).trim_matches('"')
 }
 
-fn of_ours(alert: AlertDescription) -> Option<String> {
+fn alert_cause(alert: AlertDescription) -> Option<String> {
     let text = match alert {
         AlertDescription::CertificateExpired => {
             "it reports that our certificate has expired, or is not valid yet"

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The names of a node's certificate and key, the preferred ones first.
-const OF_NODE: [(&str, &str); 2] = [("node.crt", "node.key"), ("tls.crt", "tls.key")];
+const NODE_FILES: [(&str, &str); 2] = [("node.crt", "node.key"), ("tls.crt", "tls.key")];
 
 /// The file size limit, in bytes. It is enough for a list of over 200,000 revoked certificates.
 const FILE_LEN_MAX: u64 = 16 << 20;
@@ -51,7 +51,7 @@ impl Files {
     pub fn of_node(dir: &Path) -> Result<Self, FileError> {
         let in_dir = |name: &str| dir.join(name);
         let authority = in_dir("ca.crt");
-        let own = OF_NODE.map(|(certificate, key)| (in_dir(certificate), in_dir(key)));
+        let own = NODE_FILES.map(|(certificate, key)| (in_dir(certificate), in_dir(key)));
         let [preferred, _] = &own;
         if !authority.is_file() {
             let message =

@@ -13,11 +13,11 @@ use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::server::ParsedCertificate;
 
-use crate::acceptor::Door;
+use crate::acceptor::Acceptor;
 use crate::certificate::Certificate;
 use crate::explain::{explained, is_plaintext, not_for};
 use crate::files::{FileError, Files};
-use crate::reload::Keeper;
+use crate::reload::Reloader;
 use crate::stream::Stream;
 use crate::warnings;
 
@@ -50,7 +50,7 @@ pub struct Tls {
 }
 
 pub(crate) struct Inner {
-    pub(crate) keeper: Keeper,
+    pub(crate) reloader: Reloader,
     pub(crate) allow_plaintext: bool,
 }
 
@@ -61,7 +61,7 @@ impl Tls {
     /// If a file cannot be used.
     pub fn open(options: Options) -> Result<Self, FileError> {
         let Options { files, node_name, allow_plaintext } = options;
-        let inner = Inner { keeper: Keeper::open(files, node_name)?, allow_plaintext };
+        let inner = Inner { reloader: Reloader::open(files, node_name)?, allow_plaintext };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -70,7 +70,7 @@ impl Tls {
     /// # Errors
     /// If a file cannot be used. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), FileError> {
-        self.inner.keeper.reload()
+        self.inner.reloader.reload()
     }
 
     /// Checks that this end has a node certificate: its only common name is the node name, it allows
@@ -79,7 +79,7 @@ impl Tls {
     /// # Errors
     /// If other nodes would reject it for one of these reasons.
     pub fn check_node(&self) -> Result<(), FileError> {
-        self.inner.keeper.check_node(&self.inner.keeper.configs())
+        self.inner.reloader.check_node(&self.inner.reloader.configs())
     }
 
     /// Checks that this end's certificate is valid for the host of `host:port`.
@@ -87,10 +87,10 @@ impl Tls {
     /// # Errors
     /// If nodes and clients that dial this address would reject it.
     pub fn check_address(&self, address: &str) -> Result<(), FileError> {
-        let (keeper, host) = (&self.inner.keeper, host_of(address));
-        let configs = keeper.configs();
-        let (Some((path, _)), Some(own)) = (&keeper.files.own, configs.chain.first()) else {
-            return keeper.check_node(&configs);
+        let (reloader, host) = (&self.inner.reloader, host_of(address));
+        let configs = reloader.configs();
+        let (Some((path, _)), Some(own)) = (&reloader.files.own, configs.chain.first()) else {
+            return reloader.check_node(&configs);
         };
         if let (Ok(name), Ok(parsed)) =
             (server_name(address), ParsedCertificate::try_from(own.der()))
@@ -132,7 +132,7 @@ impl Net for Tls {
         let (inner, address) = (Arc::clone(&self.inner), address.to_owned());
         Box::pin(async move {
             let name = server_name(&address)?;
-            let configs = inner.keeper.configs();
+            let configs = inner.reloader.configs();
             let connector = TlsConnector::from(Arc::clone(&configs.client));
             let stream = TcpStream::connect(&address).await?;
             stream.set_nodelay(true)?;
@@ -151,10 +151,10 @@ impl Net for Tls {
         Box::pin(async move {
             let listener = TcpListener::bind(address).await?;
             let bound = listener.local_addr()?.to_string();
-            let door = Door::new(inner, listener);
-            let incoming = futures::stream::unfold(door, |mut door| async move {
-                let accepted = door.next().await;
-                Some((accepted, door))
+            let acceptor = Acceptor::new(inner, listener);
+            let incoming = futures::stream::unfold(acceptor, |mut acceptor| async move {
+                let accepted = acceptor.next().await;
+                Some((accepted, acceptor))
             });
             Ok((bound, Box::pin(incoming) as Incoming))
         })
@@ -167,18 +167,18 @@ impl Net for Tls {
     fn warnings(&self, _address: &str) -> Vec<String> {
         let open = "connections without TLS are accepted (--allow-plaintext): every client can read and change everything";
         let open = self.inner.allow_plaintext.then(|| open.to_owned());
-        open.into_iter().chain(warnings::all(&self.inner.keeper)).collect()
+        open.into_iter().chain(warnings::all(&self.inner.reloader)).collect()
     }
 
     fn certificates(&self) -> Vec<CertificateExpiry> {
-        let configs = self.inner.keeper.configs();
+        let configs = self.inner.reloader.configs();
         let roles = std::iter::once("node").chain(std::iter::repeat("intermediate"));
-        let authorities = configs.authorities.iter().map(|of| (of, "authority"));
-        let expiry = |(of, role): (&Certificate, &'static str)| CertificateExpiry {
-            subject: of.name.clone(),
+        let authorities = configs.authorities.iter().map(|cert| (cert, "authority"));
+        let expiry = |(cert, role): (&Certificate, &'static str)| CertificateExpiry {
+            subject: cert.name.clone(),
             role,
-            serial: of.serial_text(),
-            expires_unix_seconds: of
+            serial: cert.serial_text(),
+            expires_unix_seconds: cert
                 .expires
                 .duration_since(UNIX_EPOCH)
                 .unwrap_or_default()
@@ -188,7 +188,7 @@ impl Net for Tls {
     }
 
     fn node_name(&self) -> &str {
-        &self.inner.keeper.node_name
+        &self.inner.reloader.node_name
     }
 }
 

@@ -16,9 +16,9 @@ use crate::certificate::Certificate;
 use crate::configs::Configs;
 use crate::files::{FileError, Files};
 
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) struct Keeper {
+pub(crate) struct Reloader {
     pub(crate) files: Files,
     pub(crate) node_name: String,
     current: Mutex<Current>,
@@ -28,7 +28,7 @@ struct Current {
     configs: Arc<Configs>,
     /// The versions of the files that `configs` were loaded from.
     versions: Vec<Option<Version>>,
-    looked_at: Instant,
+    checked_at: Instant,
     /// Why the last reload failed, if it did.
     failure: Option<String>,
 }
@@ -36,18 +36,18 @@ struct Current {
 /// A file's inode, length and ctime. `cp -p` preserves the mtime, but not the ctime.
 type Version = (u64, u64, i64, i64);
 
-impl Keeper {
+impl Reloader {
     pub(crate) fn open(files: Files, node_name: String) -> Result<Self, FileError> {
         let versions = versions(&files);
         let configs = Arc::new(Configs::load(&files, &node_name)?);
-        let current = Current { configs, versions, looked_at: Instant::now(), failure: None };
+        let current = Current { configs, versions, checked_at: Instant::now(), failure: None };
         Ok(Self { files, node_name, current: Mutex::new(current) })
     }
 
     pub(crate) fn configs(&self) -> Arc<Configs> {
         let mut current = self.lock();
-        if current.looked_at.elapsed() >= LOOK_INTERVAL {
-            current.looked_at = Instant::now();
+        if current.checked_at.elapsed() >= CHECK_INTERVAL {
+            current.checked_at = Instant::now();
             let before = current.failure.clone();
             if (before.is_some() || versions(&self.files) != current.versions)
                 && let Err(error) = self.load(&mut current)

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use crate::configs::Configs;
 use crate::explain::explained;
 use crate::net::Inner;
-use crate::reload::LOOK_INTERVAL;
+use crate::reload::CHECK_INTERVAL;
 
 /// A TLS stream that also explains read errors: with TLS 1.3, a client learns only from its first read that
 /// its certificate was rejected.
@@ -26,7 +26,7 @@ pub(crate) struct Stream {
     /// Certificates are verified as of this time, so that expiry and renewal close no connection.
     opened: UnixTime,
     verified_by: Arc<Configs>,
-    looked_at: Instant,
+    checked_at: Instant,
 }
 
 impl Stream {
@@ -36,23 +36,23 @@ impl Stream {
         server: Option<ServerName<'static>>,
         verified_by: Arc<Configs>,
     ) -> Self {
-        let (opened, looked_at) = (UnixTime::now(), Instant::now());
-        Self { io: io.into(), inner, server, opened, verified_by, looked_at }
+        let (opened, checked_at) = (UnixTime::now(), Instant::now());
+        Self { io: io.into(), inner, server, opened, verified_by, checked_at }
     }
 
     /// Verifies the other end's certificate again if the files have changed.
     fn check(&mut self) -> io::Result<()> {
-        if self.looked_at.elapsed() < LOOK_INTERVAL {
+        if self.checked_at.elapsed() < CHECK_INTERVAL {
             return Ok(());
         }
-        let configs = self.inner.keeper.configs();
+        let configs = self.inner.reloader.configs();
         if !Arc::ptr_eq(&configs, &self.verified_by) {
             let chain = self.io.get_ref().1.peer_certificates().unwrap_or_default();
             let verified = configs.verifier.verify(chain, self.server.as_ref(), self.opened);
             verified.map_err(|error| explained(io::Error::other(error)))?;
             self.verified_by = configs;
         }
-        self.looked_at = Instant::now();
+        self.checked_at = Instant::now();
         Ok(())
     }
 }

@@ -18,8 +18,8 @@ use crate::revocation::RevocationList;
 
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    pub(crate) of_servers: Arc<WebPkiServerVerifier>,
-    pub(crate) of_clients: Arc<dyn ClientCertVerifier>,
+    pub(crate) server_verifier: Arc<WebPkiServerVerifier>,
+    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) revocations: Vec<RevocationList>,
     pub(crate) node_name: String,
     /// Whether this end is a node. Clients do not know the node name, so only a node requires it of a server.
@@ -76,7 +76,7 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.of_servers.verify_server_cert(first, rest, name, ocsp, now)?;
+        let verified = self.server_verifier.verify_server_cert(first, rest, name, ocsp, now)?;
         self.check_revocation(first, rest)?;
         if self.is_node && self.identity(first)? != Identity::Node {
             return Err(CertificateError::ApplicationVerificationFailure.into());
@@ -90,7 +90,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls12_signature(message, certificate, signature)
+        self.server_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -99,11 +99,11 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_servers.verify_tls13_signature(message, certificate, signature)
+        self.server_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.of_servers.supported_verify_schemes()
+        self.server_verifier.supported_verify_schemes()
     }
 }
 
@@ -113,7 +113,7 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.of_clients.root_hint_subjects()
+        self.client_verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -122,7 +122,7 @@ impl ClientCertVerifier for Verifier {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.of_clients.verify_client_cert(first, rest, now)?;
+        let verified = self.client_verifier.verify_client_cert(first, rest, now)?;
         self.check_revocation(first, rest)?;
         self.identity(first)?;
         Ok(verified)
@@ -134,7 +134,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_clients.verify_tls12_signature(message, certificate, signature)
+        self.client_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -143,10 +143,10 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.of_clients.verify_tls13_signature(message, certificate, signature)
+        self.client_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.of_clients.supported_verify_schemes()
+        self.client_verifier.supported_verify_schemes()
     }
 }

@@ -9,30 +9,32 @@ use tokio_rustls::rustls::{CertificateError, Error};
 use crate::certificate::Certificate;
 use crate::configs::Configs;
 use crate::explain;
-use crate::reload::Keeper;
+use crate::reload::Reloader;
 
 const DAY: u64 = 24 * 3600;
 /// Warnings start this long before a certificate expires.
 const SOON: Duration = Duration::from_secs(30 * DAY);
 
-pub(crate) fn all(keeper: &Keeper) -> Vec<String> {
-    let (configs, files) = (keeper.configs(), &keeper.files);
+pub(crate) fn all(reloader: &Reloader) -> Vec<String> {
+    let (configs, files) = (reloader.configs(), &reloader.files);
     let mut warnings = Vec::new();
-    if let Some(failure) = keeper.failure() {
+    if let Some(failure) = reloader.failure() {
         warnings.push(format!(
             "the certificates cannot be reloaded, and the previous ones stay in use: {failure}"
         ));
     }
-    let in_file =
-        |of: &Certificate, path: &Path| expiry(of, &format!("{:?} in {}", of.name, path.display()));
+    let in_file = |cert: &Certificate, path: &Path| {
+        expiry(cert, &format!("{:?} in {}", cert.name, path.display()))
+    };
     if let (Some((path, _)), Some((own, rest))) = (&files.own, configs.chain.split_first()) {
         warnings.extend(expiry(own, &path.display().to_string()));
-        warnings.extend(rest.iter().filter_map(|of| in_file(of, path)));
+        warnings.extend(rest.iter().filter_map(|cert| in_file(cert, path)));
         warnings.extend(refusal(&configs, path));
     }
-    warnings.extend(configs.authorities.iter().filter_map(|of| in_file(of, &files.authority)));
+    warnings.extend(configs.authorities.iter().filter_map(|cert| in_file(cert, &files.authority)));
     let known = || configs.authorities.iter().chain(&configs.chain);
-    if configs.verifier.revocations.iter().any(|list| !known().any(|of| list.is_signed_by(of))) {
+    if configs.verifier.revocations.iter().any(|list| !known().any(|cert| list.is_signed_by(cert)))
+    {
         warnings.push(format!(
             "{} contains a list that no authority in {} signed: copy it again from the current authority, or remove it",
             files.revocations().display(),
@@ -62,7 +64,7 @@ fn expiry(certificate: &Certificate, which: &str) -> Option<String> {
 /// The reason why nodes with the same `ca.crt` and `ca.crl` reject this node's certificate. Expiry has its
 /// own warning.
 fn refusal(configs: &Configs, path: &Path) -> Option<String> {
-    let chain: Vec<_> = configs.chain.iter().map(|of| of.der().clone()).collect();
+    let chain: Vec<_> = configs.chain.iter().map(|cert| cert.der().clone()).collect();
     match configs.verifier.verify(&chain, None, UnixTime::now()).err()? {
         Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => None,
         Error::InvalidCertificate(error) => Some(format!(

@@ -30,16 +30,20 @@ struct Authority {
 }
 
 /// The parameters of a certificate to issue.
-struct Wanted {
+struct CertSpec {
     file: &'static str,
     name: &'static str,
     hosts: &'static [&'static str],
     years: (i32, i32),
 }
 
-const NODE: Wanted =
-    Wanted { file: "node", name: "node", hosts: &["localhost", "127.0.0.1"], years: (2020, 2100) };
-const ADA: Wanted = Wanted { file: "ada", name: "ada", hosts: &[], years: (2020, 2100) };
+const NODE: CertSpec = CertSpec {
+    file: "node",
+    name: "node",
+    hosts: &["localhost", "127.0.0.1"],
+    years: (2020, 2100),
+};
+const ADA: CertSpec = CertSpec { file: "ada", name: "ada", hosts: &[], years: (2020, 2100) };
 
 impl Authority {
     fn new() -> Self {
@@ -53,31 +57,31 @@ impl Authority {
     }
 
     /// Writes a certificate and its key.
-    fn sign(&self, wanted: &Wanted) {
-        self.sign_with(wanted, |_| {});
+    fn sign(&self, spec: &CertSpec) {
+        self.sign_with(spec, |_| {});
     }
 
-    fn sign_with(&self, wanted: &Wanted, change: fn(&mut CertificateParams)) {
-        let hosts: Vec<String> = wanted.hosts.iter().map(|host| (*host).to_owned()).collect();
+    fn sign_with(&self, spec: &CertSpec, change: fn(&mut CertificateParams)) {
+        let hosts: Vec<String> = spec.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
-        params.distinguished_name.push(DnType::CommonName, wanted.name);
-        params.not_before = date_time_ymd(wanted.years.0, 1, 1);
-        params.not_after = date_time_ymd(wanted.years.1, 1, 1);
+        params.distinguished_name.push(DnType::CommonName, spec.name);
+        params.not_before = date_time_ymd(spec.years.0, 1, 1);
+        params.not_after = date_time_ymd(spec.years.1, 1, 1);
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        fs::write(self.file(wanted.file, "key"), key.serialize_pem()).unwrap();
-        fs::write(self.file(wanted.file, "crt"), certificate.pem()).unwrap();
+        fs::write(self.file(spec.file, "key"), key.serialize_pem()).unwrap();
+        fs::write(self.file(spec.file, "crt"), certificate.pem()).unwrap();
     }
 
-    /// Opens a `Tls` with the files that were last written for `wanted`.
-    fn signed(&self, wanted: &Wanted) -> Tls {
-        self.end(Some((self.file(wanted.file, "crt"), self.file(wanted.file, "key"))))
+    /// Opens a `Tls` with the files that were last written for `spec`.
+    fn signed(&self, spec: &CertSpec) -> Tls {
+        self.end(Some((self.file(spec.file, "crt"), self.file(spec.file, "key"))))
     }
 
     /// Writes ca.crl with this one certificate.
-    fn revoke(&self, wanted: &Wanted) {
-        let certificate = Certificate::from_file(&self.file(wanted.file, "crt")).unwrap().remove(0);
+    fn revoke(&self, spec: &CertSpec) {
+        let certificate = Certificate::from_file(&self.file(spec.file, "crt")).unwrap().remove(0);
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
             next_update: date_time_ymd(2021, 1, 1),
@@ -99,17 +103,17 @@ impl Authority {
         self.dir.path().join(name).with_extension(extension)
     }
 
-    fn own(&self, wanted: &Wanted) -> Option<(PathBuf, PathBuf)> {
-        self.sign(wanted);
-        Some((self.file(wanted.file, "crt"), self.file(wanted.file, "key")))
+    fn own(&self, spec: &CertSpec) -> Option<(PathBuf, PathBuf)> {
+        self.sign(spec);
+        Some((self.file(spec.file, "crt"), self.file(spec.file, "key")))
     }
 
     fn authority(&self) -> PathBuf {
         self.dir.path().join("ca.crt")
     }
 
-    fn node(&self, wanted: &Wanted) -> Tls {
-        self.end(self.own(wanted))
+    fn node(&self, spec: &CertSpec) -> Tls {
+        self.end(self.own(spec))
     }
 
     fn end(&self, own: Option<(PathBuf, PathBuf)>) -> Tls {
@@ -145,8 +149,8 @@ async fn serve(server: &impl Net) -> String {
 }
 
 /// Connects. Returns the client's identity as the server reports it, and the connection.
-async fn meet(client: &impl Net, address: &str) -> Result<(String, Connection), String> {
-    let met = async {
+async fn connect(client: &impl Net, address: &str) -> Result<(String, Connection), String> {
+    let connected = async {
         let mut connection = client.dial(address).await?;
         connection.write_all(PREFACE).await?;
         connection.flush().await?;
@@ -159,19 +163,19 @@ async fn meet(client: &impl Net, address: &str) -> Result<(String, Connection), 
             }
         }
     };
-    met.await.map_err(|error: std::io::Error| error.to_string())
+    connected.await.map_err(|error: std::io::Error| error.to_string())
 }
 
 async fn identity(client: &impl Net, address: &str) -> String {
-    meet(client, address).await.unwrap().0
+    connect(client, address).await.unwrap().0
 }
 
 async fn refusal(client: &impl Net, address: &str) -> String {
-    meet(client, address).await.map(|(identity, _)| identity).unwrap_err()
+    connect(client, address).await.map(|(identity, _)| identity).unwrap_err()
 }
 
 #[tokio::test]
-async fn a_server_knows_nodes_clients_and_those_without_a_certificate() {
+async fn a_server_identifies_nodes_clients_and_anonymous_peers() {
     let authority = Authority::new();
     let server = authority.node(&NODE);
     let address = serve(&server).await;
@@ -182,18 +186,18 @@ async fn a_server_knows_nodes_clients_and_those_without_a_certificate() {
 }
 
 #[tokio::test]
-async fn a_client_names_what_is_wrong_with_a_servers_certificate() {
+async fn a_client_reports_the_defect_of_a_servers_certificate() {
     let authority = Authority::new();
     let client = authority.end(None);
-    let of = async |wanted: Wanted| {
-        let address = serve(&authority.node(&wanted)).await;
+    let of = async |spec: CertSpec| {
+        let address = serve(&authority.node(&spec)).await;
         refusal(&client, &address).await
     };
-    let error = of(Wanted { years: (2020, 2021), ..NODE }).await;
+    let error = of(CertSpec { years: (2020, 2021), ..NODE }).await;
     assert!(error.contains("its certificate has expired"), "{error}");
-    let error = of(Wanted { years: (2090, 2100), ..NODE }).await;
+    let error = of(CertSpec { years: (2090, 2100), ..NODE }).await;
     assert!(error.contains("not valid yet"), "{error}");
-    let error = of(Wanted { hosts: &["eu1.example"], ..NODE }).await;
+    let error = of(CertSpec { hosts: &["eu1.example"], ..NODE }).await;
     assert!(error.ends_with("is not for 127.0.0.1, only for eu1.example"), "{error}");
     let foreign = serve(&Authority::new().node(&NODE)).await;
     let error = refusal(&client, &foreign).await;
@@ -203,10 +207,10 @@ async fn a_client_names_what_is_wrong_with_a_servers_certificate() {
 }
 
 #[tokio::test]
-async fn a_client_is_told_what_is_wrong_with_its_own_certificate() {
+async fn a_client_learns_why_its_own_certificate_was_rejected() {
     let authority = Authority::new();
     let address = serve(&authority.node(&NODE)).await;
-    let old = authority.end(authority.own(&Wanted { years: (2020, 2021), ..ADA }));
+    let old = authority.end(authority.own(&CertSpec { years: (2020, 2021), ..ADA }));
     let error = refusal(&old, &address).await;
     assert!(error.contains("our certificate has expired"), "{error}");
     let foreign = open(&authority.authority(), Authority::new().own(&ADA), false);
@@ -225,21 +229,21 @@ async fn a_clients_certificate_cannot_pass_as_a_node_or_as_root() {
     };
     let for_clients: fn(&mut CertificateParams) =
         |params| params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
-    for (wanted, change, why) in [
-        (Wanted { name: "root", ..ADA }, second_name, "2 common names"),
-        (Wanted { file: "ada", ..NODE }, second_name, "2 common names"),
-        (Wanted { file: "ada", ..NODE }, for_clients, "serverAuth"),
-        (Wanted { name: "node", ..ADA }, |_| {}, "no host name"),
+    for (spec, change, why) in [
+        (CertSpec { name: "root", ..ADA }, second_name, "2 common names"),
+        (CertSpec { file: "ada", ..NODE }, second_name, "2 common names"),
+        (CertSpec { file: "ada", ..NODE }, for_clients, "serverAuth"),
+        (CertSpec { name: "node", ..ADA }, |_| {}, "no host name"),
     ] {
-        authority.sign_with(&wanted, change);
-        let client = authority.signed(&wanted);
+        authority.sign_with(&spec, change);
+        let client = authority.signed(&spec);
         let error = refusal(&client, &address).await;
         assert!(error.contains("refuses the name in our certificate"), "{why}: {error}");
         let error = client.check_node().unwrap_err().to_string();
         assert!(error.contains(why), "{error}");
     }
     // A node does not connect to a server that has a client certificate either.
-    let listening = serve(&authority.node(&Wanted { hosts: NODE.hosts, ..ADA })).await;
+    let listening = serve(&authority.node(&CertSpec { hosts: NODE.hosts, ..ADA })).await;
     let error = refusal(&node, &listening).await;
     assert!(error.contains("has a name that is not allowed"), "{error}");
 }
@@ -263,7 +267,7 @@ async fn a_revoked_certificate_loses_its_connections_and_gets_no_new_ones() {
     let server = authority.node(&NODE);
     let address = serve(&server).await;
     let ada = authority.end(authority.own(&ADA));
-    let (_, connection) = meet(&ada, &address).await.unwrap();
+    let (_, connection) = connect(&ada, &address).await.unwrap();
     authority.revoke(&ADA);
     closed(connection).await;
     let error = refusal(&ada, &address).await;
@@ -290,7 +294,7 @@ async fn a_failed_reload_is_reported_until_a_later_one_succeeds() {
     let roles: Vec<_> = first.iter().map(|of| (of.role, of.subject.as_str())).collect();
     assert_eq!(roles, [("node", "node"), ("authority", "a test's authority")]);
 
-    authority.sign(&Wanted { file: "node", ..ADA });
+    authority.sign(&CertSpec { file: "node", ..ADA });
     tokio::time::advance(Duration::from_secs(1)).await;
     let warnings = node.warnings("").concat();
     assert!(warnings.contains("cannot be reloaded") && warnings.contains("\"ada\""), "{warnings}");
@@ -305,7 +309,7 @@ async fn a_failed_reload_is_reported_until_a_later_one_succeeds() {
 #[test]
 fn a_node_checks_its_certificate_against_an_address() {
     let authority = Authority::new();
-    let node = authority.node(&Wanted { hosts: &["*.db.example", "::1"], ..NODE });
+    let node = authority.node(&CertSpec { hosts: &["*.db.example", "::1"], ..NODE });
     for address in ["eu1.db.example:7400", "EU1.db.example:1", "[::1]:7400"] {
         node.check_address(address).unwrap();
     }
@@ -342,12 +346,12 @@ async fn every_connection_has_a_full_handshake() {
 }
 
 #[tokio::test]
-async fn renewed_files_count_for_new_connections_and_cut_no_old_ones() {
+async fn renewed_files_apply_to_new_connections_and_close_no_old_ones() {
     let authority = Authority::new();
-    let address = serve(&authority.node(&Wanted { file: "server", ..NODE })).await;
+    let address = serve(&authority.node(&CertSpec { file: "server", ..NODE })).await;
     let client = authority.end(authority.own(&ADA));
-    let (_, mut connection) = meet(&client, &address).await.unwrap();
-    authority.sign(&Wanted { name: "grace", ..ADA });
+    let (_, mut connection) = connect(&client, &address).await.unwrap();
+    authority.sign(&CertSpec { name: "grace", ..ADA });
     // The file is damaged, so the previous certificate stays in use.
     fs::write(authority.file("server", "crt"), "-----BEGIN").unwrap();
     let renewed = async {
@@ -375,7 +379,7 @@ async fn plaintext_is_refused_with_a_reason_or_accepted_during_a_migration() {
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_hold_up_no_others() {
+async fn idle_connections_do_not_block_other_handshakes() {
     let authority = Authority::new();
     let server = authority.node(&NODE);
     let address = serve(&server).await;

@@ -30,7 +30,7 @@ use crate::snapshot::Pace;
 /// The rows and the bytes that an audit reads before it yields to other tasks.
 const SLICE: (usize, usize) = (1024, 256 << 10);
 /// The number of outcomes kept.
-const KEPT: usize = 8;
+const OUTCOMES_KEPT: usize = 8;
 
 /// The outcome of an audit at one replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,19 +77,20 @@ impl Audits {
             let why = format!(
                 "this replica computes checksums in format {AUDIT_FORMAT}, but the audit needs format {format}"
             );
-            state.settle(index, AuditOutcome::NotMade(why));
+            state.record(index, AuditOutcome::NotMade(why));
             return;
         }
-        let mut made = make(Arc::clone(engine), range, Arc::clone(&self.0.pace)).boxed();
+        let mut checksum =
+            checksum_base(Arc::clone(engine), range, Arc::clone(&self.0.pace)).boxed();
         // The first poll only takes the snapshot.
-        if let Some(outcome) = (&mut made).now_or_never() {
-            state.settle(index, outcome);
+        if let Some(outcome) = (&mut checksum).now_or_never() {
+            state.record(index, outcome);
             return;
         }
-        state.settle(index, AuditOutcome::UnderWay);
-        if let Some((older, _)) = state.next.replace((index, made)) {
+        state.record(index, AuditOutcome::UnderWay);
+        if let Some((older, _)) = state.next.replace((index, checksum)) {
             let why = format!("replaced by the audit at index {index}");
-            state.settle(older, AuditOutcome::NotMade(why));
+            state.record(older, AuditOutcome::NotMade(why));
         }
         drop(state);
         self.0.waiting.notify_one();
@@ -105,9 +106,9 @@ impl Audits {
         loop {
             let next = self.state().next.take();
             match next {
-                Some((index, made)) => {
-                    let outcome = made.await;
-                    self.state().settle(index, outcome);
+                Some((index, checksum)) => {
+                    let outcome = checksum.await;
+                    self.state().record(index, outcome);
                 }
                 None => self.0.waiting.notified().await,
             }
@@ -120,16 +121,16 @@ impl Audits {
 }
 
 impl State {
-    fn settle(&mut self, index: u64, outcome: AuditOutcome) {
+    fn record(&mut self, index: u64, outcome: AuditOutcome) {
         self.outcomes.insert(index, outcome);
-        while self.outcomes.len() > KEPT {
+        while self.outcomes.len() > OUTCOMES_KEPT {
             self.outcomes.pop_first();
         }
     }
 }
 
 /// Computes the checksum of a range's base, from a snapshot that the first poll takes.
-async fn make(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>) -> AuditOutcome {
+async fn checksum_base(engine: Arc<dyn Engine>, range: RangeId, pace: Arc<Pace>) -> AuditOutcome {
     let view = engine.snapshot();
     futures::pending!();
     let read = async {
@@ -183,14 +184,14 @@ mod tests {
         engine.write(batch).expect("the disk has space");
     }
 
-    fn answers(client: u16) -> Vec<u8> {
+    fn id_window_key(client: u16) -> Vec<u8> {
         let mut id = [0; 16];
         id[..2].copy_from_slice(&client.to_be_bytes());
         key::local::id_window(RANGE, ClientId(id))
     }
 
     /// Runs all queued audits.
-    async fn settled(audits: &Audits) {
+    async fn run_queued(audits: &Audits) {
         let run = audits.clone().run();
         assert!(tokio::time::timeout(std::time::Duration::from_secs(60), run).await.is_err());
     }
@@ -203,25 +204,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_read_is_what_was_there_when_the_audit_began() {
+    async fn an_audit_reads_the_base_as_of_its_entry() {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         audits.begin(&engine, RANGE, 7, AUDIT);
-        put(&engine, answers(1), b"later");
+        put(&engine, id_window_key(1), b"later");
         assert_eq!(audits.outcome(7), Some(AuditOutcome::UnderWay));
-        settled(&audits).await;
+        run_queued(&audits).await;
         assert_eq!(done(&audits, 7).rows, 1);
         audits.begin(&engine, RANGE, 9, AUDIT);
-        settled(&audits).await;
+        run_queued(&audits).await;
         assert_eq!(done(&audits, 9).rows, 2);
         assert_ne!(done(&audits, 9).checksum, done(&audits, 7).checksum);
         assert_eq!(audits.outcome(8), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn others_get_their_turn_while_many_rows_are_read() {
+    async fn a_long_audit_yields_to_other_tasks() {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         let rows = 5 * SLICE.0 as u16;
-        (0..rows).for_each(|client| put(&engine, answers(client), &[1; 64]));
+        (0..rows).for_each(|client| put(&engine, id_window_key(client), &[1; 64]));
         audits.begin(&engine, RANGE, 7, AUDIT);
         let mut run = audits.clone().run().boxed();
         for _ in 0..5 {
@@ -234,30 +235,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_waits_at_most_and_few_outcomes_are_kept() {
+    async fn a_newer_audit_replaces_the_queued_one_and_old_outcomes_are_dropped() {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         (1..=3).for_each(|index| audits.begin(&engine, RANGE, index, AUDIT));
-        settled(&audits).await;
-        let overtaken = AuditOutcome::NotMade("replaced by the audit at index 2".into());
-        assert_eq!(audits.outcome(1), Some(overtaken));
+        run_queued(&audits).await;
+        let replaced = AuditOutcome::NotMade("replaced by the audit at index 2".into());
+        assert_eq!(audits.outcome(1), Some(replaced));
         done(&audits, 3);
         for index in 4..=20 {
             audits.begin(&engine, RANGE, index, AUDIT);
-            settled(&audits).await;
+            run_queued(&audits).await;
         }
         assert_eq!(audits.outcome(3), None);
-        assert_eq!(audits.state().outcomes.len(), KEPT);
+        assert_eq!(audits.state().outcomes.len(), OUTCOMES_KEPT);
         done(&audits, 20);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_cannot_be_read_or_compared_is_said() {
+    async fn an_unknown_format_and_an_unreadable_base_are_reported() {
         let (engine, audits) = (store(), Audits::new(Arc::new(Pace::new(1 << 20))));
         audits.begin(&engine, RANGE, 1, Audit { format: AUDIT_FORMAT + 1 });
         assert!(matches!(audits.outcome(1), Some(AuditOutcome::NotMade(_))));
         put(&engine, key::local::meta(RANGE), b"garbage");
         audits.begin(&engine, RANGE, 2, AUDIT);
-        settled(&audits).await;
+        run_queued(&audits).await;
         assert!(matches!(audits.outcome(2), Some(AuditOutcome::Unreadable(_))));
     }
 }

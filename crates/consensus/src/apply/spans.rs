@@ -66,13 +66,13 @@ impl Bases {
     pub async fn drop_gaps(
         &self,
         engine: &dyn Engine,
-        is_due: impl Fn(&RangeMeta) -> bool,
+        is_expected: impl Fn(&RangeMeta) -> bool,
     ) -> io::Result<()> {
-        if Self::gaps(engine)?.iter().all(&is_due) {
+        if Self::gaps(engine)?.iter().all(&is_expected) {
             return Ok(());
         }
         let _changing = self.lock().await;
-        for gap in Self::gaps(engine)?.into_iter().filter(|gap| !is_due(gap)) {
+        for gap in Self::gaps(engine)?.into_iter().filter(|gap| !is_expected(gap)) {
             if holder(&*engine.snapshot(), &gap)?.is_none() {
                 let (mut batch, rows) =
                     (Batch::new(), key::base::value_span(gap.keyspace, &gap.span));

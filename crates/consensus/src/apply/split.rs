@@ -55,9 +55,9 @@ pub(crate) fn stage(mut child: Range, parent: &Configuration, store: &dyn View, 
 
 /// Whether a message is the first vote request for a child's replica. It may arrive just before the split is
 /// applied.
-pub(crate) fn asks_first_vote(generation: Generation, body: &[u8]) -> bool {
+pub(crate) fn is_first_vote_request(generation: Generation, body: &[u8]) -> bool {
     generation == CHILD_GENERATION
-        && matches!(wire::decode(body), Ok(wire::Request::Vote(asked)) if asked.term() == 1)
+        && matches!(wire::decode(body), Ok(wire::Request::Vote(request)) if request.term() == 1)
 }
 
 impl Group {
@@ -65,7 +65,7 @@ impl Group {
     /// applies the split first. It skips the round trip of a pre-vote, because writes to the child's keys
     /// wait for this election.
     pub async fn campaign_after_split(&self) {
-        if self.knows_no_vote() {
+        if self.has_seen_no_vote() {
             // A group that has stopped needs no leader.
             let _ = self.raft.trigger().elect(false).await;
         }
@@ -80,7 +80,7 @@ impl Group {
     /// # Errors
     /// The node is unreachable, or rejected the snapshot.
     pub async fn seed(&self, member: ReplicaId) -> io::Result<()> {
-        let (last, _) = read_applied(&*self.network.place.engine, self.range())?;
+        let (last, _) = read_applied(&*self.network.store.engine, self.range())?;
         let last =
             last.ok_or_else(|| io::Error::other("the replica has not applied any entry yet"))?;
         let vote = Vote { leader_id: last.leader_id, committed: true };

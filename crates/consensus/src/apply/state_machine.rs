@@ -30,7 +30,7 @@ use crate::apply::{spans, split};
 use crate::log::RangeLog;
 use crate::members::{Configuration, Origins};
 use crate::snapshot::SnapshotData;
-use crate::snapshot::install::{self, Place};
+use crate::snapshot::install::{self, ReplicaStore};
 use crate::types::{LogId, Proposal, StoredMembership, TypeConfig};
 use crate::wire;
 
@@ -46,7 +46,7 @@ pub(crate) struct Progress {
     /// Its term.
     pub(crate) term: u64,
     /// The last commit timestamp applied.
-    pub(crate) stamp: CommitTimestamp,
+    pub(crate) commit_ts: CommitTimestamp,
 }
 
 /// The highest closed timestamp that a read at this replica has relied on. Every later entry must be above
@@ -55,7 +55,7 @@ pub(crate) struct Progress {
 pub(crate) struct ClosedUsed(AtomicU64);
 
 impl ClosedUsed {
-    pub(crate) fn note(&self, time: Timestamp) {
+    pub(crate) fn raise(&self, time: Timestamp) {
         self.0.fetch_max(time.0, Ordering::SeqCst);
     }
 
@@ -67,8 +67,8 @@ impl ClosedUsed {
 /// The state machine of one replica.
 pub(crate) struct StateMachine {
     engine: Arc<dyn Engine>,
-    /// Where snapshots are installed.
-    place: Place,
+    /// The store that snapshots are installed into.
+    store: ReplicaStore,
     log: RangeLog,
     range: Range,
     recent: Recent,
@@ -108,17 +108,17 @@ pub(crate) struct Watched {
 impl StateMachine {
     /// Loads the state machine from the store. Also returns the receivers that watch it.
     pub(crate) fn open(
-        place: Place,
+        store: ReplicaStore,
         replica: ReplicaId,
         log: RangeLog,
         closed_used: Arc<ClosedUsed>,
         audits: Audits,
     ) -> io::Result<(Self, Watched)> {
-        let (engine, id) = (Arc::clone(&place.engine), place.range);
+        let (engine, id) = (Arc::clone(&store.engine), store.range);
         let (range, applied, membership) = read(&*engine, id)?;
         // Only the base records the commit timestamps of purged entries.
-        log.raise_stamp_max(range.last_stamp().max(range.meta().floor));
-        log.limit_cache(&place.snapshots.log_cache);
+        log.raise_commit_ts_max(range.last_stamp().max(range.meta().floor));
+        log.limit_cache(&store.snapshots.log_cache);
         let progress = watch::Sender::new(progress(applied.as_ref(), &range));
         let origins = watch::Sender::new(Arc::new(origins_of(applied.as_ref(), &range)));
         let configuration = watch::Sender::new(Arc::new(Configuration::of(&membership)));
@@ -130,9 +130,9 @@ impl StateMachine {
         };
         let machine = Self {
             engine,
-            recent: Recent::new(&place.snapshots.recent),
+            recent: Recent::new(&store.snapshots.recent),
             folded_up_to: range.last_stamp().time,
-            place,
+            store,
             log,
             range,
             id,
@@ -160,7 +160,7 @@ impl StateMachine {
     }
 
     /// Notifies the watchers. Call it once the applied entries are readable in the base.
-    fn tell(&self) {
+    fn notify_watchers(&self) {
         // Members come before origins: a watcher that sees a new origin must also see it as a member. The
         // applied position comes last, because its watchers may then read the other two.
         self.configuration.send_if_modified(|configuration| {
@@ -197,8 +197,8 @@ impl StateMachine {
     fn apply_batch(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut staged = Staged::new(&*self.engine).with(&self.recent);
         let (mut audit, mut child) = (None, None);
-        let mut answers = Vec::with_capacity(entries.len());
-        let answers_many = entries.len() > 1;
+        let mut replies = Vec::with_capacity(entries.len());
+        let has_many_entries = entries.len() > 1;
         for (entry, responder) in entries {
             if let Some(before) = &self.applied
                 && entry.log_id.index != before.index + 1
@@ -231,15 +231,15 @@ impl StateMachine {
             let folded = self.range.meta().origins.iter().map(|origin| origin.folded);
             self.folded_up_to = folded.fold(self.folded_up_to, Timestamp::max);
             child = applied.child.take();
-            answers.extend(responder.map(|responder| (responder, applied)));
+            replies.extend(responder.map(|responder| (responder, applied)));
         }
-        if answers_many {
+        if has_many_entries {
             Mark::BatchApplied.hit();
         }
         let mut batch: Batch = staged.into_batch();
         let row = self.applied_row();
         batch.put(Column::Base, key::local::applied(self.id), row.clone());
-        let is_divided = child.is_some();
+        let has_split = child.is_some();
         if let Some(child) = child {
             self.stage_child(*child, &mut batch);
         }
@@ -249,11 +249,11 @@ impl StateMachine {
         if let (Some(audit), Some(at)) = (audit, &self.applied) {
             self.audits.begin(&self.engine, self.id, at.index, audit);
         }
-        self.tell();
-        if is_divided {
-            self.place.snapshots.bases().divided.notify_one();
+        self.notify_watchers();
+        if has_split {
+            self.store.snapshots.bases().divided.notify_one();
         }
-        for (responder, applied) in answers {
+        for (responder, applied) in replies {
             responder.send(applied);
         }
         Ok(())
@@ -338,7 +338,7 @@ fn progress(applied: Option<&LogId>, range: &Range) -> Progress {
     Progress {
         index: applied.map_or(0, |id| id.index),
         term: applied.map_or(0, |id| id.leader_id.term),
-        stamp: range.last_stamp(),
+        commit_ts: range.last_stamp(),
     }
 }
 
@@ -356,7 +356,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(first) = entries.next().await {
             let first = first?;
-            let delay = self.place.snapshots.apply_delay(self.id);
+            let delay = self.store.snapshots.apply_delay(self.id);
             // Never delay an entry that a proposer on this node waits for.
             if first.1.is_none() && !delay.is_zero() {
                 tokio::time::sleep(delay).await;
@@ -394,15 +394,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let set =
             set.ok_or_else(|| io::Error::other("the staged rows belong to another snapshot"))?;
         self.published.withdraw();
-        self.recent = Recent::new(&self.place.snapshots.recent);
-        install::install(&self.place, &header, set).await?;
-        self.log.note_purged(header.last);
+        self.recent = Recent::new(&self.store.snapshots.recent);
+        install::install(&self.store, &header, set).await?;
+        self.log.record_purge(header.last);
         (self.range, self.applied, self.membership) = read(&*self.engine, self.id)?;
         self.folded_up_to = self.range.last_stamp().time;
         self.publish(self.applied_row());
-        self.log.raise_stamp_max(self.range.last_stamp());
+        self.log.raise_commit_ts_max(self.range.last_stamp());
         tracing::debug!(range = %self.id, upto = header.last.index, "snapshot installed");
-        self.tell();
+        self.notify_watchers();
         Ok(())
     }
 

@@ -14,7 +14,7 @@ impl Group {
     /// campaign starts with a pre-vote, because the other replicas may already have a leader that this one
     /// does not know.
     pub async fn campaign_at_birth(&self) {
-        if self.knows_no_vote() {
+        if self.has_seen_no_vote() {
             // A group that has stopped needs no leader.
             let _ = self.raft.trigger().elect(true).await;
         }
@@ -25,13 +25,13 @@ impl Group {
     pub async fn repeat_first_campaign(&self) {
         let Settings { heartbeat_interval, election_timeout_min, .. } = *self.settings();
         let until = TokioInstant::now() + election_timeout_min;
-        while self.knows_no_vote() && TokioInstant::now() < until {
+        while self.has_seen_no_vote() && TokioInstant::now() < until {
             tokio::time::sleep(heartbeat_interval).await;
             self.campaign_at_birth().await;
         }
     }
 
-    pub(crate) fn knows_no_vote(&self) -> bool {
+    pub(crate) fn has_seen_no_vote(&self) -> bool {
         self.leadership().term == 0 && matches!(self.log.has_voted(), Ok(false))
     }
 

@@ -108,26 +108,26 @@ impl Group {
         let (own, lost, voters) = (self.replica(), vote.leader_id.node_id, self.voters());
         let next = Vote::new(vote.leader_id.term + 1, own);
         let request = Request::PreVote((&VoteRequest::<TypeConfig>::new(next, last)).into());
-        let ask = |voter: &ReplicaId| {
+        let pre_vote = |voter: &ReplicaId| {
             let (voter, wait) = (*voter, self.settings().vote_timeout());
-            let answer = self.network.peer(voter, Class::Raft).call(
+            let reply = self.network.peer(voter, Class::Raft).call(
                 RPCTypes::Vote,
                 Class::Raft,
                 &request,
                 wait,
             );
-            async move { (voter, answer.await) }
+            async move { (voter, reply.await) }
         };
         let others = voters.iter().filter(|voter| ![own, lost].contains(voter));
-        let mut answers: FuturesUnordered<_> = others.map(ask).collect();
-        let (mut longest, mut heard) = ((own, last), 1);
-        while heard <= voters.len() / 2
-            && let Some((voter, answer)) = answers.next().await
+        let mut replies: FuturesUnordered<_> = others.map(pre_vote).collect();
+        let (mut longest, mut replied) = ((own, last), 1);
+        while replied <= voters.len() / 2
+            && let Some((voter, reply)) = replies.next().await
         {
             // A rejected pre-vote also carries the voter's last log id.
-            let Ok(Response::Vote { last, .. }) = answer else { continue };
+            let Ok(Response::Vote { last, .. }) = reply else { continue };
             let last = last.map(LogId::from);
-            heard += 1;
+            replied += 1;
             if last > longest.1 {
                 longest = (voter, last);
             }

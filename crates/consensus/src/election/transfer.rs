@@ -14,7 +14,7 @@ use crate::group::{Group, GroupStatus};
 use crate::types::LeaderToken;
 
 /// A replica keeps up if it lacks at most this many entries, which are probably in flight.
-const ON_THE_WAY_MAX: u64 = 256;
+const IN_FLIGHT_MAX: u64 = 256;
 /// A transfer waits this many heartbeat intervals for its target's reply. A slower voter counts as
 /// unresponsive.
 const HEARTBEATS_WAITED: u32 = 2;
@@ -44,20 +44,20 @@ impl Group {
     /// has now.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let status = self.status();
-        let (leadership, target) = parties(&status, to)?;
+        let (leadership, target) = check_transfer(&status, to)?;
         if target == self.replica() {
             return Ok(());
         }
         // A leader must send no appends once its transfer has started.
-        let may_ask = self.handed_over_to(leadership).is_none();
+        let may_probe = self.handed_over_to(leadership).is_none();
         if !self.keeps_up(&status, target)
-            || may_ask && !self.confirms(target, leadership, status.last_index).await
+            || may_probe && !self.confirms(target, leadership, status.last_index).await
         {
             Mark::TransferRefused.hit();
             return Err(TransferError::Behind(to));
         }
         // The group may have changed during the wait.
-        self.hand_over(parties(&self.status(), to)?.1).await
+        self.hand_over(check_transfer(&self.status(), to)?.1).await
     }
 
     /// Transfers leadership to a voter that [keeps up](Self::keeps_up), without waiting for a reply from it.
@@ -81,7 +81,7 @@ impl Group {
     /// On the leader: whether another replica is responsive, and lacks only entries that may be in flight.
     pub fn keeps_up(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
         let is_near = || {
-            status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= ON_THE_WAY_MAX
+            status.last_index.saturating_sub(self.matched(replica).unwrap_or(0)) <= IN_FLIGHT_MAX
         };
         !status.silent.contains(&replica) && (status.caught_up.contains(&replica) || is_near())
     }
@@ -92,14 +92,14 @@ impl Group {
     async fn confirms(&self, voter: ReplicaId, leadership: LeaderToken, index: u64) -> bool {
         self.wake();
         self.hurry();
-        let patience = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
+        let wait = HEARTBEATS_WAITED * self.settings().heartbeat_interval;
         let (ticket, mut metrics) = (self.network.acks.ticket(), self.raft.metrics());
         let confirmed = async {
-            self.ask(voter, leadership, patience).await;
+            self.probe(voter, leadership, wait).await;
             while self.matched(voter) < Some(index) && metrics.changed().await.is_ok() {}
-            self.network.acks.heard(leadership, ticket).contains(&voter)
+            self.network.acks.acked_after(leadership, ticket).contains(&voter)
         };
-        timeout(patience, confirmed).await.unwrap_or(false)
+        timeout(wait, confirmed).await.unwrap_or(false)
     }
 
     /// The target of this leadership's transfer, if one has started. openraft never cancels a transfer: if it
@@ -115,7 +115,10 @@ impl Group {
 }
 
 /// Returns the leadership and the voter on `node`, if the group's state allows a transfer.
-fn parties(status: &GroupStatus, node: NodeId) -> Result<(LeaderToken, ReplicaId), TransferError> {
+fn check_transfer(
+    status: &GroupStatus,
+    node: NodeId,
+) -> Result<(LeaderToken, ReplicaId), TransferError> {
     let leadership = status.leadership.token.ok_or(TransferError::NotLeader)?;
     if status.joint {
         return Err(TransferError::Joint);

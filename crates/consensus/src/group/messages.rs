@@ -38,7 +38,7 @@ impl Group {
             }
         }
         let (group, silent) = (Arc::clone(self), self.is_silent());
-        let answer = async move {
+        let reply = async move {
             let Self { raft, receiver, activity, .. } = &*group;
             let response = match request {
                 Request::Quiet { .. } | Request::Wake | Request::Leads { .. } => {
@@ -86,13 +86,13 @@ impl Group {
                 }
             };
             if response.acknowledges() {
-                activity.heard_leader();
+                activity.record_append();
             }
             Ok(wire::encode(&response))
         };
         // Bypass tokio's task budget. If the connection's task had used up its budget, the first poll would
         // be delayed, and the next message would overtake this one.
-        Ok(tokio::task::unconstrained(answer).boxed())
+        Ok(tokio::task::unconstrained(reply).boxed())
     }
 }
 

@@ -37,7 +37,7 @@ impl Group {
     /// The highest commit timestamp in this replica's log, applied or not. A new leader's clock must pass it
     /// before the leader assigns commit timestamps (INV-3).
     pub fn stamp_max(&self) -> CommitTimestamp {
-        self.log.stamp_max()
+        self.log.commit_ts_max()
     }
 
     /// Proposes an encoded entry to Raft under the given leadership.

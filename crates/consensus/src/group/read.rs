@@ -51,13 +51,15 @@ impl Group {
             }
             Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
         }
-        let standing = self.standing().await?;
-        let Some(standing) = standing.filter(|standing| standing.leadership == token) else {
+        let leader_state = self.leader_state().await?;
+        let Some(leader_state) =
+            leader_state.filter(|leader_state| leader_state.leadership == token)
+        else {
             return Err(ReadError::NotLeader(self.leadership().leader));
         };
         // Check the lease after reading the index: if it is valid now, it was valid then.
-        let held = self.network.acks.are_fresh(token, &standing.configs, age_max);
-        Ok(held.then_some(standing.index))
+        let held = self.network.acks.are_fresh(token, &leader_state.configs, age_max);
+        Ok(held.then_some(leader_state.index))
     }
 
     /// Resolves once entry `index` is applied here.
@@ -69,14 +71,14 @@ impl Group {
 
     /// The position and the commit timestamp of the last entry that this replica has applied.
     pub fn applied_position(&self) -> (LogPosition, CommitTimestamp) {
-        let Progress { index, term, stamp, .. } = *self.progress.borrow();
-        (LogPosition { term, index }, stamp)
+        let Progress { index, term, commit_ts, .. } = *self.progress.borrow();
+        (LogPosition { term, index }, commit_ts)
     }
 
     /// The range's current base. With a `key`, the caller may read only that key. A register then usually
     /// costs one read of the store and no snapshot.
     pub fn base(&self, key: Option<&Key>) -> Base<'_> {
-        self.published.base(&*self.network.place.engine, self.range, key)
+        self.published.base(&*self.network.store.engine, self.range, key)
     }
 
     /// The summary of the base, without the batch that is being applied. It is never older than [`Self::origins`].
@@ -98,7 +100,7 @@ impl Group {
     /// Records that a read assumed that all entries up to `time` are applied here. A later entry at or below
     /// `time` stops the replica (INV-4).
     pub fn rely_on_closed(&self, time: Timestamp) {
-        self.closed_used.note(time);
+        self.closed_used.raise(time);
     }
 
     /// Yields the applied index whenever it changes.

@@ -73,11 +73,11 @@ impl Group {
         if self.raft.metrics().borrow_watched().running_state.is_err() {
             leadership = Leadership { leader: None, token: None, ..leadership };
         }
-        self.note(&leadership);
+        self.track_leadership(&leadership);
         leadership
     }
 
-    fn note(&self, leadership: &Leadership) {
+    fn track_leadership(&self, leadership: &Leadership) {
         let mut since = self.leads_since();
         if since.map(|(token, _)| token) != leadership.token {
             *since = leadership.token.map(|token| (token, TokioInstant::now()));
@@ -94,7 +94,7 @@ impl Group {
         loop {
             let now = leadership_of(&metrics.borrow_watched());
             if now != *seen {
-                self.note(&now);
+                self.track_leadership(&now);
                 return Ok(now);
             }
             metrics.changed().await.map_err(|_| ReadError::Stopped)?;
@@ -117,13 +117,16 @@ impl Group {
                 caught_up.insert(*replica);
             }
         }
-        let patience = 2 * self.settings.heartbeat_interval;
+        let timeout = 2 * self.settings.heartbeat_interval;
         // A replica that has not replied to this leader yet counts as unresponsive only after the timeout.
-        let leads_long = self.leads_since().is_some_and(|(_, since)| since.elapsed() > patience);
+        let leads_long = self.leads_since().is_some_and(|(_, since)| since.elapsed() > timeout);
         let mut silent = BTreeSet::new();
         for (replica, acked) in metrics.heartbeat.iter().flatten() {
-            let heard = acked.as_ref().map_or(!leads_long, |at| at.elapsed() <= patience);
-            if *replica != self.replica && !heard && !self.activity.excuses(*replica, patience) {
+            let has_replied = acked.as_ref().map_or(!leads_long, |at| at.elapsed() <= timeout);
+            if *replica != self.replica
+                && !has_replied
+                && !self.activity.explains_missing_reply(*replica, timeout)
+            {
                 silent.insert(*replica);
             }
         }

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_sync_is_told_to_every_waiter_and_to_the_node() {
+    async fn a_failed_sync_is_reported_to_every_waiter_and_to_the_node() {
         let (committer, mut disk) = committer();
         let waiter = tokio::spawn({
             let committer = committer.clone();

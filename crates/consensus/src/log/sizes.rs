@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_leaves_what_is_to_be_kept_and_takes_nothing_that_is_not_applied() {
+    fn a_purge_keeps_the_requested_bytes_and_all_unapplied_entries() {
         let sizes = hundred();
         assert_eq!(sizes.held(), 3_000);
         // A mark at every fourth entry.
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_purged_or_truncated_is_no_longer_held() {
+    fn purged_and_truncated_entries_do_not_count() {
         let mut sizes = hundred();
         sizes.purge(48);
         assert_eq!((sizes.held(), sizes.purgeable(100, 1_500)), (1_560, None));

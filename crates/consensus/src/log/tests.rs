@@ -100,7 +100,7 @@ async fn an_entry_larger_than_the_cache_is_kept_in_it_alone_and_read_whole() {
 }
 
 #[tokio::test]
-async fn a_limited_read_keeps_to_its_bytes_and_returns_at_least_one_entry() {
+async fn a_limited_read_respects_its_size_limit_and_returns_at_least_one_entry() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..8).map(|index| entry(1, index, LARGE))).await;
@@ -134,7 +134,7 @@ async fn a_stream_of_entries_is_read_in_pieces_and_misses_none() {
 }
 
 #[tokio::test]
-async fn entries_appended_after_a_truncation_replace_those_cut_off() {
+async fn entries_appended_after_a_truncation_replace_the_truncated_ones() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..8).map(|index| entry(1, index, LARGE))).await;
@@ -155,7 +155,7 @@ async fn entries_appended_after_a_truncation_replace_those_cut_off() {
 }
 
 #[tokio::test]
-async fn a_truncation_lost_with_the_power_leaves_what_was_durable_before() {
+async fn a_power_cut_after_a_truncation_keeps_the_old_entries() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..4).map(|index| entry(1, index, 10))).await;
@@ -179,7 +179,7 @@ async fn a_truncation_beyond_the_log_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_purged_log_begins_after_what_was_purged_also_after_reopening() {
+async fn a_log_starts_after_the_purged_index_even_after_reopening() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..8).map(|index| entry(1, index, LARGE))).await;
@@ -205,7 +205,7 @@ async fn a_purged_log_begins_after_what_was_purged_also_after_reopening() {
 }
 
 #[tokio::test]
-async fn a_vote_outlives_a_power_cut_and_an_unsynced_entry_does_not() {
+async fn a_vote_survives_a_power_cut_and_an_unsynced_entry_does_not() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     assert!(!log.has_voted().expect("the store reads"));
@@ -267,7 +267,7 @@ async fn a_damaged_entry_is_noticed_when_it_is_read_and_when_the_log_is_opened()
 }
 
 #[tokio::test]
-async fn the_largest_stamp_is_known_again_after_reopening() {
+async fn the_highest_commit_timestamp_is_recovered_from_the_log() {
     let stamped = |index, ms| {
         let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
         let body = Body::Write(Write::default());
@@ -277,19 +277,19 @@ async fn the_largest_stamp_is_known_again_after_reopening() {
     };
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
-    assert_eq!(log.stamp_max(), CommitTimestamp::ZERO);
+    assert_eq!(log.commit_ts_max(), CommitTimestamp::ZERO);
     let (low, first) = stamped(0, 5);
     let (high, second) = stamped(1, 9);
     append(&mut log, [first, second, entry(1, 2, LARGE)]).await;
-    assert_eq!(log.stamp_max(), high);
+    assert_eq!(log.commit_ts_max(), high);
     log.truncate_after(Some(id(1, 0))).await.expect("the disk has space");
-    assert_eq!(log.stamp_max(), high, "a commit timestamp is never reused");
+    assert_eq!(log.commit_ts_max(), high, "a commit timestamp is never reused");
     append(&mut log, [entry(2, 1, 10)]).await;
-    assert_eq!(reopen(log, &disk).stamp_max(), low);
+    assert_eq!(reopen(log, &disk).commit_ts_max(), low);
 }
 
 #[tokio::test]
-async fn what_would_leave_a_hole_is_refused_and_what_follows_a_snapshot_is_not() {
+async fn an_append_may_follow_a_snapshot_but_not_a_hole() {
     let disk = MemoryDisk::new();
     let mut log = open_whole(&disk);
     append(&mut log, (0..3).map(|index| entry(1, index, 8))).await;

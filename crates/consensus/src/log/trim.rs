@@ -22,7 +22,7 @@ use crate::group::Group;
 use crate::snapshot::{SnapshotStats, Step};
 
 /// The retry interval for a log that cannot be purged yet.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Group {
     /// Purges the log whenever it exceeds its size limit. Returns when the group has stopped.
@@ -34,9 +34,9 @@ impl Group {
                 if too_large && group.trim().await.is_none() {
                     return;
                 }
-                group.receiver.forget_silent();
+                group.receiver.abort_if_timed_out();
                 if too_large || group.receiver.is_receiving() {
-                    tokio::time::sleep(AGAIN_AFTER).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 } else {
                     tokio::select! {
                         biased;
@@ -65,7 +65,7 @@ impl Group {
             }
             Some(())
         };
-        match tokio::time::timeout(AGAIN_AFTER, purged).await {
+        match tokio::time::timeout(RETRY_INTERVAL, purged).await {
             Ok(purged) => purged?,
             Err(_) => return Some(()),
         }
@@ -93,12 +93,16 @@ impl Group {
                 .as_ref()
                 .is_some_and(|all| all.contains_key(replica))
         };
-        read_by_all = self.made.spare(is_member).map_or(read_by_all, |made| made.min(read_by_all));
-        let (spare, more) =
+        read_by_all = self
+            .new_replicas
+            .last_unneeded(is_member)
+            .map_or(read_by_all, |index| index.min(read_by_all));
+        let (unneeded, more) =
             self.snapshots.recipients.needs(self.range(), |replica| self.matched(replica));
-        read_by_all = read_by_all.min(spare);
-        let spared = self.log.bytes() <= settings.log_bytes_hard_max().saturating_add(more);
-        let upto = if spared { read_by_all } else { applied };
+        read_by_all = read_by_all.min(unneeded);
+        let waits_for_followers =
+            self.log.bytes() <= settings.log_bytes_hard_max().saturating_add(more);
+        let upto = if waits_for_followers { read_by_all } else { applied };
         if upto < applied {
             Mark::LogCutWaits.hit();
         }

@@ -43,7 +43,7 @@ pub(crate) struct Acks {
     latest: Arc<Mutex<Latest>>,
     tickets: Arc<AtomicU64>,
     /// Signals each new acknowledgement.
-    noted: watch::Sender<()>,
+    recorded: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -55,7 +55,7 @@ struct Latest {
 
 impl Default for Acks {
     fn default() -> Self {
-        Self { latest: Arc::default(), tickets: Arc::default(), noted: watch::Sender::new(()) }
+        Self { latest: Arc::default(), tickets: Arc::default(), recorded: watch::Sender::new(()) }
     }
 }
 
@@ -71,7 +71,7 @@ impl Acks {
     }
 
     /// Records that `replica` replied to a message of this leadership without reporting a higher vote.
-    pub(crate) fn note(&self, leadership: LeaderToken, replica: ReplicaId, sent: Sent) {
+    pub(crate) fn record(&self, leadership: LeaderToken, replica: ReplicaId, sent: Sent) {
         let mut latest = self.lock();
         if latest.leadership < Some(leadership) {
             *latest = Latest { leadership: Some(leadership), sent: BTreeMap::new() };
@@ -83,7 +83,7 @@ impl Acks {
             }
         }
         drop(latest);
-        self.noted.send_replace(());
+        self.recorded.send_replace(());
     }
 
     /// Whether a quorum of every one of `configs` has acknowledged a message of this leadership sent less
@@ -106,15 +106,15 @@ impl Acks {
         configs: &[BTreeSet<ReplicaId>],
         ticket: Ticket,
     ) {
-        let mut noted = self.noted.subscribe();
+        let mut recorded = self.recorded.subscribe();
         while !self.has_quorum(leadership, configs, |sent| sent.ticket > ticket) {
             // This cannot fail, because `self` holds the sender.
-            let _ = noted.changed().await;
+            let _ = recorded.changed().await;
         }
     }
 
     /// The replicas that have acknowledged a message of this leadership that was sent after `ticket`.
-    pub(crate) fn heard(&self, leadership: LeaderToken, ticket: Ticket) -> Vec<ReplicaId> {
+    pub(crate) fn acked_after(&self, leadership: LeaderToken, ticket: Ticket) -> Vec<ReplicaId> {
         let latest = self.lock();
         let of_this = latest.sent.iter().filter(|_| latest.leadership == Some(leadership));
         of_this.filter(|(_, sent)| sent.ticket > ticket).map(|(replica, _)| *replica).collect()
@@ -153,8 +153,8 @@ impl Acks {
                     && latest.sent.get(voter).is_some_and(&counts)
         };
         if InjectedBug::LearnerCounted.is_on() {
-            let heard: BTreeSet<_> = latest.sent.keys().chain([&leadership.replica]).collect();
-            let count = heard.iter().filter(|replica| acknowledged(replica)).count();
+            let all: BTreeSet<_> = latest.sent.keys().chain([&leadership.replica]).collect();
+            let count = all.iter().filter(|replica| acknowledged(replica)).count();
             return configs.iter().all(|voters| count > voters.len() / 2);
         }
         !configs.is_empty()
@@ -194,7 +194,7 @@ mod tests {
         let sent = acks.sending();
         assert!(!acks.are_fresh(leadership(1), &[voters(1..=3)], AGE), "only itself");
         tokio::time::advance(AGE / 2).await;
-        acks.note(leadership(1), replica(2), sent);
+        acks.record(leadership(1), replica(2), sent);
         assert!(acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
         assert!(!acks.are_fresh(leadership(1), &[voters(1..=5)], AGE), "two of five");
         tokio::time::advance(AGE / 2).await;
@@ -205,22 +205,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_answer_takes_nothing_back() {
+    async fn a_late_reply_does_not_shorten_the_lease() {
         let acks = Acks::default();
         let early = acks.sending();
         tokio::time::advance(AGE).await;
-        acks.note(leadership(1), replica(2), acks.sending());
-        acks.note(leadership(1), replica(2), early);
+        acks.record(leadership(1), replica(2), acks.sending());
+        acks.record(leadership(1), replica(2), early);
         assert!(acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_promised_to_one_leadership_is_nothing_to_another() {
+    async fn acknowledgements_count_only_for_their_own_leadership() {
         let acks = Acks::default();
-        acks.note(leadership(1), replica(2), acks.sending());
+        acks.record(leadership(1), replica(2), acks.sending());
         assert!(!acks.are_fresh(leadership(2), &[voters(1..=3)], AGE));
-        acks.note(leadership(2), replica(3), acks.sending());
-        acks.note(leadership(1), replica(2), acks.sending());
+        acks.record(leadership(2), replica(3), acks.sending());
+        acks.record(leadership(1), replica(2), acks.sending());
         assert!(acks.are_fresh(leadership(2), &[voters(1..=3)], AGE));
         assert!(!acks.are_fresh(leadership(1), &[voters(1..=3)], AGE));
     }
@@ -228,7 +228,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn while_voters_change_a_quorum_of_both_configurations_is_needed() {
         let acks = Acks::default();
-        acks.note(leadership(1), replica(2), acks.sending());
+        acks.record(leadership(1), replica(2), acks.sending());
         let after = [1, 4, 5].map(replica).into();
         assert!(!acks.are_fresh(leadership(1), &[voters(1..=3), after], AGE));
         let after = [1, 2, 5].map(replica).into();
@@ -245,17 +245,17 @@ mod tests {
         let confirmed = acks.confirmed(leadership(1), &configs, ticket);
         tokio::pin!(confirmed);
         for (voter, sent) in [(2, before), (3, before)] {
-            acks.note(leadership(1), replica(voter), sent);
+            acks.record(leadership(1), replica(voter), sent);
         }
-        assert!(acks.heard(leadership(1), ticket).is_empty());
+        assert!(acks.acked_after(leadership(1), ticket).is_empty());
         assert!(futures::poll!(&mut confirmed).is_pending(), "sent before the read began");
         // A learner, and a voter that follows another leadership.
-        acks.note(leadership(1), replica(4), acks.sending());
-        acks.note(leadership(0), replica(3), acks.sending());
+        acks.record(leadership(1), replica(4), acks.sending());
+        acks.record(leadership(0), replica(3), acks.sending());
         assert!(futures::poll!(&mut confirmed).is_pending());
-        acks.note(leadership(1), replica(3), acks.sending());
+        acks.record(leadership(1), replica(3), acks.sending());
         assert!(futures::poll!(&mut confirmed).is_ready());
-        assert_eq!(acks.heard(leadership(1), ticket), [replica(3), replica(4)]);
+        assert_eq!(acks.acked_after(leadership(1), ticket), [replica(3), replica(4)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -28,14 +28,14 @@ impl KnownLogs {
     pub(crate) fn voted(
         &self,
         voter: ReplicaId,
-        asked: &VoteRequest<TypeConfig>,
-        answer: &VoteResponse<TypeConfig>,
+        request: &VoteRequest<TypeConfig>,
+        reply: &VoteResponse<TypeConfig>,
     ) {
-        let (Some(own), Some(last)) = (&asked.last_log_id, &answer.last_log_id) else { return };
+        let (Some(own), Some(last)) = (&request.last_log_id, &reply.last_log_id) else { return };
         // Two logs that share an entry of one leader match up to that entry.
         let is_shared = last.leader_id == own.leader_id && last.index <= own.index;
-        if answer.vote_granted && answer.vote == asked.vote && is_shared {
-            self.all().insert(voter, (asked.vote.leader_id, last.index));
+        if reply.vote_granted && reply.vote == request.vote && is_shared {
+            self.all().insert(voter, (request.vote.leader_id, last.index));
         }
     }
 
@@ -83,8 +83,8 @@ mod tests {
     fn after_vote(own: LogId, last: LogId, granted: bool) -> KnownLogs {
         let vote = Vote { leader_id: LeaderId { term: 5, node_id: replica(1) }, committed: false };
         let known = KnownLogs::default();
-        let answer = VoteResponse::new(vote, Some(last), granted);
-        known.voted(replica(2), &VoteRequest::new(vote, Some(own)), &answer);
+        let reply = VoteResponse::new(vote, Some(last), granted);
+        known.voted(replica(2), &VoteRequest::new(vote, Some(own)), &reply);
         known
     }
 
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_holds_what_its_log_shared_when_it_voted_and_only_for_that_leader() {
+    fn a_vote_proves_the_shared_log_prefix_only_for_that_leader() {
         let known = after_vote(id(2, 20), id(2, 17), true);
         assert!(known.hold(replica(2), &append(5, 17)));
         assert!(!known.hold(replica(2), &append(5, 18)), "above the voter's log");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_of_a_log_that_may_have_parted_or_of_a_refused_vote() {
+    fn a_possibly_diverged_log_or_a_rejected_vote_proves_nothing() {
         let parted = after_vote(id(3, 20), id(2, 17), true);
         assert!(!parted.hold(replica(2), &append(5, 10)));
         let refused = after_vote(id(2, 20), id(2, 17), false);

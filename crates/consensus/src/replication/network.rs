@@ -28,9 +28,9 @@ use crate::replication::acks::Acks;
 use crate::replication::known_logs::KnownLogs;
 use crate::replication::notices::Notices;
 use crate::replication::spare::{Spare, Spares};
-use crate::replication::thin::{Naming, Streams};
+use crate::replication::thin::{Streams, Thinning};
 use crate::settings::Settings;
-use crate::snapshot::install::Place;
+use crate::snapshot::install::ReplicaStore;
 use crate::snapshot::{SnapshotData, send};
 use crate::types::{LogId, TypeConfig, Vote};
 use crate::wire::{self, Request, Response};
@@ -92,7 +92,7 @@ pub(crate) struct Network {
     pub(crate) from: ReplicaId,
     pub(crate) settings: Settings,
     /// The source of snapshots.
-    pub(crate) place: Place,
+    pub(crate) store: ReplicaStore,
     /// The acknowledgements of the messages that this replica sent as leader.
     pub(crate) acks: Acks,
     /// The known ends of the voters' logs.
@@ -104,7 +104,7 @@ pub(crate) struct Network {
 impl Network {
     /// Returns the connection of this class to another replica.
     pub(crate) fn peer(&self, target: ReplicaId, class: Class) -> Peer {
-        Peer { network: self.clone(), target, class, naming: Naming::default() }
+        Peer { network: self.clone(), target, class, thinning: Thinning::default() }
     }
 }
 
@@ -129,16 +129,16 @@ pub(crate) struct Peer {
     pub(crate) network: Network,
     pub(crate) target: ReplicaId,
     class: Class,
-    naming: Naming,
+    thinning: Thinning,
 }
 
 /// The lowest connection throughput that timeouts allow for, in bytes per second: 8 Mbit/s.
-const CARRIED_PER_SECOND: usize = 1 << 20;
+const THROUGHPUT_MIN: usize = 1 << 20;
 
 /// The extra timeout for a message of this size. Without it, a large message on a slow connection would time
 /// out on every retry.
 pub fn carry_time(bytes: usize) -> Duration {
-    Duration::from_secs_f64(bytes as f64 / CARRIED_PER_SECOND as f64)
+    Duration::from_secs_f64(bytes as f64 / THROUGHPUT_MIN as f64)
 }
 
 impl Peer {
@@ -155,16 +155,16 @@ impl Peer {
         let leads = request.leadership().map(|leadership| (acks.clone(), leadership));
         let body = Bytes::from(wire::encode(request));
         let timeout = timeout + carry_time(body.len());
-        let answer = transport.call(self.target, *range, class, body);
+        let reply = transport.call(self.target, *range, class, body);
         let (from, target) = (*from, self.target);
         async move {
-            match tokio::time::timeout(timeout, answer).await {
+            match tokio::time::timeout(timeout, reply).await {
                 Ok(Ok(body)) => {
                     let response = wire::decode::<Response>(&body);
                     if let (Some((acks, leadership)), Ok(true)) =
                         (leads, response.as_ref().map(Response::acknowledges))
                     {
-                        acks.note(leadership, target, sent);
+                        acks.record(leadership, target, sent);
                     }
                     response.map_err(|error| unreachable(&error))
                 }
@@ -190,7 +190,7 @@ fn into_append(
     response: Response,
 ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
     match response {
-        Response::Append(answer) => Ok(answer.into()),
+        Response::Append(reply) => Ok(reply.into()),
         other => Err(unexpected(&other)),
     }
 }
@@ -226,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<AppendAnswers<'s>, RPCError<TypeConfig>>>
+    ) -> BoxFuture<'s, Result<AppendReplies<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -238,14 +238,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             notices: Notices::new(),
             ended: false,
         };
-        let answers = futures::stream::unfold(Some(pipeline), |pipeline| async move {
+        let replies = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
-            let answer = pipeline.next_answer().await?;
+            let reply = pipeline.next_reply().await?;
             // openraft sends nothing more on a stream after an error or a partial success.
-            let goes_on = matches!(&answer, Ok((Ok(_), Completeness::Whole)));
-            Some((answer.map(|(result, _)| result), goes_on.then_some(pipeline)))
+            let continues = matches!(&reply, Ok((Ok(_), Completeness::Whole)));
+            Some((reply.map(|(result, _)| result), continues.then_some(pipeline)))
         });
-        async move { Ok(answers.boxed()) }.boxed()
+        async move { Ok(replies.boxed()) }.boxed()
     }
 
     async fn vote(
@@ -254,11 +254,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let timeout = self.network.settings.vote_timeout();
-        let answer = into_vote(
+        let reply = into_vote(
             self.call(RPCTypes::Vote, Class::Raft, &Request::Vote((&rpc).into()), timeout).await?,
         )?;
-        self.network.known_logs.voted(self.target, &rpc, &answer);
-        Ok(answer)
+        self.network.known_logs.voted(self.target, &rpc, &reply);
+        Ok(reply)
     }
 
     async fn pre_vote(
@@ -309,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     }
 }
 
-type AppendAnswers<'s> =
+type AppendReplies<'s> =
     BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -318,14 +318,14 @@ enum Completeness {
     Partial,
 }
 
-type Answer = Result<(StreamAppendResult<TypeConfig>, Completeness), RPCError<TypeConfig>>;
+type Reply = Result<(StreamAppendResult<TypeConfig>, Completeness), RPCError<TypeConfig>>;
 
 /// A request that waits for its reply.
 struct InFlight {
     request: AppendEntriesRequest<TypeConfig>,
     sent: Instant,
     /// `None`: the follower lacks deltas that the request left out.
-    answer: BoxFuture<'static, Option<Answer>>,
+    reply: BoxFuture<'static, Option<Reply>>,
 }
 
 /// A replication stream: requests in flight, oldest first.
@@ -344,7 +344,7 @@ where
 {
     /// Waits for the reply to the oldest request, and sends further requests meanwhile. `None`: the input has
     /// ended, and no request is in flight.
-    async fn next_answer(&mut self) -> Option<Answer> {
+    async fn next_reply(&mut self) -> Option<Reply> {
         loop {
             let takes_more = !self.ended && self.in_flight.len() < PIPELINE_MAX;
             let due = self.notices.due();
@@ -357,13 +357,13 @@ where
                     }
                     None => self.ended = true,
                 },
-                answer = async { (&mut self.in_flight[0].answer).await }, if !self.in_flight.is_empty() => {
-                    if answer.is_some() {
-                        self.spare.answered(&self.in_flight[0].request);
+                reply = async { (&mut self.in_flight[0].reply).await }, if !self.in_flight.is_empty() => {
+                    if reply.is_some() {
+                        self.spare.replied(&self.in_flight[0].request);
                         self.in_flight.pop_front();
-                        return answer;
+                        return reply;
                     }
-                    self.send_again_whole();
+                    self.resend_in_full();
                 }
                 () = async { sleep_until(due.unwrap_or_else(Instant::now)).await }, if due.is_some() => {
                     if let Some(notice) = self.notices.release() {
@@ -389,22 +389,22 @@ where
 
     /// Resends all requests in flight in full. The follower has rejected the oldest, so the later ones did
     /// not match its log.
-    fn send_again_whole(&mut self) {
-        self.peer.naming.refused(self.in_flight[0].sent);
+    fn resend_in_full(&mut self) {
+        self.peer.thinning.refused(self.in_flight[0].sent);
         for InFlight { request, .. } in std::mem::take(&mut self.in_flight) {
             self.send(request);
         }
     }
 
     fn send(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        let answer = self.call(&request);
-        self.in_flight.push_back(InFlight { request, sent: Instant::now(), answer });
+        let reply = self.call(&request);
+        self.in_flight.push_back(InFlight { request, sent: Instant::now(), reply });
     }
 
     fn call(
         &mut self,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> BoxFuture<'static, Option<Answer>> {
+    ) -> BoxFuture<'static, Option<Reply>> {
         if !is_of_one_leadership(request) {
             let error =
                 TransportError("another leader has overwritten the log during replication".into());
@@ -418,9 +418,9 @@ where
         }
         let timeout = self.peer.network.settings.append_timeout();
         let mut wire = Request::from(request);
-        self.peer.naming.name(self.peer.network.transport.streams(), target.node, &mut wire);
+        self.peer.thinning.thin_out(self.peer.network.transport.streams(), target.node, &mut wire);
         let response = self.peer.call(RPCTypes::AppendEntries, self.peer.class, &wire, timeout);
-        let answer = move |response: AppendEntriesResponse<TypeConfig>| {
+        let reply = move |response: AppendEntriesResponse<TypeConfig>| {
             if matches!(response, AppendEntriesResponse::Conflict) {
                 known_logs.forget(target);
             }
@@ -430,7 +430,7 @@ where
         async move {
             match response.await {
                 Ok(Response::LacksDeltas) => None,
-                response => Some(response.and_then(into_append).map(answer)),
+                response => Some(response.and_then(into_append).map(reply)),
             }
         }
         .boxed()
@@ -476,7 +476,7 @@ mod tests {
     use crate::log::committer::{Committer, FlushInline};
     use crate::snapshot::{NoFailpoints, SnapshotSettings, Snapshots};
     use crate::types::{Entry, LeaderId};
-    use crate::wire::AppendAnswer;
+    use crate::wire::AppendReply;
 
     fn replica(node: u32) -> ReplicaId {
         ReplicaId { node: NodeId(node), generation: Generation(1) }
@@ -490,7 +490,7 @@ mod tests {
         let snapshots =
             Snapshots::open(&*engine, SnapshotSettings::default(), Arc::new(NoFailpoints));
         let (committer, _) = Committer::new(FlushInline(Arc::clone(&engine)));
-        let place = Place {
+        let store = ReplicaStore {
             engine,
             committer,
             range: RangeId(7),
@@ -500,7 +500,7 @@ mod tests {
         let (range, from) = (RangeId(7), replica(1));
         let (acks, known_logs) = (Acks::default(), KnownLogs::default());
         let spares = Spares::default();
-        let network = Network { transport, range, from, settings, place, acks, known_logs, spares };
+        let network = Network { transport, range, from, settings, store, acks, known_logs, spares };
         network.peer(replica(2), Class::Raft)
     }
 
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_a_later_leader_or_behind_a_later_one_are_not_of_one_leadership() {
+    fn a_request_with_entries_from_an_overwritten_log_is_detected() {
         let with_terms = |prev: u64, entry: u64, vote: u64| {
             let mut request = request(5);
             let leader_id = |term| LeaderId { term, node_id: replica(1) };
@@ -546,18 +546,18 @@ mod tests {
             if let Ok(Request::Append { leader_commit: Some(commit), .. }) = wire::decode(&body) {
                 self.0.lock().push(LogId::from(commit).index);
             }
-            async { Ok(wire::encode(&Response::Append(AppendAnswer::Success)).into()) }.boxed()
+            async { Ok(wire::encode(&Response::Append(AppendReply::Success)).into()) }.boxed()
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_commit_notices_that_an_entry_follows_at_once_are_dropped() {
+    async fn a_commit_notice_is_dropped_only_if_an_entry_follows_at_once() {
         let commits = Arc::new(Commits::default());
         let mut peer = peer(commits.clone());
         // In this test the replies arrive after the commits, which would make the follower spare.
         peer.network.spares.hurry();
         let (requests, input) = futures::channel::mpsc::unbounded();
-        let mut answers =
+        let mut replies =
             peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
         let mut write = async |indexes: std::ops::RangeInclusive<u64>| {
             for index in indexes {
@@ -571,7 +571,7 @@ mod tests {
                     })
                     .unwrap();
             }
-            while tokio::time::timeout(Duration::from_millis(3), answers.next()).await.is_ok() {}
+            while tokio::time::timeout(Duration::from_millis(3), replies.next()).await.is_ok() {}
             std::mem::take(&mut *commits.0.lock())
         };
         assert_eq!(write(1..=100).await, [1, 2, 3, 4, 5, 6, 7, 8, 100]);
@@ -581,17 +581,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_sends_nothing_of_another_leadership_and_ends() {
+    async fn a_stream_ends_instead_of_sending_entries_of_a_later_leader() {
         let mut peer = peer(Arc::new(Down));
         let option = RPCOption::new(Duration::from_secs(1));
         let mut forged = request(5);
         forged.vote.leader_id.term = 0;
         let input = futures::stream::iter([forged]);
-        let mut answers =
+        let mut replies =
             peer.stream_append(input, option).await.expect("making the stream never fails");
-        let Some(Err(error)) = answers.next().await else { panic!("an error was expected") };
+        let Some(Err(error)) = replies.next().await else { panic!("an error was expected") };
         assert!(error.to_string().contains("another leader"), "{error}");
-        assert!(answers.next().await.is_none());
+        assert!(replies.next().await.is_none());
     }
 
     struct Down;
@@ -618,12 +618,12 @@ mod tests {
         });
         let mut peer = peer(Arc::new(Down));
         let option = RPCOption::new(Duration::from_secs(1));
-        let mut answers =
+        let mut replies =
             peer.stream_append(input, option).await.expect("making the stream never fails");
         assert_eq!(taken.load(Ordering::Relaxed), 0);
-        assert!(matches!(answers.next().await, Some(Err(RPCError::Unreachable(_)))));
+        assert!(matches!(replies.next().await, Some(Err(RPCError::Unreachable(_)))));
         assert!(taken.load(Ordering::Relaxed) >= 1);
-        assert!(answers.next().await.is_none(), "the stream ends with its error");
+        assert!(replies.next().await.is_none(), "the stream ends with its error");
     }
 
     /// A transport whose replies the test sends, in any order.
@@ -645,18 +645,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_refusal_all_requests_are_sent_again_and_raft_sees_only_the_new_answers() {
+    async fn after_a_rejected_thin_entry_all_requests_are_resent_and_raft_sees_only_the_new_replies()
+     {
         let transport = Arc::new(Manual::default());
         let mut peer = peer(transport.clone());
         let input = futures::stream::iter((1..=2).map(request));
-        let mut answers =
+        let mut replies =
             peer.stream_append(input, RPCOption::new(Duration::from_secs(1))).await.unwrap();
-        let success = Response::Append(AppendAnswer::Success);
+        let success = Response::Append(AppendReply::Success);
         for responses in [
-            [Response::LacksDeltas, Response::Append(AppendAnswer::Conflict)],
+            [Response::LacksDeltas, Response::Append(AppendReply::Conflict)],
             [success.clone(), success],
         ] {
-            assert!(futures::poll!(answers.next()).is_pending());
+            assert!(futures::poll!(replies.next()).is_pending());
             let waiting = std::mem::take(&mut *transport.0.lock());
             assert_eq!(waiting.len(), 2);
             for (sender, response) in waiting.into_iter().zip(responses) {
@@ -664,34 +665,34 @@ mod tests {
             }
         }
         let matched: Vec<_> =
-            answers.map(|answer| answer.unwrap().unwrap().unwrap().index).collect().await;
+            replies.map(|reply| reply.unwrap().unwrap().unwrap().index).collect().await;
         assert_eq!(matched, [1, 2]);
     }
 
     #[tokio::test]
-    async fn requests_overtake_no_answer_and_answers_come_in_the_order_of_requests() {
+    async fn requests_are_pipelined_and_replies_keep_their_order() {
         let transport = Arc::new(Manual::default());
         let mut peer = peer(Arc::clone(&transport) as Arc<dyn Transport>);
         let option = RPCOption::new(Duration::from_secs(1));
         let input = futures::stream::iter((1..=3).map(request));
-        let mut answers =
+        let mut replies =
             peer.stream_append(input, option).await.expect("making the stream never fails");
-        assert!(futures::poll!(answers.next()).is_pending());
+        assert!(futures::poll!(replies.next()).is_pending());
         let mut waiting = std::mem::take(&mut *transport.0.lock());
         assert_eq!(waiting.len(), 3, "all three are in flight before the first reply");
-        let success = || Bytes::from(wire::encode(&Response::Append(AppendAnswer::Success)));
+        let success = || Bytes::from(wire::encode(&Response::Append(AppendReply::Success)));
         for sender in waiting.drain(..).rev() {
             sender.send(success()).expect("the stream waits for it");
         }
         for index in 1..=3 {
-            let answer = answers
+            let reply = replies
                 .next()
                 .await
                 .expect("an answer to each")
                 .expect("no error")
                 .expect("success");
-            assert_eq!(answer.map(|id| id.index), Some(index));
+            assert_eq!(reply.map(|id| id.index), Some(index));
         }
-        assert!(answers.next().await.is_none());
+        assert!(replies.next().await.is_none());
     }
 }

@@ -43,7 +43,7 @@ use crate::wire::Request;
 const PROMPT: Duration = Duration::from_millis(2);
 
 /// A consistent view of the leader's Raft state.
-pub(crate) struct Standing {
+pub(crate) struct LeaderState {
     pub(crate) leadership: LeaderToken,
     /// The voters of the effective configuration: two sets while they change.
     pub(crate) configs: Vec<BTreeSet<ReplicaId>>,
@@ -58,7 +58,7 @@ impl Group {
         self.wake();
         let deadline = Instant::now() + wait;
         let ticket = self.network.acks.ticket();
-        let Some(Standing { leadership, configs, index }) = self.standing().await? else {
+        let Some(LeaderState { leadership, configs, index }) = self.leader_state().await? else {
             return Err(ReadError::NotLeader(self.leadership().leader));
         };
         // After a transfer has started, appends from this leader would keep its followers from electing
@@ -72,8 +72,8 @@ impl Group {
         let is_first = |voter: &ReplicaId| first.as_ref().is_none_or(|first| first.contains(voter));
         let (first, mut spare): (Vec<_>, Vec<_>) = others.into_iter().partition(is_first);
         // This sends the empty appends. `Acks` records their replies, so the futures return nothing.
-        let ask = |voter| self.ask(voter, leadership, wait);
-        let mut asked: FuturesUnordered<_> = first.into_iter().map(ask).collect();
+        let probe = |voter| self.probe(voter, leadership, wait);
+        let mut probes: FuturesUnordered<_> = first.into_iter().map(probe).collect();
         let overdue = Instant::now() + PROMPT;
         let confirmed = self.network.acks.confirmed(leadership, &configs, ticket);
         tokio::pin!(confirmed);
@@ -83,14 +83,14 @@ impl Group {
             tokio::select! {
                 biased;
                 () = &mut confirmed => break,
-                Some(()) = asked.next(), if !asked.is_empty() => {}
+                Some(()) = probes.next(), if !probes.is_empty() => {}
                 outvoted = &mut outvoted => {
                     return Err(ReadError::NotLeader(outvoted?.leader));
                 }
-                () = sleep_until(overdue), if !spare.is_empty() => asked.extend(spare.drain(..).map(ask)),
+                () = sleep_until(overdue), if !spare.is_empty() => probes.extend(spare.drain(..).map(probe)),
                 () = sleep_until(deadline) => {
                     Mark::RoundWithoutQuorum.hit();
-                    let heard = self.network.acks.heard(leadership, ticket);
+                    let heard = self.network.acks.acked_after(leadership, ticket);
                     return Err(ReadError::NoQuorum {
                         heard: heard.into_iter().map(|voter| voter.node).collect(),
                     });
@@ -110,9 +110,9 @@ impl Group {
     }
 
     /// Reads the leader's state from the Raft core. `None`: this replica is not the leader.
-    pub(crate) async fn standing(&self) -> Result<Option<Standing>, ReadError> {
+    pub(crate) async fn leader_state(&self) -> Result<Option<LeaderState>, ReadError> {
         let own = self.replica();
-        let standing = self.raft.with_raft_state(move |state| {
+        let leader_state = self.raft.with_raft_state(move |state| {
             let vote = state.vote_ref();
             let leads = state.server_state == ServerState::Leader
                 && vote.committed
@@ -128,18 +128,18 @@ impl Group {
                 .filter(|committed| committed.leader_id.term == leadership.term)
                 .or_else(|| state.log_ids.last());
             let effective = state.membership_state.effective().membership();
-            Some(Standing {
+            Some(LeaderState {
                 leadership,
                 configs: effective.get_joint_config().clone(),
                 index: committed.map_or(0, |id| id.index),
             })
         });
-        standing.await.map_err(|_| ReadError::Stopped)
+        leader_state.await.map_err(|_| ReadError::Stopped)
     }
 
     /// Sends a voter an append without entries. Resolves once the reply is recorded in `Acks`, or the call
     /// has failed.
-    pub(crate) fn ask(
+    pub(crate) fn probe(
         &self,
         voter: ReplicaId,
         leadership: LeaderToken,
@@ -153,8 +153,8 @@ impl Group {
             leader_commit: None,
         };
         let peer = self.network.peer(voter, Class::Heartbeat);
-        let answer = peer.call(RPCTypes::AppendEntries, Class::Heartbeat, &request, wait);
+        let reply = peer.call(RPCTypes::AppendEntries, Class::Heartbeat, &request, wait);
         // Ignore a failure: other messages may still confirm the leader.
-        async move { drop(answer.await) }
+        async move { drop(reply.await) }
     }
 }

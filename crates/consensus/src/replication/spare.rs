@@ -69,7 +69,7 @@ impl Spares {
         self.0.borrow().gathered_after.get(&follower) == Some(&matched)
     }
 
-    fn note(&self, follower: ReplicaId, after: Option<u64>) {
+    fn set_gathered_after(&self, follower: ReplicaId, after: Option<u64>) {
         self.0.send_if_modified(|shared| {
             match after {
                 Some(after) => shared.gathered_after.insert(follower, after),
@@ -120,7 +120,7 @@ impl Spare {
     }
 
     /// Records the follower's reply to a request.
-    pub(crate) fn answered(&mut self, request: &Append) {
+    pub(crate) fn replied(&mut self, request: &Append) {
         // Check the last entry, not the first. Otherwise followers that take turns to commit the end of a
         // batch would all stay spare.
         if let Some(last) = request.entries.last() {
@@ -179,7 +179,7 @@ impl Spare {
             return None;
         }
         let before = self.release();
-        self.spares.note(self.follower, request.prev_log_id.map(|id| id.index));
+        self.spares.set_gathered_after(self.follower, request.prev_log_id.map(|id| id.index));
         self.gathered = Some(Gathered { append: request, bytes, began: now, due: now + GATHER });
         before
     }
@@ -206,7 +206,7 @@ impl Spare {
 
     fn release(&mut self) -> Option<Append> {
         let gathered = self.gathered.take()?;
-        self.spares.note(self.follower, None);
+        self.spares.set_gathered_after(self.follower, None);
         Some(gathered.append)
     }
 }
@@ -255,12 +255,12 @@ mod tests {
     fn spare(spares: &Spares) -> Spare {
         let mut spare = Spare::new(spares, FOLLOWER);
         (1..=3).for_each(|index| assert_eq!(offer(&mut spare, append(index, 1)), [[index]]));
-        (1..=2).for_each(|index| spare.answered(&append(index, 1)));
+        (1..=2).for_each(|index| spare.replied(&append(index, 1)));
         spare
     }
 
     /// Offers a request. Returns the commit index of each request that is sent.
-    fn told(spare: &mut Spare, request: Append) -> Vec<u64> {
+    fn sent_commits(spare: &mut Spare, request: Append) -> Vec<u64> {
         let sent = spare.offer(request, Instant::now()).into_iter().flatten();
         sent.map(|sent| sent.leader_commit.unwrap().index).collect()
     }
@@ -274,7 +274,7 @@ mod tests {
     fn in_steps(spares: &Spares) -> Spare {
         let mut spare = Spare::new(spares, FOLLOWER);
         for index in 1..=20 {
-            assert_eq!(told(&mut spare, append(index, 1)), [4.min(index - 1)]);
+            assert_eq!(sent_commits(&mut spare, append(index, 1)), [4.min(index - 1)]);
         }
         spare
     }
@@ -285,21 +285,21 @@ mod tests {
         let mut steps = Vec::new();
         for index in 21..=32 {
             tokio::time::advance(Duration::from_millis(5)).await;
-            assert!(told(&mut spare, notice(index - 1)).is_empty());
-            steps.extend(told(&mut spare, append(index, 1)));
+            assert!(sent_commits(&mut spare, notice(index - 1)).is_empty());
+            steps.extend(sent_commits(&mut spare, append(index, 1)));
         }
         assert_eq!(steps, [4, 4, 4, 4, 4, 25, 25, 25, 25, 25, 25, 31]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_commit_index_is_always_told() {
+    async fn the_last_commit_index_is_always_sent() {
         let spares = Spares::default();
         let (mut spare, began) = (in_steps(&spares), Instant::now());
         let committed = Append { leader_commit: notice(21).leader_commit, ..append(21, 1) };
-        assert_eq!(told(&mut spare, committed), [21], "no notice would follow");
+        assert_eq!(sent_commits(&mut spare, committed), [21], "no notice would follow");
 
-        told(&mut spare, append(22, 1));
-        assert!(told(&mut spare, notice(22)).is_empty());
+        sent_commits(&mut spare, append(22, 1));
+        assert!(sent_commits(&mut spare, notice(22)).is_empty());
         let sent = spare.due().await.unwrap();
         assert_eq!((sent.leader_commit.unwrap().index, began.elapsed()), (22, GATHER));
     }
@@ -309,13 +309,13 @@ mod tests {
         let spares = Spares::default();
         let mut paused = in_steps(&spares);
         tokio::time::advance(2 * GATHER).await;
-        assert_eq!(told(&mut paused, append(21, 1)), [20]);
-        assert_eq!(told(&mut paused, notice(21)), [21]);
+        assert_eq!(sent_commits(&mut paused, append(21, 1)), [20]);
+        assert_eq!(sent_commits(&mut paused, notice(21)), [21]);
 
         let mut awaited = in_steps(&spares);
         spares.hurry();
-        assert_eq!(told(&mut awaited, append(21, 1)), [20]);
-        assert_eq!(told(&mut awaited, notice(21)), [21]);
+        assert_eq!(sent_commits(&mut awaited, append(21, 1)), [20]);
+        assert_eq!(sent_commits(&mut awaited, notice(21)), [21]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -332,11 +332,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_before_the_commit_ends_the_gathering_and_so_does_a_pause() {
+    async fn a_reply_before_the_commit_or_a_pause_ends_batching() {
         let spares = Spares::default();
         let mut needed = spare(&spares);
         assert!(offer(&mut needed, append(4, 1)).is_empty());
-        needed.answered(&append(4, 1));
+        needed.replied(&append(4, 1));
         assert_eq!(offer(&mut needed, append(5, 1)), [[4], [5]]);
 
         let mut idle = spare(&spares);
@@ -345,12 +345,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_commits_the_end_of_a_batch_ends_the_gathering() {
+    async fn a_reply_that_commits_the_end_of_a_batch_ends_batching() {
         let mut spare = spare(&Spares::default());
         offer(&mut spare, append(4, 1));
         offer(&mut spare, append(5, 1));
         let batch = spare.due().await.unwrap();
-        spare.answered(&batch);
+        spare.replied(&batch);
         assert_eq!(offer(&mut spare, append(6, 1)), [[6]]);
     }
 
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_gathered_append_leaves_when_it_is_due_or_awaited() {
+    async fn a_batch_is_sent_when_it_is_due_or_awaited() {
         let spares = Spares::default();
         let (mut spare, began) = (spare(&spares), Instant::now());
         offer(&mut spare, append(4, 1));

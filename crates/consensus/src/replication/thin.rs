@@ -37,13 +37,13 @@ pub trait Streams: Send + Sync {
 
 /// Decides whether one follower receives thin entries.
 #[derive(Default)]
-pub(crate) struct Naming {
+pub(crate) struct Thinning {
     paused_until: Option<Instant>,
 }
 
-impl Naming {
+impl Thinning {
     /// Replaces the request's entries with thin ones where possible.
-    pub(crate) fn name(
+    pub(crate) fn thin_out(
         &mut self,
         streams: Option<&dyn Streams>,
         to: NodeId,
@@ -53,9 +53,9 @@ impl Naming {
         let Some(streams) = streams.filter(|_| self.paused_until.is_none()) else { return };
         for payload in request.payloads() {
             if let Payload::Normal(entry) = payload
-                && let Some(named) = streams.name(to, entry)
+                && let Some(thin) = streams.name(to, entry)
             {
-                *payload = Payload::Named(named);
+                *payload = Payload::Thin(thin);
             }
         }
     }
@@ -71,10 +71,10 @@ impl Naming {
 pub(crate) fn restore(streams: Option<&dyn Streams>, range: RangeId, request: &mut Request) {
     let mut bytes = 0;
     for payload in request.payloads() {
-        let Payload::Named(named) = payload else { continue };
+        let Payload::Thin(thin) = payload else { continue };
         // Bound the restored size. A leader never adds an entry to a request that is full.
         let streams = streams.filter(|_| bytes <= REQUEST_BYTES_MAX);
-        let Some(entry) = streams.and_then(|streams| streams.restore(range, named)) else { return };
+        let Some(entry) = streams.and_then(|streams| streams.restore(range, thin)) else { return };
         bytes += entry.len();
         *payload = Payload::Normal(entry);
     }

@@ -21,14 +21,14 @@ const ROOM_KEPT: usize = 16;
 /// The queue, as an implementation of openraft's `Mpsc`.
 pub(crate) struct Queue;
 
-pub(crate) struct Sender<T>(Arc<Entrance<T>>);
+pub(crate) struct Sender<T>(Arc<SenderGuard<T>>);
 
-pub(crate) struct WeakSender<T>(Weak<Entrance<T>>);
+pub(crate) struct WeakSender<T>(Weak<SenderGuard<T>>);
 
 pub(crate) struct Receiver<T>(Arc<Channel<T>>);
 
 /// Closes the queue when the last sender is dropped.
-struct Entrance<T>(Arc<Channel<T>>);
+struct SenderGuard<T>(Arc<Channel<T>>);
 
 struct Channel<T> {
     /// The free capacity. The semaphore is fair, so waiting senders keep their order.
@@ -51,7 +51,7 @@ impl Mpsc for Queue {
     fn channel<T: OptionalSend>(buffer: usize) -> (Sender<T>, Receiver<T>) {
         let state = State { messages: VecDeque::new(), receiver: None, is_closed: false };
         let channel = Arc::new(Channel { room: Semaphore::new(buffer), state: Mutex::new(state) });
-        (Sender(Arc::new(Entrance(Arc::clone(&channel)))), Receiver(channel))
+        (Sender(Arc::new(SenderGuard(Arc::clone(&channel)))), Receiver(channel))
     }
 }
 
@@ -93,7 +93,7 @@ fn wake_receiver<T>(mut state: MutexGuard<'_, State<T>>) {
 
 impl<T: OptionalSend> MpscSender<Queue, T> for Sender<T> {
     async fn send(&self, message: T) -> Result<(), SendError<T>> {
-        let Entrance(channel) = &*self.0;
+        let SenderGuard(channel) = &*self.0;
         let Ok(room) = channel.room.acquire().await else { return Err(SendError(message)) };
         room.forget();
         let mut state = channel.state();
@@ -141,7 +141,7 @@ impl<T> Clone for WeakSender<T> {
     }
 }
 
-impl<T> Drop for Entrance<T> {
+impl<T> Drop for SenderGuard<T> {
     fn drop(&mut self) {
         let mut state = self.0.state();
         state.is_closed = true;

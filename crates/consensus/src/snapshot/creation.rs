@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 use crate::apply::spans;
 use crate::group::GroupContext;
-use crate::snapshot::install::{self, Place};
+use crate::snapshot::install::{self, ReplicaStore};
 use crate::snapshot::receive::Receiver;
 use crate::snapshot::{Header, StagedSet};
 use crate::types::Vote;
@@ -34,11 +34,11 @@ pub struct Creation {
 struct Inner {
     replica: ReplicaId,
     receiver: Receiver,
-    place: Place,
+    store: ReplicaStore,
     /// The parts of the range's metadata that its record provides.
     meta: RangeMeta,
-    note: Box<dyn Fn(&mut Batch) + Send + Sync>,
-    made: Box<dyn Fn() + Send + Sync>,
+    stage_row: Box<dyn Fn(&mut Batch) + Send + Sync>,
+    on_created: Box<dyn Fn() + Send + Sync>,
     /// Locked while the replica is installed.
     state: Mutex<State>,
 }
@@ -46,8 +46,8 @@ struct Inner {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Expected,
-    Made,
-    GivenUp,
+    Created,
+    Cancelled,
 }
 
 impl Creation {
@@ -59,10 +59,10 @@ impl Creation {
         context: &GroupContext,
         replica: ReplicaId,
         meta: RangeMeta,
-        note: impl Fn(&mut Batch) + Send + Sync + 'static,
-        made: impl Fn() + Send + Sync + 'static,
+        stage_row: impl Fn(&mut Batch) + Send + Sync + 'static,
+        on_created: impl Fn() + Send + Sync + 'static,
     ) -> Self {
-        let place = Place {
+        let store = ReplicaStore {
             engine: Arc::clone(&context.engine),
             committer: context.committer.clone(),
             range: meta.id,
@@ -71,11 +71,11 @@ impl Creation {
         };
         let inner = Inner {
             replica,
-            receiver: Receiver::new(place.clone()),
-            place,
+            receiver: Receiver::new(store.clone()),
+            store,
             meta,
-            note: Box::new(note),
-            made: Box::new(made),
+            stage_row: Box::new(stage_row),
+            on_created: Box::new(on_created),
             state: Mutex::new(State::Expected),
         };
         Self { inner: Arc::new(inner), replaces: None }
@@ -104,14 +104,14 @@ impl Creation {
 
     /// Whether the replica exists and can be opened.
     pub fn is_made(&self) -> bool {
-        self.inner.state.try_lock().is_ok_and(|state| *state == State::Made)
+        self.inner.state.try_lock().is_ok_and(|state| *state == State::Created)
     }
 
     /// Stops accepting snapshots. If one is being installed, waits for it, and the replica then exists.
     pub async fn give_up(&self) {
         let mut state = self.inner.state.lock().await;
         if *state == State::Expected {
-            *state = State::GivenUp;
+            *state = State::Cancelled;
         }
     }
 
@@ -131,14 +131,14 @@ impl Creation {
         };
         let creation = self.clone();
         Ok(async move {
-            let answer = creation.inner.receiver.make(&creation, part).await?;
-            Ok(wire::encode(&Response::Snapshot(answer)))
+            let reply = creation.inner.receiver.make(&creation, part).await?;
+            Ok(wire::encode(&Response::Snapshot(reply)))
         })
     }
 
     /// Rejects a snapshot whose keys another base in the store still holds (INV-10). The sender retries.
     pub(crate) fn check_keys(&self, header: &Header) -> io::Result<()> {
-        match spans::holder(&*self.inner.place.engine.snapshot(), &header.meta)? {
+        match spans::holder(&*self.inner.store.engine.snapshot(), &header.meta)? {
             Some(other) if other == self.range() && self.replaces.is_some() => Ok(()),
             Some(other) => Err(io::Error::other(format!(
                 "the replica of {other} on this node still holds keys of the snapshot"
@@ -154,45 +154,45 @@ impl Creation {
         header: &Header,
         set: StagedSet,
     ) -> io::Result<()> {
-        let Inner { place, note, made, state, .. } = &*self.inner;
+        let Inner { store, stage_row, on_created, state, .. } = &*self.inner;
         let mut state = state.lock().await;
         match *state {
             State::Expected => {}
-            State::Made => return Ok(()),
-            State::GivenUp => {
+            State::Created => return Ok(()),
+            State::Cancelled => {
                 return Err(io::Error::other("the creation of the replica was cancelled"));
             }
         }
-        let _changing = place.snapshots.bases().lock().await;
+        let _changing = store.snapshots.bases().lock().await;
         self.check_keys(header)?;
         let mut batch = Batch::new();
         if let Some(old) = self.replaces {
-            stage_removal(place, old, &header.meta, &mut batch);
+            stage_removal(store, old, &header.meta, &mut batch);
         }
-        note(&mut batch);
-        spans::stage_filled(&*place.engine, &header.meta, &mut batch)?;
+        stage_row(&mut batch);
+        spans::stage_filled(&*store.engine, &header.meta, &mut batch)?;
         // Term 0 means a child range that has had no leader yet, so there is no vote to store.
         if vote.leader_id.term > 0 {
-            let vote_key = key::log::vote(place.range, place.generation);
+            let vote_key = key::log::vote(store.range, store.generation);
             batch.put(Column::Log, vote_key, wire::encode(&wire::Vote::from(&vote)));
         }
         let set = set
             .take()
             .ok_or_else(|| io::Error::other("the staged rows of the snapshot were discarded"))?;
-        install::install_with(place, header, set, batch).await?;
-        *state = State::Made;
-        made();
+        install::install_with(store, header, set, batch).await?;
+        *state = State::Created;
+        on_created();
         Ok(())
     }
 }
 
 /// Deletes the log and the metadata of a replaced replica. The installation replaces its data rows, and keys that the
 /// range has split off in the meantime become a gap.
-fn stage_removal(place: &Place, old: Generation, new: &RangeMeta, batch: &mut Batch) {
-    if let Ok(base) = Reader::new(place.range, &*place.engine) {
+fn stage_removal(store: &ReplicaStore, old: Generation, new: &RangeMeta, batch: &mut Batch) {
+    if let Ok(base) = Reader::new(store.range, &*store.engine) {
         spans::stage_gaps(base.meta(), &new.span, batch);
     }
-    let (own, log) = (key::local::span_of(place.range), key::log::span_of(place.range, old));
+    let (own, log) = (key::local::span_of(store.range), key::log::span_of(store.range, old));
     batch.delete_range(Column::Base, own.start, own.end);
     batch.delete_range(Column::Log, log.start, log.end);
 }

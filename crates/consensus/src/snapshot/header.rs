@@ -93,7 +93,7 @@ impl Header {
 
     /// Returns the reason why a replica with the metadata `own` cannot install this snapshot, if there is
     /// one.
-    pub(crate) fn unfit_for(&self, own: &RangeMeta) -> Option<String> {
+    pub(crate) fn mismatch_with(&self, own: &RangeMeta) -> Option<String> {
         let RangeMeta { id, keyspace, span, .. } = &self.meta;
         if (id, keyspace) != (&own.id, &own.keyspace) {
             return Some(format!(
@@ -164,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_takes_only_what_is_of_its_own_range_and_span() {
+    fn a_replica_accepts_only_a_snapshot_of_its_own_range_and_span() {
         let own = header().meta;
-        assert_eq!(header().unfit_for(&own), None);
+        assert_eq!(header().mismatch_with(&own), None);
         let unfit = |change: fn(&mut RangeMeta)| {
             let mut header = header();
             change(&mut header.meta);
-            header.unfit_for(&own)
+            header.mismatch_with(&own)
         };
         assert!(unfit(|meta| meta.id = RangeId(5)).is_some());
         assert!(unfit(|meta| meta.keyspace = KeyspaceId(17)).is_some());

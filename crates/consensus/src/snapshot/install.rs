@@ -35,7 +35,7 @@ use latitude_range::image_spans;
 use latitude_storage::{Batch, Column, Engine, SetName, View, key};
 use latitude_types::{Generation, RangeId};
 
-use super::{Header, Installing, SnapshotStats, Snapshots, Step, ended};
+use super::{Header, Installing, SnapshotStats, Snapshots, Step, wait_for_callback};
 use crate::apply::spans::{self, Bases};
 use crate::log::RangeLog;
 use crate::log::committer::Committer;
@@ -43,7 +43,7 @@ use crate::wire;
 
 /// The store and the replica that a snapshot is read from or installed into.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct ReplicaStore {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) committer: Committer,
     pub(crate) range: RangeId,
@@ -52,24 +52,24 @@ pub(crate) struct Place {
 }
 
 /// Installs a complete set. The caller updates the log, if it is open.
-pub(crate) async fn install(place: &Place, header: &Header, set: SetName) -> io::Result<()> {
+pub(crate) async fn install(store: &ReplicaStore, header: &Header, set: SetName) -> io::Result<()> {
     if InjectedBug::SnapshotWipesFirst.is_on() {
-        return wipe_and_install(place, header, set).await;
+        return wipe_and_install(store, header, set).await;
     }
     let mut batch = Batch::new();
-    let (before, _) = Bases::read(&*place.engine, place.range)?;
+    let (before, _) = Bases::read(&*store.engine, store.range)?;
     spans::stage_gaps(&before, &header.meta.span, &mut batch);
-    install_with(place, header, set, batch).await?;
+    install_with(store, header, set, batch).await?;
     if before.epoch < header.meta.epoch {
         Mark::SplitSkipped.hit();
-        place.snapshots.bases().divided.notify_one();
+        store.snapshots.bases().divided.notify_one();
     }
     Ok(())
 }
 
 /// Like [`install`], and writes `batch` atomically with the marker.
 pub(crate) async fn install_with(
-    place: &Place,
+    store: &ReplicaStore,
     header: &Header,
     set: SetName,
     mut batch: Batch,
@@ -79,23 +79,23 @@ pub(crate) async fn install_with(
         let everything = key::stream::everything();
         batch.delete_range(Column::Stream, everything.start, everything.end);
     }
-    batch.put(Column::Node, key::node::installing(place.range), wire::encode(&marker));
-    place.engine.write(batch).map_err(io::Error::other)?;
-    place.committer.durable().await?;
-    place.reached(Step::Mark)?;
-    finish(place, header, set).await
+    batch.put(Column::Node, key::node::installing(store.range), wire::encode(&marker));
+    store.engine.write(batch).map_err(io::Error::other)?;
+    store.committer.durable().await?;
+    store.reached(Step::Mark)?;
+    finish(store, header, set).await
 }
 
 /// The bug [`InjectedBug::SnapshotWipesFirst`].
-async fn wipe_and_install(place: &Place, header: &Header, set: SetName) -> io::Result<()> {
+async fn wipe_and_install(store: &ReplicaStore, header: &Header, set: SetName) -> io::Result<()> {
     let mut batch = Batch::new();
     for span in image_spans(&header.meta) {
         batch.delete_range(Column::Base, span.start, span.end);
     }
-    place.engine.write(batch).map_err(io::Error::other)?;
-    place.committer.durable().await?;
-    place.reached(Step::Mark)?;
-    finish(place, header, set).await
+    store.engine.write(batch).map_err(io::Error::other)?;
+    store.committer.durable().await?;
+    store.reached(Step::Mark)?;
+    finish(store, header, set).await
 }
 
 /// Reads the marker of a range's unfinished installation, if there is one.
@@ -110,27 +110,27 @@ pub(crate) fn interrupted(
 }
 
 /// Finishes an installation that a crash interrupted, if there is one.
-pub(crate) async fn resume(place: &Place) -> io::Result<()> {
-    let Some((header, set)) = interrupted(&*place.engine, place.range)? else { return Ok(()) };
-    tracing::info!(range = %place.range, upto = header.last.index, "resuming an interrupted snapshot installation");
-    finish(place, &header, set).await
+pub(crate) async fn resume(store: &ReplicaStore) -> io::Result<()> {
+    let Some((header, set)) = interrupted(&*store.engine, store.range)? else { return Ok(()) };
+    tracing::info!(range = %store.range, upto = header.last.index, "resuming an interrupted snapshot installation");
+    finish(store, &header, set).await
 }
 
-async fn finish(place: &Place, header: &Header, set: SetName) -> io::Result<()> {
-    let Place { engine, committer, range, generation, snapshots } = place;
+async fn finish(store: &ReplicaStore, header: &Header, set: SetName) -> io::Result<()> {
+    let ReplicaStore { engine, committer, range, generation, snapshots } = store;
     let before = Header::read(*range, &**engine)?;
     // Nothing is applied in the meantime, so the base is either the old one or the snapshot.
     if before.is_none_or(|before| before.last.index < header.last.index) {
-        ended(|done| engine.replace(set, done)).await?;
+        wait_for_callback(|done| engine.replace(set, done)).await?;
     }
-    place.reached(Step::Replace)?;
+    store.reached(Step::Replace)?;
     let mut batch = Batch::new();
     // A conflicting entry at this index was truncated in memory only, with all later entries. Delete their
     // rows here.
-    let there = key::log::entry(*range, *generation, header.last.index);
-    let there = engine.get(Column::Log, &there).map_err(io::Error::other)?;
-    if let Some(there) = there
-        && wire::decode_entry(&there)?.log_id != header.last
+    let existing = key::log::entry(*range, *generation, header.last.index);
+    let existing = engine.get(Column::Log, &existing).map_err(io::Error::other)?;
+    if let Some(existing) = existing
+        && wire::decode_entry(&existing)?.log_id != header.last
     {
         let rest = key::log::entries_from(*range, *generation, header.last.index);
         batch.delete_range(Column::Log, rest.start, rest.end);
@@ -139,16 +139,16 @@ async fn finish(place: &Place, header: &Header, set: SetName) -> io::Result<()> 
     batch.delete(Column::Node, key::node::installing(*range));
     engine.write(batch).map_err(io::Error::other)?;
     committer.durable().await?;
-    place.reached(Step::Apply)?;
+    store.reached(Step::Apply)?;
     SnapshotStats::count(&snapshots.stats.installed, 1);
     // If this fails, the next start removes the set.
     if let Err(error) = engine.discard(set) {
         tracing::warn!(%range, %error, "an installed snapshot's files could not be removed");
     }
-    place.reached(Step::Cleanup)
+    store.reached(Step::Cleanup)
 }
 
-impl Place {
+impl ReplicaStore {
     fn reached(&self, step: Step) -> io::Result<()> {
         self.snapshots.reached(self.range, step)
     }

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn so_many_bytes_pass_in_a_second_and_idle_time_is_not_saved_up() {
+    async fn the_rate_is_limited_and_idle_time_allows_no_burst() {
         let pace = Pace::new(1_000);
         let begun = Instant::now();
         for _ in 0..5 {

@@ -16,32 +16,32 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::install::Place;
-use super::{Header, SnapshotData, SnapshotStats, StagedSet, Step, ended};
+use super::install::ReplicaStore;
+use super::{Header, SnapshotData, SnapshotStats, StagedSet, Step, wait_for_callback};
 use crate::apply::state_machine::StateMachine;
 use crate::snapshot::creation::Creation;
 use crate::types::{TypeConfig, Vote};
-use crate::wire::{self, Part, SnapshotAnswer, SnapshotPart};
+use crate::wire::{self, Part, SnapshotPart, SnapshotReply};
 
 /// A transfer is aborted if no part arrives for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Another transfer with the same vote may replace one that creates a replica, once no part has arrived for
 /// this long.
-const GIVES_WAY_AFTER: Duration = Duration::from_secs(3);
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(3);
 /// Space that must stay free on the disk, in addition to the second copy of the snapshot during its installation.
 const SPARE_BYTES: u64 = 64 << 20;
 
 /// The receiving end of one replica. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Receiver {
-    place: Place,
+    store: ReplicaStore,
     incoming: Arc<Mutex<Option<Incoming>>>,
     begun: Arc<Notify>,
 }
 
 /// The replica that a snapshot is for.
 #[derive(Clone, Copy)]
-enum For<'a> {
+enum Target<'a> {
     /// An existing replica.
     Replica(&'a Raft<TypeConfig, StateMachine>),
     /// A replica that the snapshot creates.
@@ -62,21 +62,21 @@ struct Incoming {
     checksum: ImageChecksum,
     /// Whether the metadata row and the applied row have arrived and match the header.
     repeated: [bool; 2],
-    heard: Instant,
+    last_part: Instant,
     /// Declared before the set that it fills, so it is dropped first.
     staging: Box<dyn Staging>,
     set: StagedSet,
 }
 
 impl Receiver {
-    pub(crate) fn new(place: Place) -> Self {
-        Self { place, incoming: Arc::default(), begun: Arc::default() }
+    pub(crate) fn new(store: ReplicaStore) -> Self {
+        Self { store, incoming: Arc::default(), begun: Arc::default() }
     }
 
     /// Aborts a transfer that has timed out. Its sender has probably abandoned it.
-    pub(crate) fn forget_silent(&self) {
+    pub(crate) fn abort_if_timed_out(&self) {
         let mut incoming = self.lock();
-        if incoming.as_ref().is_some_and(|incoming| incoming.heard.elapsed() > SILENCE_MAX) {
+        if incoming.as_ref().is_some_and(|incoming| incoming.last_part.elapsed() > IDLE_TIMEOUT) {
             *incoming = None;
         }
     }
@@ -100,8 +100,8 @@ impl Receiver {
         &self,
         raft: &Raft<TypeConfig, StateMachine>,
         part: SnapshotPart,
-    ) -> io::Result<SnapshotAnswer> {
-        self.take_for(For::Replica(raft), part).await
+    ) -> io::Result<SnapshotReply> {
+        self.take_for(Target::Replica(raft), part).await
     }
 
     /// Handles a part for a replica that the snapshot creates.
@@ -109,70 +109,70 @@ impl Receiver {
         &self,
         creation: &Creation,
         part: SnapshotPart,
-    ) -> io::Result<SnapshotAnswer> {
-        self.take_for(For::New(creation), part).await
+    ) -> io::Result<SnapshotReply> {
+        self.take_for(Target::New(creation), part).await
     }
 
-    async fn take_for(&self, whom: For<'_>, part: SnapshotPart) -> io::Result<SnapshotAnswer> {
+    async fn take_for(&self, target: Target<'_>, part: SnapshotPart) -> io::Result<SnapshotReply> {
         let SnapshotPart { vote, transfer, part } = part;
         let vote = Vote::from(vote);
         if !vote.committed {
-            return Ok(SnapshotAnswer::Refused("only a leader sends snapshots".into()));
+            return Ok(SnapshotReply::Refused("only a leader sends snapshots".into()));
         }
-        let own = match whom {
-            For::Replica(raft) => raft.metrics().borrow_watched().vote,
-            For::New(_) => vote,
+        let own = match target {
+            Target::Replica(raft) => raft.metrics().borrow_watched().vote,
+            Target::New(_) => vote,
         };
         if own.leader_id > vote.leader_id {
-            return Ok(SnapshotAnswer::HigherVote((&own).into()));
+            return Ok(SnapshotReply::HigherVote((&own).into()));
         }
         let taken = match part {
-            Part::Begin(header) => self.begin(whom, own, vote, transfer, &header),
+            Part::Begin(header) => self.begin(target, own, vote, transfer, &header),
             Part::Chunk { seq, crc, rows } => {
-                self.chunk(vote, transfer, seq, crc, &rows).await.map(|()| SnapshotAnswer::Taken)
+                self.chunk(vote, transfer, seq, crc, &rows).await.map(|()| SnapshotReply::Taken)
             }
             Part::Piece { seq, crc, bytes } => {
-                self.piece(vote, transfer, seq, crc, &bytes).map(|()| SnapshotAnswer::Taken)
+                self.piece(vote, transfer, seq, crc, &bytes).map(|()| SnapshotReply::Taken)
             }
             Part::End { rows, checksum } => match self.end(vote, transfer, rows, checksum) {
-                Ok(whole) => return self.install(whom, whole).await,
+                Ok(whole) => return self.install(target, whole).await,
                 Err(error) => Err(error),
             },
         };
         Ok(taken.unwrap_or_else(|error| {
-            let range = self.place.range;
+            let range = self.store.range;
             tracing::warn!(%range, %error, "a snapshot was refused");
-            SnapshotStats::count(&self.place.snapshots.stats.broken, 1);
-            SnapshotAnswer::Refused(error.to_string())
+            SnapshotStats::count(&self.store.snapshots.stats.broken, 1);
+            SnapshotReply::Refused(error.to_string())
         }))
     }
 
     fn begin(
         &self,
-        whom: For<'_>,
+        target: Target<'_>,
         own: Vote,
         vote: Vote,
         transfer: u64,
         encoded: &[u8],
-    ) -> io::Result<SnapshotAnswer> {
-        let Place { engine, range, snapshots, .. } = &self.place;
+    ) -> io::Result<SnapshotReply> {
+        let ReplicaStore { engine, range, snapshots, .. } = &self.store;
         let mut incoming = self.lock();
         if let Some(other) = &*incoming
             && other.vote.leader_id > vote.leader_id
         {
-            return Ok(SnapshotAnswer::HigherVote((&other.vote).into()));
+            return Ok(SnapshotReply::HigherVote((&other.vote).into()));
         }
         // Several replicas of a child range may send the snapshot. They must not cancel each other forever.
         let is_running =
-            |other: &Incoming| other.vote == vote && other.heard.elapsed() < GIVES_WAY_AFTER;
-        if matches!(whom, For::New(_)) && incoming.as_ref().is_some_and(is_running) {
-            return Ok(SnapshotAnswer::Refused("another transfer is creating the replica".into()));
+            |other: &Incoming| other.vote == vote && other.last_part.elapsed() < REPLACEABLE_AFTER;
+        if matches!(target, Target::New(_)) && incoming.as_ref().is_some_and(is_running) {
+            return Ok(SnapshotReply::Refused("another transfer is creating the replica".into()));
         }
         // Abort the previous transfer, if there is one.
         *incoming = None;
         let header = Header::decode(encoded)?;
         let mut before = Header::read(*range, &*engine.snapshot());
-        if matches!(whom, For::New(creation) if creation.replaces().is_some()) {
+        if matches!(target, Target::New(creation) if creation.replaces().is_some()) {
             // The node may have dropped deltas that the damaged base has folded. That base may also be unreadable.
             if matches!(&before, Ok(Some(old)) if old.last.index > header.last.index) {
                 return Err(refused(
@@ -182,30 +182,30 @@ impl Receiver {
             before = Ok(None);
         }
         let before = before?;
-        let meta = match (&before, whom) {
-            (None, For::New(creation)) => {
+        let meta = match (&before, target) {
+            (None, Target::New(creation)) => {
                 creation.check_keys(&header)?;
                 creation.meta().clone()
             }
             // The old replica's rows and vote must be deleted first.
-            (Some(_), For::New(_)) => {
+            (Some(_), Target::New(_)) => {
                 return Err(refused("an older replica of the range still exists on this node"));
             }
-            (Some(before), For::Replica(_)) => before.meta.clone(),
-            (None, For::Replica(_)) => {
+            (Some(before), Target::Replica(_)) => before.meta.clone(),
+            (None, Target::Replica(_)) => {
                 let row = engine.get(Column::Base, &key::local::meta(*range));
                 let row = row.map_err(io::Error::other)?.ok_or_else(|| refused("no such range"))?;
                 RangeMeta::decode(&row).map_err(io::Error::other)?
             }
         };
-        if let Some(why) = header.unfit_for(&meta) {
+        if let Some(why) = header.mismatch_with(&meta) {
             return Err(refused(&why));
         }
         if header.last.leader_id > vote.leader_id {
             return Err(refused("the snapshot holds entries from a later leader than its sender"));
         }
         if before.is_some_and(|before| before.last.index >= header.last.index) {
-            return Ok(SnapshotAnswer::Installed((&own).into()));
+            return Ok(SnapshotReply::Installed((&own).into()));
         }
         let set = SetName(snapshots.next());
         let guard = StagedSet::new(Arc::clone(engine), set);
@@ -222,21 +222,21 @@ impl Receiver {
             bytes: 0,
             checksum,
             repeated: [false; 2],
-            heard: Instant::now(),
+            last_part: Instant::now(),
             staging: staging.map_err(io::Error::other)?,
             set: guard,
         });
         self.begun.notify_one();
-        Ok(SnapshotAnswer::Taken)
+        Ok(SnapshotReply::Taken)
     }
 
     fn piece(&self, vote: Vote, transfer: u64, seq: u32, crc: u32, bytes: &[u8]) -> io::Result<()> {
         let mut slot = self.lock();
-        let free = self.place.engine.free_space().map_err(io::Error::other)?;
+        let free = self.store.engine.free_space().map_err(io::Error::other)?;
         let mut incoming = current(&mut slot, vote, transfer)?;
         incoming.check(seq, crc, bytes, free)?;
         incoming.pieces.extend_from_slice(bytes);
-        SnapshotStats::count(&self.place.snapshots.stats.bytes_received, bytes.len() as u64);
+        SnapshotStats::count(&self.store.snapshots.stats.bytes_received, bytes.len() as u64);
         *slot = Some(incoming);
         Ok(())
     }
@@ -252,11 +252,11 @@ impl Receiver {
         let (sender, written) = tokio::sync::oneshot::channel();
         {
             let mut slot = self.lock();
-            let free = self.place.engine.free_space().map_err(io::Error::other)?;
+            let free = self.store.engine.free_space().map_err(io::Error::other)?;
             let mut incoming = current(&mut slot, vote, transfer)?;
             incoming.check(seq, crc, encoded, free)?;
-            let rows = incoming.take_in(encoded)?;
-            SnapshotStats::count(&self.place.snapshots.stats.bytes_received, encoded.len() as u64);
+            let rows = incoming.decode_rows(encoded)?;
+            SnapshotStats::count(&self.store.snapshots.stats.bytes_received, encoded.len() as u64);
             let done = move |result: latitude_storage::Result<()>| drop(sender.send(result));
             incoming.staging.put(rows, Box::new(done));
             // The transfer continues only if the part was accepted.
@@ -271,7 +271,7 @@ impl Receiver {
             drop(current(&mut self.lock(), vote, transfer));
         }
         staged?;
-        self.place.snapshots.reached(self.place.range, Step::Receive)
+        self.store.snapshots.reached(self.store.range, Step::Receive)
     }
 
     /// Ends a transfer, if it is complete and correct.
@@ -288,24 +288,24 @@ impl Receiver {
         Ok(incoming)
     }
 
-    async fn install(&self, whom: For<'_>, whole: Incoming) -> io::Result<SnapshotAnswer> {
+    async fn install(&self, target: Target<'_>, whole: Incoming) -> io::Result<SnapshotReply> {
         let Incoming { vote, header, staging, set, .. } = whole;
-        let Place { range, snapshots, .. } = &self.place;
+        let ReplicaStore { range, snapshots, .. } = &self.store;
         SnapshotStats::count(&snapshots.stats.received, 1);
-        ended(|done| staging.finish(done)).await?;
+        wait_for_callback(|done| staging.finish(done)).await?;
         snapshots.reached(*range, Step::Stage)?;
-        let raft = match whom {
-            For::Replica(raft) => raft,
-            For::New(creation) => {
+        let raft = match target {
+            Target::Replica(raft) => raft,
+            Target::New(creation) => {
                 creation.install(vote, &header, set).await?;
-                return Ok(SnapshotAnswer::Installed((&vote).into()));
+                return Ok(SnapshotReply::Installed((&vote).into()));
             }
         };
         let meta = header.raft_meta();
         let snapshot =
             Snapshot { meta, snapshot: SnapshotData::Staged { header: Box::new(header), set } };
         let installed = raft.install_full_snapshot(vote, snapshot).await;
-        Ok(SnapshotAnswer::Installed((&installed.map_err(io::Error::other)?.vote).into()))
+        Ok(SnapshotReply::Installed((&installed.map_err(io::Error::other)?.vote).into()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Incoming>> {
@@ -341,12 +341,12 @@ impl Incoming {
             return Err(refused("the disk has too little free space for the snapshot"));
         }
         self.seq += 1;
-        self.heard = Instant::now();
+        self.last_part = Instant::now();
         Ok(())
     }
 
     /// Decodes the rows of a chunk, which begins with the pieces received before.
-    fn take_in(&mut self, rest: &[u8]) -> io::Result<Vec<(Bytes, Bytes)>> {
+    fn decode_rows(&mut self, rest: &[u8]) -> io::Result<Vec<(Bytes, Bytes)>> {
         let mut pieces = std::mem::take(&mut self.pieces);
         let encoded = match pieces.is_empty() {
             true => rest,

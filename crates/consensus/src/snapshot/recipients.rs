@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// How long a replica may take to install a snapshot and catch up.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 /// How long it may take to reply to the first append after the snapshot.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Clones share the state.
 #[derive(Clone, Default)]
@@ -50,15 +50,15 @@ impl Recipients {
         range: RangeId,
         matched: impl Fn(ReplicaId) -> Option<u64>,
     ) -> (u64, u64) {
-        let (mut spare, mut bytes) = (u64::MAX, 0);
+        let (mut unneeded, mut bytes) = (u64::MAX, 0);
         for ((_, replica), sent) in self.lock().iter().filter(|((of, _), _)| *of == range) {
             let matched = matched(*replica).unwrap_or(0);
-            if matched < sent.index || sent.progressed.elapsed() < ANSWERS_WITHIN {
-                spare = spare.min(matched.max(sent.index));
+            if matched < sent.index || sent.progressed.elapsed() < FIRST_REPLY_TIMEOUT {
+                unneeded = unneeded.min(matched.max(sent.index));
             }
             bytes = bytes.max(sent.bytes);
         }
-        (spare, bytes)
+        (unneeded, bytes)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(RangeId, ReplicaId), Sent>> {

@@ -18,7 +18,7 @@ use openraft::raft::SnapshotResponse;
 use super::{Header, SnapshotStats, Step};
 use crate::replication::network::{Class, Peer, unexpected};
 use crate::types::{TypeConfig, Vote};
-use crate::wire::{self, Part, Request, Response, SnapshotAnswer, SnapshotPart};
+use crate::wire::{self, Part, Request, Response, SnapshotPart, SnapshotReply};
 
 /// The maximum number of parts in flight for one transfer.
 const WINDOW: usize = 4;
@@ -28,23 +28,23 @@ const PART_TIMEOUT: Duration = Duration::from_secs(30);
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 type Sent = Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>>;
-type Answer = BoxFuture<'static, Result<Response, RPCError<TypeConfig>>>;
+type Reply = BoxFuture<'static, Result<Response, RPCError<TypeConfig>>>;
 
 /// Sends this replica's base to a peer. Stops when it is dropped.
 pub(crate) async fn send(peer: &Peer, vote: Vote) -> Sent {
-    let snapshots = &peer.network.place.snapshots;
+    let snapshots = &peer.network.store.snapshots;
     // One at a time, so that a snapshot competes only with the log.
     let turn = Arc::clone(&snapshots.outgoing).acquire_owned().await;
-    let turn = turn.map_err(|_| broken("the node has stopped sending snapshots"))?;
+    let turn = turn.map_err(|_| transfer_error("the node has stopped sending snapshots"))?;
     let number = snapshots.next();
-    let mut transfer = Transfer { peer, vote, number, begun: false, under_way: VecDeque::new() };
+    let mut transfer = Transfer { peer, vote, number, begun: false, in_flight: VecDeque::new() };
     let sent = async {
-        if let Some(answer) = transfer.rows().await? {
-            return answer.into_sent();
+        if let Some(reply) = transfer.rows().await? {
+            return reply.into_sent();
         }
         // Only the receiver has work left, so the next transfer can start.
         drop(turn);
-        transfer.drain().await?.into_sent()
+        transfer.oldest_reply().await?.into_sent()
     }
     .await;
     let to = (peer.network.range, peer.target);
@@ -64,31 +64,35 @@ struct Transfer<'p> {
     number: u64,
     /// Whether the receiver has accepted the header.
     begun: bool,
-    under_way: VecDeque<Answer>,
+    in_flight: VecDeque<Reply>,
 }
 
 impl Transfer<'_> {
     /// Sends all parts, and waits for all replies but the last. Returns a reply that ends the transfer early.
-    async fn rows(&mut self) -> Result<Option<SnapshotAnswer>, StreamingError<TypeConfig>> {
-        let place = &self.peer.network.place;
-        let (range, snapshots) = (place.range, &place.snapshots);
-        let engine = Arc::clone(&place.engine);
+    async fn rows(&mut self) -> Result<Option<SnapshotReply>, StreamingError<TypeConfig>> {
+        let store = &self.peer.network.store;
+        let (range, snapshots) = (store.range, &store.snapshots);
+        let engine = Arc::clone(&store.engine);
         let view = engine.snapshot();
-        let header = Header::read(range, &*view).map_err(|error| broken(&error.to_string()))?;
-        let header = header.ok_or_else(|| broken("the replica has not applied any entry yet"))?;
+        let header =
+            Header::read(range, &*view).map_err(|error| transfer_error(&error.to_string()))?;
+        let header =
+            header.ok_or_else(|| transfer_error("the replica has not applied any entry yet"))?;
         if header.last.leader_id > self.vote.leader_id {
             // This replica has been deposed since the snapshot was requested.
-            return Err(broken("the base already holds entries from a later leader"));
+            return Err(transfer_error("the base already holds entries from a later leader"));
         }
         tracing::debug!(%range, to = %self.peer.target, upto = header.last.index, "sending a snapshot");
-        snapshots.reached(range, Step::Build).map_err(|error| broken(&error.to_string()))?;
+        snapshots
+            .reached(range, Step::Build)
+            .map_err(|error| transfer_error(&error.to_string()))?;
         let encoded = header.encode();
         let mut checksum = ImageChecksum::default();
         checksum.add(&encoded, b"");
         self.part(Part::Begin(encoded), PART_TIMEOUT);
         // The receiver checks the header before rows are read.
-        if let Some(answer) = self.settle(0).await? {
-            return Ok(Some(answer));
+        if let Some(reply) = self.wait_for_window(0).await? {
+            return Ok(Some(reply));
         }
         self.begun = true;
         snapshots.recipients.begin((range, self.peer.target), header.last.index);
@@ -104,7 +108,7 @@ impl Transfer<'_> {
                     more = false;
                     break;
                 };
-                let (key, value) = row.map_err(|error| broken(&error.to_string()))?;
+                let (key, value) = row.map_err(|error| transfer_error(&error.to_string()))?;
                 let is_id = || key::local::decode_id_window(&key).is_some();
                 if InjectedBug::SnapshotWithoutIds.is_on() && is_id() {
                     continue;
@@ -124,24 +128,26 @@ impl Transfer<'_> {
             while rows.len() > 2 * chunk_bytes {
                 let bytes = rows.split_to(chunk_bytes);
                 snapshots.pace.pass(bytes.len()).await;
-                if let Some(answer) = self.settle(WINDOW - 1).await? {
-                    return Ok(Some(answer));
+                if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
+                    return Ok(Some(reply));
                 }
                 self.part(Part::Piece { seq, crc: crc32c::crc32c(&bytes), bytes }, PART_TIMEOUT);
                 seq += 1;
             }
             snapshots.pace.pass(rows.len()).await;
-            if let Some(answer) = self.settle(WINDOW - 1).await? {
-                return Ok(Some(answer));
+            if let Some(reply) = self.wait_for_window(WINDOW - 1).await? {
+                return Ok(Some(reply));
             }
             let crc = crc32c::crc32c(&rows);
             self.part(Part::Chunk { seq, crc, rows }, PART_TIMEOUT);
             SnapshotStats::count(&snapshots.stats.bytes_sent, bytes as u64);
             seq += 1;
-            snapshots.reached(range, Step::Send).map_err(|error| broken(&error.to_string()))?;
+            snapshots
+                .reached(range, Step::Send)
+                .map_err(|error| transfer_error(&error.to_string()))?;
         }
-        if let Some(answer) = self.settle(0).await? {
-            return Ok(Some(answer));
+        if let Some(reply) = self.wait_for_window(0).await? {
+            return Ok(Some(reply));
         }
         self.part(Part::End { rows: count, checksum: checksum.value() }, INSTALL_TIMEOUT);
         Ok(None)
@@ -150,43 +156,43 @@ impl Transfer<'_> {
     fn part(&mut self, part: Part, timeout: Duration) {
         let part = SnapshotPart { vote: (&self.vote).into(), transfer: self.number, part };
         let request = Request::Snapshot(part);
-        let answer = self.peer.call(RPCTypes::InstallSnapshot, Class::Bulk, &request, timeout);
-        self.under_way.push_back(answer.boxed());
+        let reply = self.peer.call(RPCTypes::InstallSnapshot, Class::Bulk, &request, timeout);
+        self.in_flight.push_back(reply.boxed());
     }
 
     /// Waits until at most `left` parts are in flight. `Some`: the receiver has ended the transfer.
-    async fn settle(
+    async fn wait_for_window(
         &mut self,
         left: usize,
-    ) -> Result<Option<SnapshotAnswer>, StreamingError<TypeConfig>> {
-        while self.under_way.len() > left {
-            match self.drain().await? {
-                SnapshotAnswer::Taken => {}
-                answer => return Ok(Some(answer)),
+    ) -> Result<Option<SnapshotReply>, StreamingError<TypeConfig>> {
+        while self.in_flight.len() > left {
+            match self.oldest_reply().await? {
+                SnapshotReply::Taken => {}
+                reply => return Ok(Some(reply)),
             }
         }
         Ok(None)
     }
 
     /// Waits for the reply to the oldest part.
-    async fn drain(&mut self) -> Result<SnapshotAnswer, StreamingError<TypeConfig>> {
-        let oldest = self.under_way.pop_front();
-        let answer = oldest.ok_or_else(|| broken("no part is in flight"))?.await?;
-        match answer {
-            Response::Snapshot(answer) => Ok(answer),
+    async fn oldest_reply(&mut self) -> Result<SnapshotReply, StreamingError<TypeConfig>> {
+        let oldest = self.in_flight.pop_front();
+        let reply = oldest.ok_or_else(|| transfer_error("no part is in flight"))?.await?;
+        match reply {
+            Response::Snapshot(reply) => Ok(reply),
             other => Err(unexpected(&other).into()),
         }
     }
 }
 
-impl SnapshotAnswer {
+impl SnapshotReply {
     fn into_sent(self) -> Sent {
         match self {
             Self::Installed(vote) | Self::HigherVote(vote) => {
                 Ok(SnapshotResponse::new(vote.into()))
             }
-            Self::Refused(why) => Err(broken(&why)),
-            Self::Taken => Err(broken(
+            Self::Refused(why) => Err(transfer_error(&why)),
+            Self::Taken => Err(transfer_error(
                 "the receiver acknowledged the end of the snapshot without installing it",
             )),
         }
@@ -194,6 +200,6 @@ impl SnapshotAnswer {
 }
 
 /// The error of a failed transfer. openraft retries after a backoff.
-fn broken(why: &str) -> StreamingError<TypeConfig> {
+fn transfer_error(why: &str) -> StreamingError<TypeConfig> {
     StreamingError::Unreachable(Unreachable::new(&io::Error::other(why.to_string())))
 }

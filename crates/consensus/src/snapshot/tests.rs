@@ -18,7 +18,7 @@ use crate::log::committer::{Committer, FlushInline};
 use crate::replication::network::{Class, Transport, TransportError};
 use crate::settings::Settings;
 use crate::types::{LeaderId, LogId, Vote};
-use crate::wire::{Part, Request, Response, SnapshotAnswer, SnapshotPart};
+use crate::wire::{Part, Request, Response, SnapshotPart, SnapshotReply};
 
 const RANGE: RangeId = RangeId(7);
 
@@ -102,22 +102,22 @@ fn stream() -> (Header, Vec<(Bytes, Bytes)>, Vec<Part>) {
     (header, rows, parts)
 }
 
-async fn hand_over(group: &Group, parts: &[Part]) -> Vec<SnapshotAnswer> {
-    let mut answers = Vec::new();
+async fn deliver(group: &Group, parts: &[Part]) -> Vec<SnapshotReply> {
+    let mut replies = Vec::new();
     for part in parts {
         let part = SnapshotPart { vote: (&vote()).into(), transfer: 5, part: part.clone() };
         let request = wire::encode(&Request::Snapshot(part));
-        let answer = Arc::new(group.clone())
+        let reply = Arc::new(group.clone())
             .handle(vote().leader_id.node_id.node, &request)
             .expect("it parses")
             .await
             .expect("the group runs");
-        match wire::decode::<Response>(&answer).expect("it was just encoded") {
-            Response::Snapshot(answer) => answers.push(answer),
+        match wire::decode::<Response>(&reply).expect("it was just encoded") {
+            Response::Snapshot(reply) => replies.push(reply),
             other => panic!("{other:?}"),
         }
     }
-    answers
+    replies
 }
 
 fn rows_of(engine: &dyn Engine, column: Column) -> Vec<(Bytes, Bytes)> {
@@ -126,11 +126,11 @@ fn rows_of(engine: &dyn Engine, column: Column) -> Vec<(Bytes, Bytes)> {
 
 /// Pitfall 10.
 #[tokio::test(start_paused = true)]
-async fn a_whole_stream_replaces_the_base_and_touches_no_delta() {
+async fn a_complete_stream_replaces_the_base_and_touches_no_delta() {
     let (group, engine) = follower().await;
     let (header, rows, parts) = stream();
-    let answers = hand_over(&group, &parts).await;
-    assert_eq!(answers.last(), Some(&SnapshotAnswer::Installed((&vote()).into())), "{answers:?}");
+    let replies = deliver(&group, &parts).await;
+    assert_eq!(replies.last(), Some(&SnapshotReply::Installed((&vote()).into())), "{replies:?}");
     assert_eq!(rows_of(&*engine, Column::Base), rows);
     for column in [Column::Stream, Column::Overlay] {
         assert_eq!(rows_of(&*engine, column), [("delta".into(), "stays".into())]);
@@ -140,8 +140,8 @@ async fn a_whole_stream_replaces_the_base_and_touches_no_delta() {
     assert_eq!(engine.staged(), Ok(vec![]));
     assert_eq!(group.status().first_index, 10);
     // Sent again: the follower has it already.
-    let answers = hand_over(&group, &parts[..1]).await;
-    assert_eq!(answers, [SnapshotAnswer::Installed((&vote()).into())]);
+    let replies = deliver(&group, &parts[..1]).await;
+    assert_eq!(replies, [SnapshotReply::Installed((&vote()).into())]);
 }
 
 /// The same stream with one chunk in pieces, like a chunk that is longer than a message.
@@ -167,37 +167,37 @@ fn in_pieces() -> Vec<Part> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_chunk_that_comes_in_pieces_is_taken_as_a_whole() {
+async fn a_chunk_that_arrives_in_pieces_is_reassembled() {
     let (group, engine) = follower().await;
     let parts = in_pieces();
     let pieces = parts.iter().filter(|part| matches!(part, Part::Piece { .. })).count();
     assert!(pieces > 6, "{pieces}");
-    let answers = hand_over(&group, &parts).await;
-    assert_eq!(answers.last(), Some(&SnapshotAnswer::Installed((&vote()).into())), "{answers:?}");
+    let replies = deliver(&group, &parts).await;
+    assert_eq!(replies.last(), Some(&SnapshotReply::Installed((&vote()).into())), "{replies:?}");
     let (_, rows, _) = stream();
     assert_eq!(rows_of(&*engine, Column::Base), rows);
 }
 
 /// Delivers an altered stream. The follower must reject a part of it, and must not change.
-async fn refused(what: &str, change: impl FnOnce(&mut Vec<Part>)) {
+async fn refused(case: &str, change: impl FnOnce(&mut Vec<Part>)) {
     let (_, _, parts) = stream();
-    refused_of(parts, what, change).await;
+    refused_of(parts, case, change).await;
 }
 
-async fn refused_of(mut parts: Vec<Part>, what: &str, change: impl FnOnce(&mut Vec<Part>)) {
+async fn refused_of(mut parts: Vec<Part>, case: &str, change: impl FnOnce(&mut Vec<Part>)) {
     let (group, engine) = follower().await;
     let before = rows_of(&*engine, Column::Base);
     change(&mut parts);
-    let answers = hand_over(&group, &parts).await;
-    assert!(matches!(answers.last(), Some(SnapshotAnswer::Refused(_))), "{what}: {answers:?}");
-    assert!(!answers.iter().any(|answer| matches!(answer, SnapshotAnswer::Installed(_))), "{what}");
-    assert_eq!(rows_of(&*engine, Column::Base), before, "{what}");
-    assert_eq!(group.applied_position().0.index, 0, "{what}");
-    assert_eq!(engine.staged(), Ok(vec![]), "{what}: the staged rows are removed");
+    let replies = deliver(&group, &parts).await;
+    assert!(matches!(replies.last(), Some(SnapshotReply::Refused(_))), "{case}: {replies:?}");
+    assert!(!replies.iter().any(|reply| matches!(reply, SnapshotReply::Installed(_))), "{case}");
+    assert_eq!(rows_of(&*engine, Column::Base), before, "{case}");
+    assert_eq!(group.applied_position().0.index, 0, "{case}");
+    assert_eq!(engine.staged(), Ok(vec![]), "{case}: the staged rows are removed");
     // The next transfer is accepted.
     let (_, rows, parts) = stream();
-    hand_over(&group, &parts).await;
-    assert_eq!(rows_of(&*engine, Column::Base), rows, "{what}");
+    deliver(&group, &parts).await;
+    assert_eq!(rows_of(&*engine, Column::Base), rows, "{case}");
 }
 
 /// Alters the rows of a chunk, and recomputes its CRC.
@@ -210,7 +210,7 @@ fn rewritten(part: &Part, change: impl FnOnce(&mut Vec<(Bytes, Bytes)>)) -> Part
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
+async fn an_altered_stream_is_rejected_and_changes_nothing() {
     refused("a chunk is missing", |parts| drop(parts.remove(2))).await;
     refused("the last chunk is missing", |parts| drop(parts.remove(4))).await;
     refused("a chunk comes twice", |parts| parts.insert(2, parts[2].clone())).await;
@@ -219,9 +219,9 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
     for byte in [0, 1, 30, 150] {
         refused("a bit is flipped in transit", |parts| {
             let Part::Chunk { rows, .. } = &mut parts[2] else { panic!("a chunk") };
-            let mut turned = rows.to_vec();
-            turned[byte] ^= 4;
-            *rows = turned.into();
+            let mut flipped = rows.to_vec();
+            flipped[byte] ^= 4;
+            *rows = flipped.into();
         })
         .await;
     }
@@ -239,9 +239,9 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
     .await;
     refused_of(in_pieces(), "a bit of a piece is flipped in transit", |parts| {
         let Part::Piece { bytes, .. } = &mut parts[piece] else { panic!("a piece") };
-        let mut turned = bytes.to_vec();
-        turned[60] ^= 4;
-        *bytes = turned.into();
+        let mut flipped = bytes.to_vec();
+        flipped[60] ^= 4;
+        *bytes = flipped.into();
     })
     .await;
     refused("a value is changed", |parts| {
@@ -283,21 +283,21 @@ async fn a_stream_that_is_not_what_was_sent_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_that_falls_silent_is_given_up() {
+async fn a_stalled_transfer_times_out() {
     let (group, engine) = follower().await;
     let keep = tokio::spawn(group.keep_log_short());
     let (_, _, parts) = stream();
-    hand_over(&group, &parts[..3]).await;
+    deliver(&group, &parts[..3]).await;
     assert_eq!(engine.staged().map(|sets| sets.len()), Ok(1));
     tokio::time::sleep(Duration::from_secs(90)).await;
     assert_eq!(engine.staged(), Ok(vec![]));
-    let answers = hand_over(&group, &parts[3..4]).await;
-    assert!(matches!(answers[0], SnapshotAnswer::Refused(_)), "{answers:?}");
+    let replies = deliver(&group, &parts[3..4]).await;
+    assert!(matches!(replies[0], SnapshotReply::Refused(_)), "{replies:?}");
     keep.abort();
 }
 
 #[test]
-fn what_a_crash_left_of_transfers_is_removed_but_not_what_is_being_installed() {
+fn startup_removes_staged_sets_unless_they_are_being_installed() {
     let engine = MemoryEngine::open(&MemoryDisk::new()).expect("no other engine has the disk open");
     for set in [3, 8] {
         engine.stage(SetName(set), Column::Base, image_spans(&meta())).expect("it begins");

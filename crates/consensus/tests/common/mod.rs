@@ -416,19 +416,21 @@ impl Cluster {
         self.replicas.insert(node, replica);
         let powered = self.power_on(node);
         let made = Arc::new(Notify::new());
-        let tell = Arc::clone(&made);
-        let note = |batch: &mut Batch| {
+        let notify = Arc::clone(&made);
+        let stage_row = |batch: &mut Batch| {
             batch.put(Column::Node, key::node::replica(RANGE), b"noted".to_vec());
         };
         let creation =
-            Creation::new(&powered.context, replica, range_meta(), note, move || tell.notify_one());
+            Creation::new(&powered.context, replica, range_meta(), stage_row, move || {
+                notify.notify_one()
+            });
         powered.registry.expect(creation);
         self.net.lock().registries.insert(replica.node, powered.registry.clone());
         Expecting { node, powered, made }
     }
 
     /// Opens the replica that a node expected.
-    pub(crate) async fn open_made(&mut self, expecting: Expecting) {
+    pub(crate) async fn open_created(&mut self, expecting: Expecting) {
         let Expecting { node, powered, made } = expecting;
         made.notified().await;
         powered.registry.expect_no_more(RANGE).await;
@@ -437,11 +439,11 @@ impl Cluster {
 
     /// Restarts a node that lost power while its replica was being created. Returns whether the replica
     /// exists.
-    pub(crate) async fn restart_made(&mut self, replica: ReplicaId) -> bool {
+    pub(crate) async fn restart_created(&mut self, replica: ReplicaId) -> bool {
         self.plan.lock().crashed.clear();
         let powered = self.power_on(replica.node.0);
-        let noted = powered.engine.get(Column::Node, &key::node::replica(RANGE));
-        if noted.expect("the store reads").is_none() {
+        let replica_row = powered.engine.get(Column::Node, &key::node::replica(RANGE));
+        if replica_row.expect("the store reads").is_none() {
             powered.run.abort();
             return false;
         }
@@ -527,13 +529,13 @@ impl Cluster {
     }
 
     /// Waits until `poll` returns a value, at most a minute.
-    pub(crate) async fn wait<T>(&self, what: &str, mut there: impl FnMut() -> Option<T>) -> T {
+    pub(crate) async fn wait<T>(&self, condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            if let Some(value) = there() {
+            if let Some(value) = poll() {
                 return value;
             }
-            assert!(Instant::now() < deadline, "not within a minute: {what}");
+            assert!(Instant::now() < deadline, "not within a minute: {condition}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut};
 use latitude_storage::{Error, Kind, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Place;
+use super::Location;
 
 const MARK: &[u8] = b"\xffjournal";
 const ESCAPED: u8 = 0;
@@ -26,7 +26,7 @@ const FIELDS_LEN: usize = 8 + 8 + 4 + 8;
 /// The location and the checksum of a value in the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pointer {
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     pub(crate) len: u32,
     checksum: u64,
     pub(super) is_packed: bool,
@@ -35,8 +35,8 @@ pub(crate) struct Pointer {
 impl Pointer {
     pub(crate) const LEN: usize = MARK.len() + 1 + FIELDS_LEN;
 
-    pub(super) fn new(place: Place, value: &[u8], is_packed: bool) -> Self {
-        Self { place, len: value.len() as u32, checksum: xxh3_64(value), is_packed }
+    pub(super) fn new(location: Location, value: &[u8], is_packed: bool) -> Self {
+        Self { location, len: value.len() as u32, checksum: xxh3_64(value), is_packed }
     }
 
     pub(super) fn matches(&self, value: &[u8]) -> bool {
@@ -48,8 +48,8 @@ impl Pointer {
         let mut rest = &mut row[..];
         rest.put_slice(MARK);
         rest.put_u8(if self.is_packed { PACKED } else { POINTER });
-        rest.put_u64(self.place.segment);
-        rest.put_u64(self.place.offset);
+        rest.put_u64(self.location.segment);
+        rest.put_u64(self.location.offset);
         rest.put_u32(self.len);
         rest.put_u64(self.checksum);
         row
@@ -85,7 +85,7 @@ impl<'a> Stored<'a> {
             Some((&LOST, [])) => Ok(Self::Lost),
             Some((kind @ (&POINTER | &PACKED), mut fields)) if fields.len() == FIELDS_LEN => {
                 Ok(Self::Pointer(Pointer {
-                    place: Place { segment: fields.get_u64(), offset: fields.get_u64() },
+                    location: Location { segment: fields.get_u64(), offset: fields.get_u64() },
                     len: fields.get_u32(),
                     checksum: fields.get_u64(),
                     is_packed: *kind == PACKED,
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_value_that_looks_like_a_pointer_stays_a_value() {
-        let pointer = Pointer::new(Place { segment: 1, offset: 2 }, b"abc", true);
+        let pointer = Pointer::new(Location { segment: 1, offset: 2 }, b"abc", true);
         let row = pointer.encode();
         assert_eq!(Stored::decode(&row), Ok(Stored::Pointer(pointer)));
         assert!(Stored::decode(&row[..row.len() - 1]).is_err());

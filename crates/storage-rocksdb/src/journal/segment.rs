@@ -53,7 +53,7 @@ impl Segment {
     }
 
     /// Records that the row of `key` points into this segment.
-    pub(crate) fn note(&self, column: Column, key: &[u8]) {
+    pub(crate) fn record(&self, column: Column, key: &[u8]) {
         let prefix = &key[..key.len().saturating_sub(COUNTER_LEN)];
         let mut keys = self.keys.lock();
         let bounds = keys.entry(column).or_default();

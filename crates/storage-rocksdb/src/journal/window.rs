@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Place;
+use super::Location;
 use super::packed::Repeat;
 
 const SAMPLE_LEN: usize = 32;
@@ -59,14 +59,14 @@ impl Window {
         }
     }
 
-    /// Prepares for a record at `place`. Drops the records of other segments, and an aborted record at the
+    /// Prepares for a record at `location`. Drops the records of other segments, and an aborted record at the
     /// same place.
-    pub(super) fn continue_at(&mut self, place: Place) {
-        if place.segment != self.segment {
+    pub(super) fn continue_at(&mut self, location: Location) {
+        if location.segment != self.segment {
             self.records.clear();
-            (self.segment, self.bytes, self.repeated) = (place.segment, 0, 0);
+            (self.segment, self.bytes, self.repeated) = (location.segment, 0, 0);
         }
-        if let Some(aborted) = self.records.pop_back_if(|last| last.offset >= place.offset) {
+        if let Some(aborted) = self.records.pop_back_if(|last| last.offset >= location.offset) {
             self.bytes -= aborted.bytes.len();
         }
     }

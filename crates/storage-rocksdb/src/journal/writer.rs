@@ -35,7 +35,7 @@ impl Writer {
     pub(super) fn write(&mut self, segment: &Segment, records: &[Record]) -> io::Result<()> {
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(()) };
         let file = self.file_of(segment)?;
-        let (start, end) = (first.place.offset, last.end.place.offset);
+        let (start, end) = (first.location.offset, last.end.location.offset);
         let padded = end.next_multiple_of(BLOCK_LEN);
         let parts = records.iter().map(|record| &record.bytes[..]);
         let parts = parts.chain([&ZEROS[..(padded - end) as usize]]);

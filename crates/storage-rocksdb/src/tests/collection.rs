@@ -8,7 +8,7 @@ use super::files::{
     SEGMENT_BYTES, SEGMENTS_MAX, entry, keys, killed, live_log, open, put, segments,
 };
 use crate::database;
-use crate::store::Pointed;
+use crate::store::PointerRow;
 
 fn fill(engine: &dyn Engine, numbers: std::ops::Range<u32>) {
     numbers.for_each(|number| put(engine, &format!("{number:04}")));
@@ -26,7 +26,7 @@ fn delete_all(engine: &dyn Engine) {
 fn values_that_stay_move_into_rocksdb() {
     let directory = tempfile::tempdir().unwrap();
     let mut engine = open(directory.path());
-    let mut collector = engine.collect_by_hand();
+    let mut collector = engine.take_collector();
     for round in 0..20 {
         fill(&engine, round * 10..round * 10 + 10);
         collector.round().unwrap();
@@ -42,7 +42,7 @@ fn a_row_that_changes_while_its_value_moves_keeps_the_change() {
     fill(&engine, 0..2);
     let rows = database::pointers(&engine.store.db, Column::Log, Scan::all()).map(Result::unwrap);
     let rows: Vec<_> =
-        rows.map(|(key, pointer)| Pointed { key, pointer, value: Some("old".into()) }).collect();
+        rows.map(|(key, pointer)| PointerRow { key, pointer, value: Some("old".into()) }).collect();
     assert_eq!(rows.len(), 2);
     delete_all(&engine);
     fill(&engine, 0..1);
@@ -55,7 +55,7 @@ fn a_file_is_reused_only_after_its_last_reader() {
     let directory = tempfile::tempdir().unwrap();
     fill(&open(directory.path()), 0..2);
     let mut engine = open(directory.path());
-    let mut collector = engine.collect_by_hand();
+    let mut collector = engine.take_collector();
     let file = || live_log(directory.path()).metadata().unwrap().ino();
     let first = file();
     let (snapshot, mut scan) = (engine.snapshot(), engine.scan(Column::Log, Scan::all()));
@@ -79,7 +79,7 @@ fn a_file_is_reused_only_after_its_last_reader() {
 fn an_idle_store_deletes_the_files_that_it_does_not_need() {
     let directory = tempfile::tempdir().unwrap();
     let mut engine = open(directory.path());
-    let mut collector = engine.collect_by_hand();
+    let mut collector = engine.take_collector();
     fill(&engine, 0..45);
     delete_all(&engine);
     (0..100).for_each(|_| collector.round().unwrap());
@@ -90,7 +90,7 @@ fn an_idle_store_deletes_the_files_that_it_does_not_need() {
 fn writers_readers_and_the_collector_run_side_by_side() {
     let directory = tempfile::tempdir().unwrap();
     let mut engine = open(directory.path());
-    let (mut collector, engine) = (engine.collect_by_hand(), &engine);
+    let (mut collector, engine) = (engine.take_collector(), &engine);
     std::thread::scope(|scope| {
         let writers = [0, 1000, 2000].map(|from| {
             scope.spawn(move || {
@@ -113,7 +113,7 @@ fn writers_readers_and_the_collector_run_side_by_side() {
 fn values_move_only_as_far_as_the_disk_has_room() {
     let directory = tempfile::tempdir().unwrap();
     let mut engine = open(directory.path());
-    let mut collector = engine.collect_by_hand();
+    let mut collector = engine.take_collector();
     fill(&engine, 0..70);
     for (free, left) in [(3, 10), (4, 9), (8, 7)] {
         collector.round_with(free * SEGMENT_BYTES).unwrap();
@@ -122,7 +122,7 @@ fn values_move_only_as_far_as_the_disk_has_room() {
 }
 
 #[test]
-fn a_damaged_value_that_moves_spoils_only_its_row() {
+fn moving_a_damaged_value_affects_only_its_row() {
     let directory = tempfile::tempdir().unwrap();
     fill(&open(directory.path()), 0..2);
     let first = live_log(directory.path());
@@ -131,7 +131,7 @@ fn a_damaged_value_that_moves_spoils_only_its_row() {
     std::fs::write(&first, bytes).unwrap();
     let mut engine = open(directory.path());
     fill(&engine, 2..70);
-    engine.collect_by_hand().round().unwrap();
+    engine.take_collector().round().unwrap();
     assert!(!engine.store.journal.segments().contains_key(&1));
     let left = killed(&engine);
     let found = open(left.path());

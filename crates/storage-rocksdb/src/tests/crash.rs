@@ -14,7 +14,7 @@ const KEYS: [&str; 16] =
 
 /// The sync ends one segment and begins the next. Every subset of its sectors is tried.
 #[test]
-fn a_power_cut_spares_what_was_synced_and_a_prefix_of_the_rest() {
+fn a_power_cut_keeps_the_synced_writes_and_a_prefix_of_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     KEYS[..5].iter().for_each(|key| put(&engine, key));
@@ -149,7 +149,7 @@ fn a_process_killed_without_closing_has_every_synced_write() {
 }
 
 #[test]
-fn a_log_cut_off_before_what_was_synced_is_noticed_until_the_next_sync() {
+fn a_log_that_lost_synced_writes_is_reported_until_the_next_sync() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     put(&engine, "a");
@@ -247,7 +247,7 @@ fn a_log_file_that_is_emptied_between_others_is_noticed_until_the_next_sync() {
 }
 
 #[test]
-fn what_was_told_to_be_durable_is_there_at_the_next_opening() {
+fn writes_reported_as_durable_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     assert_eq!(engine.durable(), 0);
@@ -260,7 +260,7 @@ fn what_was_told_to_be_durable_is_there_at_the_next_opening() {
 }
 
 #[test]
-fn a_copy_of_the_files_is_told_from_files_that_were_moved() {
+fn a_copied_store_is_distinguished_from_a_moved_one() {
     let parent = tempfile::tempdir().unwrap();
     let (here, there) = (parent.path().join("here"), parent.path().join("there"));
     let made_at =
@@ -286,7 +286,7 @@ fn a_marker_that_is_emptied_is_damage_too() {
 }
 
 #[test]
-fn a_replacement_outlives_a_crash_that_loses_writes_of_other_columns_made_before_it() {
+fn a_replacement_survives_a_crash_that_loses_earlier_writes_to_other_columns() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());
     put(&engine, "a");

@@ -33,7 +33,7 @@ pub(super) fn try_open(path: &Path) -> Result<RocksEngine> {
         ..Options::default()
     };
     let mut engine = RocksEngine::open_or_create(path, STORE, &options)?;
-    engine.collect_by_hand();
+    engine.take_collector();
     Ok(engine)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn live_log(store: &Path) -> PathBuf {
 
 /// The offset at which the records end in that file.
 pub(super) fn end(engine: &RocksEngine) -> u64 {
-    engine.store.journal.end().place.offset
+    engine.store.journal.end().location.offset
 }
 
 /// A copy of the current files of a store.

@@ -22,7 +22,7 @@ fn format_1(path: &Path) -> Directory {
     for column in [Column::Log, Column::Base] {
         db.put_cf(database::family(&db, column), "a", entry("a")).unwrap();
     }
-    Marker::open(path).unwrap().0.note(2).unwrap();
+    Marker::open(path).unwrap().0.record(2).unwrap();
     directory
 }
 

@@ -153,7 +153,7 @@ impl Mirror {
             }
             Op::Kill => self.crash(files::killed(self.engines().0)),
             Op::Flush => self.engines().0.flush(),
-            Op::Collect => self.engines.as_mut().unwrap().0.collect_by_hand().round().unwrap(),
+            Op::Collect => self.engines.as_mut().unwrap().0.take_collector().round().unwrap(),
         }
     }
 

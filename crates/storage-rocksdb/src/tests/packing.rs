@@ -67,7 +67,7 @@ fn no_value_refers_to_a_refused_batch() {
 }
 
 #[test]
-fn a_segment_stands_for_a_bounded_amount_and_needs_no_other() {
+fn a_segment_has_bounded_repeats_and_refers_to_no_other_segment() {
     let directory = tempfile::tempdir().unwrap();
     let (engine, value) = (open(directory.path()), noise("", 1000));
     for key in 0..30 {

@@ -10,7 +10,7 @@ use super::files;
 use crate::{Options, RocksEngine};
 
 #[test]
-fn it_is_an_engine() {
+fn the_engine_passes_the_conformance_suite() {
     let directory = tempfile::tempdir().unwrap();
     let stores = Cell::new(0);
     conformance::check(|| {
@@ -20,7 +20,7 @@ fn it_is_an_engine() {
 }
 
 #[test]
-fn it_reopens_as_an_engine_does() {
+fn the_engine_passes_the_reopening_suite() {
     let directory = tempfile::tempdir().unwrap();
     conformance::check_reopening(|| files::open(directory.path()));
     let directory = tempfile::tempdir().unwrap();
@@ -28,7 +28,7 @@ fn it_reopens_as_an_engine_does() {
 }
 
 #[test]
-fn the_size_of_a_span_counts_what_is_on_the_disk() {
+fn the_size_of_a_span_counts_flushed_rows() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
     let mut batch = latitude_storage::Batch::new();
@@ -64,7 +64,7 @@ fn a_store_keeps_its_id_and_is_held_by_one_process() {
 }
 
 #[test]
-fn opening_what_is_no_store_says_so() {
+fn opening_a_directory_without_a_store_fails() {
     let directory = tempfile::tempdir().unwrap();
     let missing = directory.path().join("missing");
     for path in [directory.path(), &missing] {
@@ -76,7 +76,7 @@ fn opening_what_is_no_store_says_so() {
 }
 
 #[test]
-fn a_store_whose_tables_rot_is_corrupt() {
+fn a_damaged_table_is_reported_as_corrupt() {
     let directory = tempfile::tempdir().unwrap();
     let engine = files::open(directory.path());
     files::put(&engine, "a");

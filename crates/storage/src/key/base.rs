@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_decode_to_what_made_them() {
+    fn row_keys_round_trip() {
         let (keyspace, key) = (KeyspaceId::DEFAULT, Key::new(b"a\0b").unwrap());
         let value = value_key(keyspace, &key);
         assert_eq!(key_of_value(&value), Some((keyspace, key.clone())));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ids_from_a_birth_on_are_those_and_no_others() {
+    fn an_id_span_from_a_birth_excludes_older_ids_and_the_value() {
         let (keyspace, key) = (KeyspaceId::DEFAULT, Key::new(b"a").unwrap());
         let row = id_key(keyspace, &key, &id());
         let from = |birth| id_span_from(keyspace, &key, birth);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_of_a_range_are_no_rows_of_a_key() {
+    fn a_metadata_row_does_not_decode_as_a_user_key() {
         assert_eq!(decode(&super::super::local::meta(latitude_types::RangeId(0x61_00_01))), None);
     }
 }

@@ -115,7 +115,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_that_are_no_key_decode_to_nothing_or_to_what_encodes_back(row in bytes()) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(row in bytes()) {
             let mut rest = row.as_slice();
             if let Some((keyspace, key)) = take_prefix(&mut rest) {
                 let mut again = prefix(keyspace, key.as_bytes(), rest.len());

@@ -10,13 +10,13 @@ use super::{local, log, node, stream};
 
 fn seeds() -> Vec<Vec<u8>> {
     let (keyspace, key) = (KeyspaceId::DEFAULT, Key::new(b"a\0b").unwrap());
-    let (origin, position, range) = (NodeId(3), Timestamp::from_ms(9), RangeId(7));
+    let (origin, origin_ts, range) = (NodeId(3), Timestamp::from_ms(9), RangeId(7));
     let client = ClientId([7; 16]);
-    let id = OperationId { birth: position, client, sequence: 3, kind: OperationKind::Local };
+    let id = OperationId { birth: origin_ts, client, sequence: 3, kind: OperationKind::Local };
     vec![
         base::value_key(keyspace, &key),
         base::id_key(keyspace, &key, &id),
-        stream::delta(origin, position),
+        stream::delta(origin, origin_ts),
         log::entry(range, Generation(2), 300),
         local::id_window(range, client),
         node::peer(origin),
@@ -48,7 +48,7 @@ fn again(row: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn keys_of_rows() {
+fn row_keys() {
     fuzz(seeds(), |row| {
         let again = again(row);
         assert!(again.iter().all(|key| key == row), "{again:?}");

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_answers_decodes_to_its_client_and_no_other_row_does() {
+    fn only_an_id_window_row_decodes_to_a_client() {
         let row = id_window(RANGE, CLIENT);
         assert_eq!(decode_id_window(&row), Some((RANGE, CLIENT)));
         assert_eq!(decode_id_window(&meta(RANGE)), None);

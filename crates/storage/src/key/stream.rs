@@ -7,27 +7,27 @@ use latitude_types::{NodeId, Timestamp};
 use super::{Span, done, take};
 
 /// The delta of an origin at an origin timestamp.
-pub fn delta(origin: NodeId, position: Timestamp) -> Vec<u8> {
+pub fn delta(origin: NodeId, origin_ts: Timestamp) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 + 8);
     out.extend_from_slice(&origin.0.to_be_bytes());
-    out.extend_from_slice(&position.0.to_be_bytes());
+    out.extend_from_slice(&origin_ts.0.to_be_bytes());
     out
 }
 
 /// The deltas of an origin at these origin timestamps.
-pub fn span(origin: NodeId, positions: impl RangeBounds<Timestamp>) -> Span {
+pub fn span(origin: NodeId, timestamps: impl RangeBounds<Timestamp>) -> Span {
     // A key ends with the origin timestamp, so appending 00 gives the next possible key.
-    let after = |position| {
-        let mut key = delta(origin, position);
+    let after = |origin_ts| {
+        let mut key = delta(origin, origin_ts);
         key.push(0);
         key
     };
-    let start = match positions.start_bound() {
+    let start = match timestamps.start_bound() {
         Bound::Included(start) => delta(origin, *start),
         Bound::Excluded(start) => after(*start),
         Bound::Unbounded => delta(origin, Timestamp::ZERO),
     };
-    let end = match positions.end_bound() {
+    let end = match timestamps.end_bound() {
         Bound::Included(end) => after(*end),
         Bound::Excluded(end) => delta(origin, *end),
         Bound::Unbounded => after(Timestamp::MAX),
@@ -43,8 +43,8 @@ pub fn everything() -> Span {
 /// Decodes the key of a [`delta`] row. `None` for any other row.
 pub fn decode(mut row: &[u8]) -> Option<(NodeId, Timestamp)> {
     let origin = NodeId(u32::from_be_bytes(take(&mut row)?));
-    let position = Timestamp(u64::from_be_bytes(take(&mut row)?));
-    done(row, (origin, position))
+    let origin_ts = Timestamp(u64::from_be_bytes(take(&mut row)?));
+    done(row, (origin, origin_ts))
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_holds_the_positions_its_bounds_say() {
+    fn a_span_holds_the_origin_timestamps_within_its_bounds() {
         let origin = NodeId(3);
         let at = Timestamp;
         let held = |span: Span| -> Vec<u64> {
