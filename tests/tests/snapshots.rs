@@ -47,7 +47,10 @@ async fn a_node_behind_a_purge_is_caught_up_though_it_is_killed_while_it_install
     })
     .await?;
     let log = std::fs::read_to_string(away.log())?;
-    ensure!(log.contains("resuming an interrupted snapshot installation"), "a crash interrupted no installation");
+    ensure!(
+        log.contains("resuming an interrupted snapshot installation"),
+        "a crash interrupted no installation"
+    );
     for key in 0..KEYS {
         let found = keyspace.get(format!("k{key}")).await?.value;
         let found = found.with_context(|| format!("key {key} is lost"))?;
