@@ -13,11 +13,11 @@ async fn main() -> Result<()> {
     let client =
         Client::builder().seeds([seed]).region("eu").timeout(Duration::from_secs(10)).build();
 
-    // Each handle says how it asks: here for linearizable operations and full receipts.
+    // A handle carries the options of its requests: here the linearizable level and full receipts.
     let zones =
         client.keyspace("default").with_level(Level::Strict).with_receipt(ReceiptDetail::Full);
 
-    // A write is retried by itself, always with the same id: it happens once.
+    // The client retries a write automatically with the same id, so it takes effect at most once.
     let put = zones.put("zone/berlin", "UTC+1").await?;
     println!("put      version {} after {} attempt(s)", put.value, put.attempts);
     if let Some(receipt) = put.receipt {
@@ -29,7 +29,7 @@ async fn main() -> Result<()> {
         println!("get      {} in {:?}", value.bytes.escape_ascii(), get.latency);
     }
 
-    // Summer: only if no other client has written since.
+    // Switch to summer time, unless another client has written the key since the read.
     let expected = match get.value {
         Some(value) => Expected::Version(value.version),
         None => Expected::Absent,
@@ -39,7 +39,8 @@ async fn main() -> Result<()> {
         CasOutcome::Mismatch { found } => println!("cas      another client was faster: {found:?}"),
     }
 
-    // Independent operations: a result each, in order; one may fail while others succeed.
+    // A batch runs independent operations and returns their results in order. Some may fail while others
+    // succeed.
     let operations = vec![
         Operation::put("zone/lima", "UTC-5"),
         Operation::put("zone/tokyo", "UTC+9"),
@@ -57,7 +58,7 @@ async fn main() -> Result<()> {
         }
     }
 
-    // Pages of a scan go on over ranges.
+    // A scan returns pages, and continues across range boundaries.
     let mut next = Some(Scan::prefix("zone/").limit(2));
     while let Some(scan) = next {
         let page = zones.scan(scan).await?.value;
@@ -67,8 +68,8 @@ async fn main() -> Result<()> {
         next = page.next;
     }
 
-    // A session: each operation takes the earlier ones into account, and any replica may serve it. These
-    // reads come from the nearest one, at most half a second stale, and never without the put.
+    // In a session, each operation sees the earlier ones, whichever replica serves it. This read goes to the
+    // nearest replica, is at most 500 ms stale, and always sees the put.
     let session = Session::new();
     let near = zones
         .clone()
@@ -80,7 +81,7 @@ async fn main() -> Result<()> {
     if let Some(receipt) = get.receipt {
         println!("session  {receipt}");
     }
-    // Another process goes on from here: `Session::from_token`.
+    // Another process can continue the session with `Session::from_token`.
     println!("session  {}", session.token().unwrap_or_default());
 
     zones.delete("zone/lima").await?;

@@ -1,4 +1,4 @@
-//! The administration: what an operator does, through any node that answers.
+//! The client of the admin API.
 
 use std::time::Duration;
 
@@ -16,28 +16,29 @@ use crate::race::race;
 use crate::run::patience;
 use crate::transport::Channel;
 
-/// How long `init` waits for the other nodes, and `audit` for the replicas, unless told.
+/// The default time that `init` waits for the other nodes and `audit` waits for the replicas.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
-/// What is allowed to the way there and back.
+/// Added to a server-side wait, for the network round trip.
 const WAIT_MARGIN: Duration = Duration::from_secs(5);
-/// So long no node need answer: they may just have been started.
+/// How long a call is retried while no node is available. The nodes may have just started.
 const STARTS_WITHIN: Duration = Duration::from_secs(1);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// The administration of a cluster. Every node serves every call, so nodes are tried in turn until one
-/// answers. A call that changes something goes to another node only if it certainly has not happened;
-/// nothing here carries an id.
+/// A client of the admin API. Get one from [`Client::admin`].
+///
+/// Every node serves every call, so the client tries nodes in turn until one replies. Admin calls have no
+/// operation id. A call that is not safe to repeat goes to another node only if it certainly had no effect.
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
 }
 
-/// Whether a call may be repeated when its outcome is unknown.
+/// Whether a call may be retried when its outcome is unknown.
 #[derive(Clone, Copy, PartialEq)]
 enum Repeat {
     Safe,
     Unsafe,
-    /// It has waited as long as it was to: only a node that was not reached is passed over.
+    /// The call has used up its wait. It goes to another node only if the first one was unreachable.
     Once,
 }
 
@@ -46,8 +47,8 @@ impl Admin {
         Self { client }
     }
 
-    /// Makes a cluster of the first node that answers and of all it was told to join. Waits for them for
-    /// `wait`, or 30 s. Safe to repeat.
+    /// Initializes a cluster from the first node that replies and its `--join` list. Waits up to `wait`
+    /// (default 30 s) for the other nodes. Safe to repeat.
     pub async fn init(&self, wait: Option<Duration>) -> Result<v1::InitReply> {
         let wait = wait.unwrap_or(WAIT_DEFAULT);
         let request = v1::InitRequest { timeout_ms: to_ms(wait) };
@@ -57,8 +58,7 @@ impl Admin {
         .await
     }
 
-    /// What the first node that answers is, holds and knows; of a certain node:
-    /// [`Client::status_of`].
+    /// Returns the status of the first node that replies. For a specific node, use [`Client::status_of`].
     pub async fn status(&self) -> Result<v1::StatusReply> {
         self.read(v1::StatusRequest {}, |mut admin, request| {
             Box::pin(async move { admin.status(request).await })
@@ -66,7 +66,7 @@ impl Admin {
         .await
     }
 
-    /// Every node of the cluster, as the node asked sees them.
+    /// Lists the nodes of the cluster, as seen by the node that replies.
     pub async fn nodes(&self) -> Result<Vec<v1::NodeStatus>> {
         let reply = self.read(v1::ListNodesRequest {}, |mut admin, request| {
             Box::pin(async move { admin.list_nodes(request).await })
@@ -74,7 +74,7 @@ impl Admin {
         Ok(reply.await?.nodes)
     }
 
-    /// Every range of a keyspace; of all keyspaces if the name is empty.
+    /// Lists the ranges of a keyspace, or of all keyspaces if the name is empty.
     pub async fn ranges(&self, keyspace: &str) -> Result<Vec<v1::RangeStatus>> {
         let request = v1::ListRangesRequest { keyspace: keyspace.to_string() };
         let reply = self.read(request, |mut admin, request| {
@@ -83,7 +83,7 @@ impl Admin {
         Ok(reply.await?.ranges)
     }
 
-    /// Creates a keyspace. Fields that are left at their default are filled in by the server.
+    /// Creates a keyspace. The server uses its defaults for the fields that are not set.
     pub async fn create_keyspace(
         &self,
         request: v1::CreateKeyspaceRequest,
@@ -94,7 +94,7 @@ impl Admin {
         reply.await?.keyspace.ok_or_else(|| unfitting("create_keyspace", true))
     }
 
-    /// Every keyspace.
+    /// Lists all keyspaces.
     pub async fn keyspaces(&self) -> Result<Vec<v1::KeyspaceStatus>> {
         let reply = self.read(v1::ListKeyspacesRequest {}, |mut admin, request| {
             Box::pin(async move { admin.list_keyspaces(request).await })
@@ -102,7 +102,7 @@ impl Admin {
         Ok(reply.await?.keyspaces)
     }
 
-    /// Removes a keyspace and all its keys, for good.
+    /// Permanently deletes a keyspace and all its keys.
     pub async fn drop_keyspace(&self, name: &str) -> Result<KeyspaceId> {
         let request = v1::DropKeyspaceRequest { name: name.to_string() };
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
@@ -113,7 +113,7 @@ impl Admin {
         Ok(dropped)
     }
 
-    /// Hands the leadership of a range to the node's replica.
+    /// Transfers the leadership of a range to the replica on node `to`.
     pub async fn transfer_leader(&self, range: RangeId, to: NodeId) -> Result<()> {
         let request = v1::TransferLeaderRequest { range_id: range.0, to_node: to.0 };
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
@@ -122,8 +122,8 @@ impl Admin {
         reply.await.map(drop)
     }
 
-    /// Moves a replica of a range from one node to another, and waits for it `within` this time; it goes on all the
-    /// same. Safe to repeat.
+    /// Moves a replica of a range to another node, and waits up to `within` for the move to finish. After
+    /// that, the move continues in the background. Safe to repeat.
     pub async fn move_replica(
         &self,
         range: RangeId,
@@ -143,7 +143,7 @@ impl Admin {
         reply.await
     }
 
-    /// The changes of ranges' replicas: those under way, and the last that have ended.
+    /// Lists the replica moves that are in progress or have recently ended.
     pub async fn moves(&self) -> Result<v1::ListMovesReply> {
         self.read(v1::ListMovesRequest {}, |mut admin, request| {
             Box::pin(async move { admin.list_moves(request).await })
@@ -151,7 +151,7 @@ impl Admin {
         .await
     }
 
-    /// Takes back the change of a range's replicas that is under way.
+    /// Cancels the replica move that is in progress for a range.
     pub async fn cancel_move(&self, range: RangeId) -> Result<()> {
         let request = v1::CancelMoveRequest { range_id: range.0 };
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
@@ -160,7 +160,8 @@ impl Admin {
         reply.await.map(drop)
     }
 
-    /// Splits the range that holds a key, so that a range begins at this key. Safe to repeat. Ranges never merge.
+    /// Splits the range that holds `key`, so that a range starts at `key`. Safe to repeat. Ranges never
+    /// merge.
     pub async fn split_range(
         &self,
         keyspace: &str,
@@ -174,21 +175,21 @@ impl Admin {
         reply.await
     }
 
-    /// What the rebalancer would do now, or if nodes came or left. Changes nothing.
+    /// Returns the moves that the rebalancer would make now, or after nodes join or leave. Changes nothing.
     pub async fn plan(&self, request: v1::PlanRequest) -> Result<v1::PlanReply> {
         self.read(request, |mut admin, request| Box::pin(async move { admin.plan(request).await }))
             .await
     }
 
-    /// The load of nodes and regions, with the `limit` busiest ranges and keys of a keyspace; of all keyspaces if the
-    /// name is empty.
+    /// Returns the load of nodes and regions, and the `limit` busiest ranges and keys of a keyspace. An empty
+    /// name selects all keyspaces.
     pub async fn load(&self, keyspace: &str, limit: u32) -> Result<v1::LoadReply> {
         let request = v1::LoadRequest { keyspace: keyspace.to_string(), limit };
         self.read(request, |mut admin, request| Box::pin(async move { admin.load(request).await }))
             .await
     }
 
-    /// Where a range is, why there, and what would improve it.
+    /// Explains the placement of a range's replicas and suggests improvements.
     pub async fn explain_range(&self, range: RangeId) -> Result<v1::ExplainRangeReply> {
         self.read(v1::ExplainRangeRequest { range_id: range.0 }, |mut admin, request| {
             Box::pin(async move { admin.explain_range(request).await })
@@ -196,7 +197,7 @@ impl Admin {
         .await
     }
 
-    /// Has the rebalancer pause, or go on. Replicas leave nodes that are to leave all the same.
+    /// Pauses or resumes the rebalancer. Replicas move off decommissioning nodes even while it is paused.
     pub async fn pause_rebalancer(&self, paused: bool) -> Result<()> {
         let request = v1::SetRebalancerRequest { paused };
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
@@ -205,8 +206,11 @@ impl Admin {
         reply.await.map(drop)
     }
 
-    /// Has a node leave ([`Leaving`](v1::NodeState::Leaving)), stay after all ([`Up`](v1::NodeState::Up)), or be given
-    /// up with its store ([`Gone`](v1::NodeState::Gone)). Safe to repeat.
+    /// Changes the state of a node. Safe to repeat.
+    ///
+    /// - [`Leaving`](v1::NodeState::Leaving) decommissions the node.
+    /// - [`Up`](v1::NodeState::Up) cancels the decommissioning.
+    /// - [`Gone`](v1::NodeState::Gone) declares the node and its store permanently lost.
     pub async fn set_node(&self, node: NodeId, wanted: v1::NodeState) -> Result<v1::NodeStatus> {
         let request = v1::SetNodeRequest { node: node.0, wanted: wanted as i32 };
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
@@ -215,7 +219,7 @@ impl Admin {
         reply.await?.node.ok_or_else(|| unfitting("set_node", true))
     }
 
-    /// Makes, changes or removes a user. Returns it as it is now, unless it was removed.
+    /// Creates, changes or removes a user. Returns the updated user, or `None` if it was removed.
     pub async fn set_user(
         &self,
         name: &str,
@@ -228,7 +232,8 @@ impl Admin {
         Ok(self.change_user(request).await?.user)
     }
 
-    /// As [`Admin::set_user`], with password, tokens and limits. The reply has a new token, which is shown only there.
+    /// Like [`Admin::set_user`], but can also set the password, tokens and rate limits. A new token appears
+    /// only in this reply and cannot be retrieved later.
     pub async fn change_user(&self, request: v1::SetUserRequest) -> Result<v1::SetUserReply> {
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.set_user(request).await })
@@ -236,12 +241,12 @@ impl Admin {
         reply.await
     }
 
-    /// Makes a role. With `replace` it may exist, and changes for all its users.
+    /// Creates a role. With `replace`, overwrites an existing role, which affects all its users.
     pub async fn create_role(&self, role: v1::RoleGrant, replace: bool) -> Result<()> {
         self.set_role(v1::SetRoleRequest { role: Some(role), remove: false, replace }).await
     }
 
-    /// Removes a role, also from every user that has it.
+    /// Removes a role and revokes it from all users.
     pub async fn drop_role(&self, name: &str) -> Result<()> {
         let role = v1::RoleGrant { name: name.to_string(), ..v1::RoleGrant::default() };
         self.set_role(v1::SetRoleRequest { role: Some(role), remove: true, replace: false }).await
@@ -254,7 +259,7 @@ impl Admin {
         reply.await.map(drop)
     }
 
-    /// Every user and every role.
+    /// Lists all users and roles.
     pub async fn users(&self) -> Result<v1::ListUsersReply> {
         self.read(v1::ListUsersRequest {}, |mut admin, request| {
             Box::pin(async move { admin.list_users(request).await })
@@ -262,7 +267,8 @@ impl Admin {
         .await
     }
 
-    /// Changes what a keyspace asks for; fields left at their default stay as they are. Replicas follow by themselves.
+    /// Changes the settings of a keyspace. Fields that are not set keep their values. Replicas move
+    /// automatically to match a new placement.
     pub async fn alter_keyspace(
         &self,
         request: v1::AlterKeyspaceRequest,
@@ -276,8 +282,8 @@ impl Admin {
         Ok(altered)
     }
 
-    /// Compares what the replicas of a range hold, at one place in its log. Waits for them for `wait`, or 30 s; those
-    /// that were not compared by then are named in the reply, and are no error.
+    /// Compares the data of a range's replicas at the same log index. Waits up to `wait` (default 30 s) for
+    /// them. The reply lists the replicas that were not compared in time; they do not cause an error.
     pub async fn audit(&self, range: RangeId, wait: Option<Duration>) -> Result<v1::AuditReply> {
         let wait = wait.unwrap_or(WAIT_DEFAULT);
         let request = v1::AuditRequest { range_id: range.0, timeout_ms: to_ms(wait) };
@@ -287,8 +293,10 @@ impl Admin {
         reply.await.map_err(IntoRead::into_read)
     }
 
-    /// Has a node stop taking local writes of a range, and waits until it has and all it took is in the log. Safe to
-    /// repeat; if it is not done `within`, it goes on all the same.
+    /// Seals an origin: `node` stops accepting local (causal and eventual) writes for `range`.
+    ///
+    /// Waits up to `within` until the node has stopped and all writes that it accepted are in the Raft log.
+    /// After a timeout, sealing continues in the background. Safe to repeat.
     pub async fn seal(
         &self,
         range: RangeId,
@@ -298,7 +306,7 @@ impl Admin {
         self.set_origin(range, node, v1::OriginState::Sealed, within).await
     }
 
-    /// Has a node that was sealed take local writes of a range again.
+    /// Lets a sealed node accept local writes for `range` again. Waits up to `within` for the change.
     pub async fn admit(
         &self,
         range: RangeId,
@@ -339,7 +347,8 @@ impl Admin {
         self.ask(repeat, self.client.inner.timeout, request, call).await
     }
 
-    /// Asks until a node answers, for a moment: one that has just been started does not listen yet.
+    /// Sends a call, and retries briefly while no node is available: a node that has just started may not
+    /// listen yet.
     async fn ask<R: Clone, T>(
         &self,
         repeat: Repeat,
@@ -363,8 +372,8 @@ impl Admin {
         }
     }
 
-    /// Asks one node after another: each time the first that says hello, so the outcome of the call proper is unknown
-    /// only if it broke on the way.
+    /// Tries each node once, always choosing the first that replies to `Hello`. The outcome of the call is
+    /// then unknown only if the connection broke during the call.
     async fn ask_each<R: Clone, T>(
         &self,
         repeat: Repeat,
@@ -403,12 +412,12 @@ impl Admin {
     }
 }
 
-/// As the wire has it; 0 would mean that nothing was said.
+/// Converts to milliseconds, at least 1: on the wire, 0 selects the default.
 fn to_ms(wait: Duration) -> u32 {
     wait.as_millis().clamp(1, u128::from(u32::MAX)) as u32
 }
 
-/// One call of the administration.
+/// One method of the admin API.
 trait Ask<R, T>:
     Fn(AdminClient<Channel>, R) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync
 {

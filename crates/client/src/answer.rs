@@ -1,4 +1,4 @@
-//! What operations give.
+//! The results of operations.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use crate::operation::Operation;
 use crate::receipt::Receipt;
 use crate::typed::{AddOutcome, Held};
 
-/// An operation's result and how it came about.
+/// The result of an operation, with details of how it was served.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer<T> {
     /// The result.
     pub value: T,
-    /// What was delivered; `None` if no receipt was asked for.
+    /// How the request was served. `None` with [`ReceiptDetail::None`](crate::ReceiptDetail::None).
     pub receipt: Option<Receipt>,
-    /// The token of the reply, as its bytes: opaque. Empty if neither a session nor a receipt was
-    /// asked for. A [`Session`] takes it in by itself. For a scan: of its last part.
+    /// The opaque session token of the reply; for a scan, of the last reply. A [`Session`] merges it
+    /// automatically. Empty if the request had neither a session nor a receipt.
     ///
     /// [`Session`]: crate::Session
     pub token: Bytes,
-    /// How many commands were sent until one was answered; for a scan, over all its ranges.
+    /// The number of attempts, including the successful one. For a scan, the total over all ranges.
     pub attempts: u32,
-    /// How long the caller waited, all attempts included.
+    /// The total time of the operation, including retries.
     pub latency: Duration,
 }
 
 impl<T> Answer<T> {
-    /// The same answer with another result.
+    /// Applies a function to the result and keeps the other fields.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Answer<U> {
         Answer {
             value: change(self.value),
@@ -47,26 +47,27 @@ impl<T> Answer<T> {
     }
 }
 
-/// A value read.
+/// The value of a register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Value {
-    /// Its bytes.
+    /// The stored bytes.
     pub bytes: Bytes,
-    /// What identifies it, for [`Expected::Version`](crate::Expected::Version).
+    /// The version of the value. Pass it to [`Expected::Version`](crate::Expected::Version) for a
+    /// compare-and-set.
     pub version: WriteTime,
 }
 
-/// How a conditional write went. Both are successes: the condition was checked.
+/// The result of a compare-and-set. A mismatch is a result, not an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CasOutcome {
-    /// The key held what was expected; the new value has this version.
+    /// The condition held, and the write was applied.
     Applied {
         /// The version written.
         version: WriteTime,
     },
-    /// It held something else, and nothing was written.
+    /// The condition did not hold, and nothing was written.
     Mismatch {
-        /// The version found; `None` if the key did not exist.
+        /// The current version, or `None` if the key does not exist.
         found: Option<WriteTime>,
     },
 }
@@ -78,24 +79,24 @@ impl CasOutcome {
     }
 }
 
-/// The result of one operation of a batch: of the kind its operation is.
+/// The result of one operation in a batch. The variant depends on the operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Of a get in a keyspace of registers; `None`: the key does not exist.
+    /// The result of a get in a register keyspace. `None` if the key does not exist.
     Got(Option<Value>),
-    /// Of a get in a keyspace of any other type.
+    /// The result of a get in a keyspace of any other type.
     GotTyped(Held),
-    /// Of a compare_and_set.
+    /// The result of a compare-and-set.
     Compared(CasOutcome),
-    /// Of an add, with or without bounds.
+    /// The result of a counter add, with or without bounds.
     Added(AddOutcome),
-    /// Of any other write: the version written.
+    /// The version written by any other write.
     Written(WriteTime),
 }
 
 impl Outcome {
-    /// Reads a reply. One that does not fit its operation is a fault of the server's, and a write that
-    /// got it may have happened.
+    /// Parses a reply. A reply that does not match its operation is a server bug, and leaves the outcome of a
+    /// write unknown.
     pub(crate) fn from_wire(
         operation: &Operation,
         result: Option<v1::reply::Result>,
@@ -155,7 +156,7 @@ impl Outcome {
     }
 }
 
-/// A reply that cannot be one to the operation.
+/// The error for a reply that does not match its operation.
 pub(crate) fn unfitting(operation: &str, write: bool) -> Error {
     let message = format!("the server's reply is not one to a {operation}: report it");
     if write {

@@ -1,4 +1,4 @@
-//! The client: what all its keyspaces share.
+//! The client, its builder, and the state that all its handles share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,18 +27,18 @@ use crate::run::patience;
 use crate::session::Session;
 use crate::transport::{Transport, may_hold_password};
 
-/// How long an operation may take, all attempts included, unless set otherwise.
+/// The default timeout of an operation, including retries.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// A client of one cluster. Cheap to clone; all clones share connections, cache and ids.
+/// A client of one cluster. Create it with [`Client::builder`].
 ///
-/// A program needs one client, however many tasks use it: commands that are ready at the same time
-/// share a frame.
+/// A program needs only one client, however many tasks use it. Clones are cheap and share the connections,
+/// the route cache and the client id. Concurrent commands to a node are batched automatically.
 ///
-/// A client and its clones are one session: each operation takes into account what earlier ones have written and
-/// read, at any level. A program that works for many users gives each a session of its own
-/// ([`Client::with_session`]), so that none waits for what another one has done; one that needs no such order does
-/// without ([`Client::without_session`]).
+/// By default, a client and its clones form one [`Session`]: each operation sees the writes and reads of
+/// earlier ones, even across consistency levels. Only eventual reads are exempt. A program that serves many
+/// users should give each user a session ([`Client::with_session`]), so that no user waits for another's
+/// writes. A program that needs no such ordering can use [`Client::without_session`].
 ///
 /// ```no_run
 /// # async fn example(client: latitude_client::Client) -> latitude_client::Result<()> {
@@ -46,7 +46,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 ///
 /// let posts = client.keyspace("posts");
 /// posts.clone().with_level(Level::Causal).put("1", "hello").await?;
-/// // Never misses it, though the put was at another level.
+/// // Always sees the put, although it used another level.
 /// assert!(posts.with_level(Level::Strict).get("1").await?.value.is_some());
 ///
 /// let of_a_user = client.with_session(Session::new());
@@ -56,12 +56,12 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
-    /// What its operations are part of; `None`: each is a session of its own.
+    /// The session of all operations. `None`: operations are independent.
     session: Option<Session>,
 }
 
 impl Client {
-    /// Settings of a new client.
+    /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
         Builder {
             seeds: Vec::new(),
@@ -73,48 +73,50 @@ impl Client {
         }
     }
 
-    /// A keyspace by its name; `default` always exists. Does not ask the cluster.
+    /// Returns a handle to a keyspace. Sends no request, and does not check that the keyspace exists. The
+    /// keyspace `default` always exists.
     pub fn keyspace(&self, name: impl Into<String>) -> Keyspace {
         Keyspace::new(self.clone(), name.into())
     }
 
-    /// The same client, its operations part of another session. Connections stay shared.
+    /// Returns a clone whose operations belong to `session`. It shares this client's connections.
     #[must_use]
     pub fn with_session(&self, session: Session) -> Self {
         Self { inner: Arc::clone(&self.inner), session: Some(session) }
     }
 
-    /// The same client, each of its operations a session of its own. Connections stay shared.
+    /// Returns a clone whose operations belong to no session. It shares this client's connections.
     #[must_use]
     pub fn without_session(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), session: None }
     }
 
-    /// The session that the client's operations are part of, to hand its token on; `None` after
+    /// Returns the client's session, for example to pass its token to another process. `None` after
     /// [`Client::without_session`].
     pub fn session(&self) -> Option<&Session> {
         self.session.as_ref()
     }
 
-    /// The administration of the cluster.
+    /// Returns a client of the admin API.
     pub fn admin(&self) -> Admin {
         Admin::new(self.clone())
     }
 
-    /// The id of this client, part of the id of each of its writes. It changes in the child process of a fork.
+    /// Returns the client id, which is part of the id of every write. The child process of a fork gets a new
+    /// one.
     pub fn id(&self) -> ClientId {
         self.inner.ids.client()
     }
 
-    /// The regions of the cluster's nodes, in alphabetical order, from the routing cache. Sends no request, and is
-    /// empty until a data request has located a range.
+    /// Returns the regions of the cluster's nodes in alphabetical order, from the route cache. Sends no
+    /// request. The list is empty until a data request has located a range.
     pub fn known_regions(&self) -> Vec<String> {
         let routes = lock(&self.inner.routes);
         let regions: BTreeSet<_> = routes.places().map(|place| place.region.clone()).collect();
         regions.into_iter().collect()
     }
 
-    /// Which cluster this is, as the first node that answers says.
+    /// Returns the identity of the cluster, from the first node that replies.
     pub async fn cluster(&self) -> Result<Cluster> {
         let links = self.inner.links_to_ask()?;
         let greeted = race(links.iter().map(|link| link.hello(patience(link, 0))).collect()).await;
@@ -127,15 +129,15 @@ impl Client {
         }
     }
 
-    /// Waits until an operation of this client has to wait before it is tried again, and says why: for a program that
-    /// tells a person what takes so long.
+    /// Waits until an operation of this client backs off before a retry, and returns the error that caused
+    /// it. Use it to show the user why an operation is slow.
     pub async fn hindered(&self) -> Error {
         let mut hindrance = self.inner.hindrance.subscribe();
         let found = hindrance.wait_for(Option::is_some).await.map(|found| found.clone());
         found.ok().flatten().expect("the sender is the client's, and it waits for an error")
     }
 
-    /// Asks in the background where the ranges of a keyspace are, if that was last asked a while ago.
+    /// Refreshes the cached routes of a keyspace in the background, if they are old.
     pub(crate) fn refresh_routes(&self, keyspace: &str) {
         if !lock(&self.inner.routes).is_due(keyspace) {
             return;
@@ -152,21 +154,21 @@ impl Client {
                 region: client.region.clone(),
                 ..v1::LocateRequest::default()
             };
-            // Without an answer what is known serves on, until an error says better.
+            // On failure, the cached routes stay in use until an error invalidates them.
             if let Ok(reply) = link.locate(request, patience(&link, 0)).await {
                 let _ = lock(&client.routes).refresh(&keyspace, reply);
             }
         });
     }
 
-    /// The status of the node at `host:port`.
+    /// Returns the status of the node at `address` (`host:port`).
     pub async fn status_of(&self, address: &str) -> Result<v1::StatusReply> {
         let link = self.inner.link(address)?;
         link.status(patience(&link, 0)).await.map_err(IntoRead::into_read)
     }
 
-    /// The local writes that one node holds and that are not in the log there yet; of all keyspaces if the name is
-    /// empty.
+    /// Lists the local writes that the node at `address` holds and that are not in its Raft logs yet. An
+    /// empty keyspace name selects all keyspaces.
     pub async fn deltas_at(&self, address: &str, keyspace: &str) -> Result<v1::ListDeltasReply> {
         let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
@@ -175,7 +177,8 @@ impl Client {
         reply.map_err(IntoRead::into_read)
     }
 
-    /// Who takes local writes of the ranges that one node has replicas of; of all keyspaces if the name is empty.
+    /// Lists the origins (the nodes that accept local writes) of the ranges that have a replica on the node
+    /// at `address`. An empty keyspace name selects all keyspaces.
     pub async fn origins_at(&self, address: &str, keyspace: &str) -> Result<v1::ListOriginsReply> {
         let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
@@ -185,20 +188,20 @@ impl Client {
     }
 }
 
-/// A cluster, and the node that spoke for it.
+/// The identity of a cluster, and the node that reported it. Returned by [`Client::cluster`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// The cluster and its incarnation; `None` if the node belongs to none yet.
+    /// The cluster's id and incarnation. `None` if the node has not joined a cluster yet.
     pub identity: Option<ClusterIdentity>,
-    /// The node that answered.
+    /// The node that replied.
     pub node: NodeId,
-    /// Its region.
+    /// The node's region.
     pub region: String,
-    /// Its zone.
+    /// The node's zone.
     pub zone: String,
-    /// Its version of Latitude.
+    /// The version of Latitude that the node runs.
     pub version: String,
-    /// Its clock when it answered.
+    /// The node's clock at the time of the reply.
     pub clock: Timestamp,
 }
 
@@ -224,7 +227,7 @@ impl Cluster {
     }
 }
 
-/// Settings of a [`Client`].
+/// Configures and creates a [`Client`].
 #[derive(Clone)]
 pub struct Builder {
     seeds: Vec<String>,
@@ -236,28 +239,30 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Some nodes of the cluster, as `host:port`. One that answers is enough: it names the others, and forwards
-    /// commands if the client cannot reach them. The client stays with the cluster of the first seed that answers.
+    /// Adds seed nodes, as `host:port`.
+    ///
+    /// One reachable seed is enough: the client discovers the other nodes through it, and the seed forwards
+    /// commands if they are unreachable. The client binds to the cluster of the first seed that replies.
     #[must_use]
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.seeds.extend(seeds.into_iter().map(Into::into));
         self
     }
 
-    /// The region the client is in: decides which of a node's addresses it uses and which nodes it takes
-    /// for near before it has measured.
+    /// Sets the client's region. The client prefers replicas in this region, and uses the addresses that
+    /// nodes advertise for it.
     #[must_use]
     pub fn region(self, region: impl Into<String>) -> Self {
         Self { region: region.into(), ..self }
     }
 
-    /// How long an operation may take, all attempts included. 10 s unless set.
+    /// Sets the timeout of an operation, including retries. The default is 10 s.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Encrypts connections, and shows nodes the client's certificate if it has one.
+    /// Encrypts connections with TLS, and presents the client certificate if `tls` has one.
     ///
     /// ```no_run
     /// # use latitude_client::{Client, Tls};
@@ -272,29 +277,30 @@ impl Builder {
         self.net(Arc::new(tls))
     }
 
-    /// Logs in with a password or a token. Needs [`Builder::tls`]: without it every operation is refused, and the
-    /// secret is not sent.
+    /// Authenticates with a password or a token. Requires [`Builder::tls`]: without TLS, every operation
+    /// fails and the secret is never sent.
     #[must_use]
     pub fn credentials(self, credentials: Credentials) -> Self {
         Self { credentials: Some(credentials), ..self }
     }
 
-    /// The network; TCP unless set.
+    /// Replaces the network, for example with a simulated one. The default is [`Tcp`].
     #[must_use]
     pub fn net(self, net: Arc<dyn Net>) -> Self {
         Self { net, ..self }
     }
 
-    /// Makes the client's randomness (its id, its waits) repeatable, for simulations.
+    /// Seeds the random number generator, so that the client id and the retry delays are reproducible. Meant
+    /// for simulations.
     ///
-    /// HAZARD: two clients of one cluster with the same seed have the same id, and the cluster takes
-    /// the writes of one for repetitions of the other's.
+    /// HAZARD: two clients with the same random seed have the same id. A cluster that serves both treats the
+    /// writes of one as retries of the other's, and drops them.
     #[must_use]
     pub fn random_seed(self, seed: u64) -> Self {
         Self { random_seed: Some(seed), ..self }
     }
 
-    /// The client. Connects when it is first used.
+    /// Creates the client. It connects on first use.
     pub fn build(self) -> Client {
         let mut rng = match self.random_seed {
             Some(seed) => SmallRng::seed_from_u64(seed),
@@ -332,7 +338,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// What all clones share.
+/// The state that all clones of a client share.
 pub(crate) struct Inner {
     seeds: Vec<String>,
     pub(crate) region: String,
@@ -343,11 +349,11 @@ pub(crate) struct Inner {
     pub(crate) routes: Mutex<Routes>,
     /// By address. Lock order: routes before links.
     links: Mutex<BTreeMap<String, Arc<Link>>>,
-    /// Held by the request that asks where ranges are.
+    /// Held during a `Locate` request, so that only one runs at a time.
     pub(crate) locating: tokio::sync::Mutex<()>,
-    /// Tells those who wait to ask that something was learnt.
+    /// Wakes the operations that wait for `locating` when the route cache has new routes.
     pub(crate) learnt: tokio::sync::Notify,
-    /// Why the operation that waited last has to.
+    /// The error that caused the latest backoff.
     pub(crate) hindrance: tokio::sync::watch::Sender<Option<Error>>,
 }
 
@@ -365,7 +371,7 @@ fn redacted(seeds: &[String]) -> Vec<&str> {
 }
 
 impl Inner {
-    /// The link to an address, started if need be.
+    /// Returns the link to an address, and starts it if necessary.
     pub(crate) fn link(&self, address: &str) -> Result<Arc<Link>> {
         let mut links = lock(&self.links);
         if let Some(link) = links.get(address).filter(|link| !link.is_dead()) {
@@ -396,8 +402,7 @@ impl Inner {
         self.link(&address)
     }
 
-    /// The links to ask about the cluster, best first: nodes already known, nearest first, then the
-    /// seeds; doubtful ones last. Never empty.
+    /// Returns the links to all known nodes and seeds: nearest first, suspect ones last. Never empty.
     pub(crate) fn links_to_ask(&self) -> Result<Vec<Arc<Link>>> {
         let known: Vec<String> =
             lock(&self.routes).places().map(|place| place.address.clone()).collect();
@@ -417,24 +422,24 @@ impl Inner {
         Ok(links)
     }
 
-    /// Whether nothing listens at any seed, and no node was ever heard: then the addresses are wrong, or the
-    /// cluster is not running.
+    /// Whether every seed refuses connections and no node is known. Then the addresses are wrong or the
+    /// cluster is down.
     pub(crate) fn nothing_listens(&self) -> bool {
         let refused =
             |seed: &String| self.link_if_started(seed).is_some_and(|link| link.is_refused());
         lock(&self.routes).places().next().is_none() && self.seeds.iter().all(refused)
     }
 
-    /// A time to wait: between half of `wait` and all of it, so that clients that failed together do not
-    /// come back together; at most `max`.
+    /// Caps `wait` at `max` and scales it randomly by 0.5 to 1, so that clients that failed together do not
+    /// retry together.
     pub(crate) fn jittered(&self, wait: Duration, max: Duration) -> Duration {
         wait.min(max).mul_f64(lock(&self.rng).random_range(0.5..1.0))
     }
 }
 
-/// An error of a call that changes nothing.
+/// Adapts an error to a read-only call.
 pub(crate) trait IntoRead {
-    /// The same error, certain to have had no effect.
+    /// Sets the outcome to `NotApplied`.
     fn into_read(self) -> Self;
 }
 

@@ -53,7 +53,8 @@ impl Connection {
         state.redialed || state.socket.as_ref().is_some_and(|socket| socket.strong_count() == 0)
     }
 
-    /// Records the node that answered `Hello`. Returns false if the answer may have come from an earlier socket.
+    /// Records the node that replied to `Hello`. Returns false if the reply may have come from an earlier
+    /// socket.
     pub(crate) fn confirm(&self, node: NodeId) -> bool {
         let mut state = lock(&self.state);
         if !state.redialed {
@@ -92,12 +93,13 @@ impl Net for Dialer {
     }
 }
 
-/// The cluster of a client: that of the first seed that answers as a member of one. It never changes.
+/// The cluster that a client is bound to. The first seed that replies as a cluster member sets it, and it
+/// never changes.
 #[derive(Clone, Default)]
 pub(crate) struct OwnCluster(Arc<OnceLock<Bytes>>);
 
 impl OwnCluster {
-    /// Takes a seed's cluster as the client's, unless it has one.
+    /// Binds the client to a seed's cluster, unless it is already bound.
     pub(crate) fn adopt(&self, id: &[u8]) {
         self.0.get_or_init(|| Bytes::copy_from_slice(id));
     }

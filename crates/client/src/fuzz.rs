@@ -1,4 +1,4 @@
-//! Answers as a damaged or newer server may give them, and tokens as people hand them over.
+//! Fuzzes the parsers of the SDK: replies from a faulty or newer server, and tokens and URLs from users.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -93,7 +93,7 @@ fn replies_to_operations() {
     });
 }
 
-/// After any answer, a scan goes on with keys that it has not read yet.
+/// After any reply, a scan continues with keys that it has not read yet.
 #[test]
 fn continuations_of_scans() {
     let row = v1::Row { key: "d".into(), value: "v".into(), version: Some(version()), typed: None };
@@ -139,7 +139,7 @@ fn places_of_ranges() {
         if routes.learn("k", whole.clone()).is_err() || routes.learn("k", reply.clone()).is_err() {
             return false;
         }
-        // Once there is another keyspace of the name, nothing is left of what was said.
+        // A new keyspace with the same name replaces all cached routes.
         let keyspace_id = reply.keyspace_id.wrapping_add(1);
         routes.learn("k", v1::LocateReply { keyspace_id, ..whole.clone() }).unwrap();
         for key in ["", "f", "z"] {

@@ -29,7 +29,8 @@ impl Inner {
                 seed.check_soon();
                 false
             }
-            // If a node answers here and not at its own address, the untried addresses will most likely fail too.
+            // If a node replies here but not at its own address, the untried addresses will most likely fail
+            // too.
             Some(node) if self.is_alias(seed, node) => all_fail || self.reach(node) == Reach::Fails,
             Some(_) => all_fail && !seed.is_doubtful(),
         });
@@ -74,7 +75,8 @@ impl Inner {
         Err(error.into_read())
     }
 
-    /// Whether another node of the cluster answers at the advertised address of a node, as behind a load balancer.
+    /// Whether a different node of the cluster replies at this node's advertised address, as behind a load
+    /// balancer.
     pub(crate) fn is_shadowed(&self, node: NodeId) -> bool {
         self.advertised(node).and_then(|link| link.node()).is_some_and(|found| found != node)
     }

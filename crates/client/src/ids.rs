@@ -1,17 +1,21 @@
-//! The ids of this client's writes.
+//! Generates the operation ids of this client's writes.
 //!
 //! ```text
 //!   clock of a reply ──▶ anchor (cluster time, own monotonic time) ──▶ birth = anchor + elapsed
-//!   sequences:  1 ✓  2 ✓  3 …  4 ✓  5 …        answered_below = 3: the least one not finished
+//!   sequences:  1 ✓  2 ✓  3 …  4 ✓  5 …        answered_below = 3: the lowest unfinished one
 //! ```
 //!
-//! Invariants: births never decrease from one sequence to the next, because both are taken under one
-//! lock; a birth is above all its session has seen (pitfall B5: a write must not lose to what it has
-//! read); `answered_below` never passes a sequence that may still be retried.
+//! Invariants:
 //!
-//! HAZARD: a node whose clock runs far ahead would have every later birth refused as coming from the
-//! future. So a clock far above the estimate counts only if a second node says the like, or if no node
-//! has said otherwise for a while. The first clock of all is believed: there is nothing to compare it to.
+//! - Births never decrease from one sequence number to the next, because both are assigned under one lock.
+//! - A birth is above every timestamp that its session has seen, so a write never loses to a value that the
+//!   session has read (pitfall B5).
+//! - `answered_below` never passes a sequence number that may still be retried.
+//!
+//! HAZARD: if the client adopted a clock that runs far ahead, the cluster would reject all its later births.
+//! So a clock far above the estimate is accepted only if a second node confirms the jump, or if no node has
+//! recently reported a plausible clock. The very first clock is always accepted, because there is nothing to
+//! compare it with.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -26,20 +30,19 @@ use tokio::time::Instant;
 
 use crate::lock;
 
-/// How long an observed clock is moved on before a newer observation replaces it even if it is lower.
-/// Without this a host whose monotonic clock runs fast would drift ahead of the cluster for ever, until
-/// its ids were refused as coming from the future.
+/// After this time, a new clock reading replaces the anchor even if it is lower. Otherwise a client whose
+/// monotonic clock runs fast would drift ahead of the cluster until its ids were rejected.
 const ANCHOR_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// How far above the estimate a clock may be that one node alone tells, and a session may have been. It is
-/// twice what clocks may differ by, unless a cluster is set up otherwise.
+/// How far a session, or the clock of a single node, may be ahead of the estimate: twice the default maximum
+/// clock offset.
 const LEAP_MAX: Duration = Duration::from_secs(1);
 
-/// After how long without a reply the cluster is asked for its clock before a write is named: in that
-/// time clocks that differ by 200 ppm part by 60 ms, far less than the cluster tolerates.
+/// After this time without a reply, the client reads the cluster's clock before it assigns an id. In this
+/// time a drift of 200 ppm adds up to 60 ms, far less than the cluster tolerates.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
-/// The source of a client's ids.
+/// The id generator of a client.
 #[derive(Debug)]
 pub(crate) struct Ids {
     state: Mutex<State>,
@@ -48,23 +51,24 @@ pub(crate) struct Ids {
 #[derive(Debug)]
 struct State {
     client: ClientId,
-    /// The id of the process that drew `client`.
+    /// The id of the process that generated `client`.
     process: u32,
-    /// A clock of the cluster and when it was seen; `None` before the first reply.
+    /// A reading of the cluster's clock and when it arrived. `None` before the first reply.
     anchor: Option<(Timestamp, Instant)>,
-    /// When a clock was last told that is not far above the estimate.
+    /// When a node last reported a clock that is not far above the estimate.
     agreed: Option<Instant>,
-    /// Who told a clock far above it, since the anchor was set: not believed alone.
+    /// The node that reported a clock far above the estimate since the anchor was set. The jump needs a
+    /// second node.
     leapt: Option<Arc<str>>,
     last_birth: Timestamp,
     next_sequence: u64,
-    /// Sequences given and not finished.
+    /// Sequence numbers that are assigned and not finished.
     outstanding: BTreeSet<u64>,
 }
 
 impl State {
-    /// Draws a new client id in the child of a fork. With the parent's id and sequence numbers, the cluster would take
-    /// the child's writes for retries of the parent's, and drop them.
+    /// Generates a new client id in the child of a fork. With the parent's id and sequence numbers, the
+    /// cluster would treat the child's writes as retries of the parent's, and drop them.
     fn detect_fork(&mut self) {
         let process = std::process::id();
         if process != self.process {
@@ -96,15 +100,15 @@ impl Ids {
         Self { state: Mutex::new(state) }
     }
 
-    /// The client all ids belong to.
+    /// Returns the client id.
     pub(crate) fn client(&self) -> ClientId {
         let mut state = lock(&self.state);
         state.detect_fork();
         state.client
     }
 
-    /// Takes in the clock that a node (named by its address) told. The largest wins, so that a node that
-    /// lags does not hold births back; zero is no clock.
+    /// Records the clock reported by the node at address `node`. The largest clock wins, so that a lagging
+    /// node does not hold births back. Zero means that the node has no clock yet.
     pub(crate) fn observe(&self, node: &str, clock: Timestamp) {
         if clock == Timestamp::ZERO {
             return;
@@ -118,7 +122,7 @@ impl Ids {
         if estimate.is_none_or(|estimate| clock <= leap(estimate)) {
             state.agreed = Some(now);
         } else if state.leapt.as_deref().is_none_or(|other| other == node) && lately(state.agreed) {
-            // Not believed, but remembered: a second node may say the like.
+            // Not accepted yet, but a second node may confirm the jump.
             state.leapt = Some(node.into());
             return;
         }
@@ -129,32 +133,32 @@ impl Ids {
         }
     }
 
-    /// The cluster refused a birth as too long ago: this process stood still, and the next clock it is
-    /// told counts, however far it leaps.
+    /// Discards the estimate, so that the next clock is accepted however far it jumps. Called when the
+    /// cluster rejects a birth as expired, which means that this process was suspended.
     pub(crate) fn stood_still(&self) {
         let mut state = lock(&self.state);
         state.anchor = None;
         state.agreed = None;
     }
 
-    /// Whether a birth above this time must wait for a newer clock of the cluster.
+    /// Whether the client must read the cluster's clock before it can assign a birth above `above`.
     pub(crate) fn needs_clock_for(&self, above: Timestamp) -> bool {
         let reached =
             lock(&self.state).estimate(Instant::now()).is_some_and(|now| above <= leap(now));
         !reached || self.needs_clock()
     }
 
-    /// Whether no clock of the cluster has been seen, or none for long.
+    /// Whether the client has no reading of the cluster's clock, or only an old one.
     pub(crate) fn needs_clock(&self) -> bool {
         lock(&self.state).anchor.is_none_or(|(_, seen)| seen.elapsed() > IDLE_MAX)
     }
 
-    /// The id of a new write, born above `above`.
+    /// Assigns the id of a new write, with a birth above `above`.
     ///
     /// # Errors
-    /// [`Reason::ClockUnsynced`] as long as no clock of the cluster has been seen;
-    /// [`Reason::TokenFromFuture`] if `above` is far ahead of it: one such birth, and every later one of
-    /// this client would be, too.
+    /// - [`Reason::ClockUnsynced`] if no node has reported its clock yet.
+    /// - [`Reason::TokenFromFuture`] if `above` is far ahead of the cluster's clock. Births never decrease,
+    ///   so one such birth would spoil all later ones.
     pub(crate) fn begin(self: &Arc<Self>, above: Timestamp) -> Result<Ticket> {
         let mut state = lock(&self.state);
         state.detect_fork();
@@ -184,20 +188,20 @@ pub(crate) fn system_rng() -> SmallRng {
     SmallRng::try_from_rng(&mut SysRng).expect("the operating system provides random numbers")
 }
 
-/// How far a clock told by one node may be above the estimate.
+/// The highest clock that is accepted from a single node.
 fn leap(estimate: Timestamp) -> Timestamp {
     estimate.plus_ms(LEAP_MAX.as_millis() as u64)
 }
 
-/// The id of one write, from its first attempt until it will not be attempted again.
+/// The id of one write, held from its first attempt until its last.
 ///
-/// Dropping the ticket finishes the sequence: the write was answered, given up at its deadline, or its
-/// caller dropped the future. In the last two cases an attempt may still be on its way. That is safe
-/// because it is not retried: it arrives once and takes effect, or it arrives after a later write has
-/// told the range that its sequence is finished and is refused as `ID_RETIRED`.
+/// Dropping the ticket finishes the sequence number: the write got a reply, timed out, or was cancelled. In
+/// the last two cases an attempt may still be in flight. That is safe because it is never retried. Either it
+/// takes effect once, or a later write has already marked its sequence number as finished and the range
+/// rejects it with `ID_RETIRED`.
 ///
-/// HAZARD: a ticket dropped while an attempt could still follow would let the server forget the first
-/// attempt's result, and the second would be refused or, worse, taken for new.
+/// HAZARD: if a ticket were dropped before a retry, the server could forget the result of the first attempt.
+/// It would then reject the retry or, worse, apply it again.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     ids: Arc<Ids>,
@@ -207,8 +211,8 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    /// The id for the next attempt. Only `answered_below` differs between attempts; it is at most this
-    /// sequence, which is outstanding itself.
+    /// Returns the id for the next attempt. Only `answered_below` differs between attempts. It never exceeds
+    /// this sequence number, which is still outstanding.
     pub(crate) fn to_wire(&self) -> v1::OperationId {
         let answered_below = lock(&self.ids.state).outstanding.first().copied();
         v1::OperationId {
@@ -305,7 +309,7 @@ mod tests {
         assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(12_100));
     }
 
-    /// Pitfall B5, second half: a write must not lose to what its session has read.
+    /// Pitfall B5, second half: a write must not lose to a value that its session has read.
     #[tokio::test(start_paused = true)]
     async fn a_birth_is_above_what_its_session_has_seen() {
         let ids = ids();
@@ -313,7 +317,7 @@ mod tests {
         let seen = Timestamp::from_ms(1400);
         assert!(!ids.needs_clock_for(seen));
         assert!(ids.begin(seen).unwrap().birth > seen);
-        // Births never decrease, and the estimate is not moved by it.
+        // Births never decrease, but the session does not advance the estimate.
         assert!(begin(&ids).unwrap().birth > seen);
         tokio::time::advance(Duration::from_millis(500)).await;
         assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(1500));

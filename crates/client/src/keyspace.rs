@@ -1,4 +1,4 @@
-//! A keyspace: where operations start.
+//! The keyspace handle: request options and register operations.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,14 +19,16 @@ use crate::scan::{self, Page, Scan};
 use crate::session::Session;
 use crate::typed::wrong_type;
 
-/// The longest timeout: a day. Longer ones are cut to it.
+/// The longest timeout. Longer ones are capped.
 const TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
 
-/// A named set of keys, and how to ask for them. Cheap to clone; each `with_` gives another handle and
-/// leaves this one as it is.
+/// A handle for reading and writing one keyspace. Get one from [`Client::keyspace`].
 ///
-/// Every operation is retried by itself until it is answered or the timeout passes. Dropping the future
-/// of a write abandons it: it may have happened or may yet, once.
+/// A handle carries the options of its requests, such as the consistency level and the timeout. It is cheap
+/// to clone. Each `with_` method consumes the handle and returns a changed one; clones are not affected.
+///
+/// Operations are retried automatically until they succeed, fail permanently or time out. If you drop the
+/// future of a write, the write may still take effect, at most once.
 #[derive(Debug, Clone)]
 pub struct Keyspace {
     client: Client,
@@ -34,7 +36,7 @@ pub struct Keyspace {
     options: Options,
 }
 
-/// How operations are asked for.
+/// The options of a handle's requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     /// `None`: the keyspace's default.
@@ -44,18 +46,18 @@ pub(crate) struct Options {
     pub(crate) request_id: Option<Arc<str>>,
     pub(crate) session: Option<Session>,
     pub(crate) staleness_max: Option<Duration>,
-    /// Weaker levels to take instead, in order.
+    /// The fallback levels, in order of preference.
     pub(crate) accept: Arc<[Level]>,
-    /// A write is acknowledged once so many replicas have it on disk; 0: as many as its level demands.
+    /// The number of replicas that must persist a write before it is acknowledged. 0: the level's minimum.
     pub(crate) ack_replicas: u32,
-    /// Set for a pinned handle: the keyspace that answered its first request.
+    /// Set for a pinned handle: the keyspace that served its first request.
     pub(crate) pin: Option<Arc<OnceLock<KeyspaceId>>>,
 }
 
 impl Options {
     /// # Errors
-    /// [`Reason::ArgumentInvalid`] if a level to be taken instead is not weaker than the one asked for.
-    /// If none is asked for, only the server can tell.
+    /// [`Reason::ArgumentInvalid`] if a fallback level is not weaker than the requested one. If the handle
+    /// sets no level, only the server can check this.
     fn check(&self) -> Result<()> {
         let Some(level) = self.level else { return Ok(()) };
         match self.accept.iter().find(|accepted| **accepted <= level) {
@@ -88,12 +90,12 @@ impl Keyspace {
         Self { client, name: name.into(), options }
     }
 
-    /// The keyspace's name.
+    /// Returns the name of the keyspace.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The client that it belongs to.
+    /// Returns the client that created this handle.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -102,81 +104,89 @@ impl Keyspace {
         &self.options
     }
 
-    /// Asks at this level instead of the keyspace's default.
+    /// Sets the consistency level. Without it, requests use the keyspace's default level.
     #[must_use]
     pub fn with_level(mut self, level: Level) -> Self {
         self.options.level = Some(level);
         self
     }
 
-    /// Asks for receipts of this detail; short ones unless set.
+    /// Sets the detail of receipts. The default is [`ReceiptDetail::Short`].
     #[must_use]
     pub fn with_receipt(mut self, detail: ReceiptDetail) -> Self {
         self.options.receipt = detail;
         self
     }
 
-    /// Allows each operation this long, all attempts included; a day at most.
+    /// Sets the timeout of each operation, including retries. It is capped at one day.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout;
         self
     }
 
-    /// Marks operations in the servers' logs; at most 64 bytes.
+    /// Sets an id of at most 64 bytes that servers include in their log lines about these operations.
     #[must_use]
     pub fn with_request_id(mut self, id: impl Into<String>) -> Self {
         self.options.request_id = Some(id.into().into());
         self
     }
 
-    /// Makes operations part of this session instead of the client's: each takes into account what the session has
-    /// seen and done before.
+    /// Runs operations in `session` instead of the client's session.
     #[must_use]
     pub fn with_session(mut self, session: Session) -> Self {
         self.options.session = Some(session);
         self
     }
 
-    /// Makes each operation a session of its own: it waits for nothing that others have done, and may miss what this
-    /// program has just written at another level.
+    /// Runs operations without a session. They never wait for earlier operations, and may miss a write that
+    /// this program has just made at another level.
     #[must_use]
     pub fn without_session(mut self) -> Self {
         self.options.session = None;
         self
     }
 
-    /// Demands of reads that they prove to be no staler than this, in whole milliseconds. A replica that
-    /// cannot does not answer and the next one is asked; if none can, the read fails with
-    /// [`Reason::StalenessUnproved`]. Writes are as they are.
+    /// Limits the staleness of reads. The bound is rounded down to milliseconds, and does not affect writes.
+    ///
+    /// If a replica cannot prove that it is fresh enough, the client tries the next one. If none can, the
+    /// read fails with [`Reason::StalenessUnproved`].
     #[must_use]
     pub fn with_max_staleness(mut self, staleness: Duration) -> Self {
         self.options.staleness_max = Some(staleness);
         self
     }
 
-    /// Has writes acknowledged only once so many replicas, with or without a vote, have them on disk; never fewer than
-    /// the level demands: one at causal and eventual, a quorum at strict and sequential. If they are not that many by
-    /// the deadline the write fails with [`latitude_types::Outcome::Unknown`]: it has happened, and is on fewer.
+    /// Sets how many replicas (voters or learners) must persist a write before it is acknowledged.
+    ///
+    /// The level's own minimum always applies: one replica at causal and eventual, a quorum at strict and
+    /// sequential. If too few replicas have the write at the deadline, it fails with
+    /// [`latitude_types::Outcome::Unknown`], although it has taken effect.
     #[must_use]
     pub fn with_ack_replicas(mut self, replicas: u32) -> Self {
         self.options.ack_replicas = replicas;
         self
     }
 
-    /// Takes these weaker levels instead, in this order, if the one asked for cannot be served; the
-    /// receipt says which was given. A write that gives way does so with another id, and not once it may have
-    /// happened at its own level; one with a condition is checked in the log alone and never gives way. An operation
-    /// that lists a level not weaker than its own fails with [`Reason::ArgumentInvalid`].
+    /// Allows operations to fall back to these weaker levels, in this order, if the requested level is
+    /// unavailable. [`Receipt::level_given`] reports the level that was used.
+    ///
+    /// A write falls back only if it certainly had no effect at the previous level, and then gets a new id.
+    /// Conditional writes need the Raft log and never fall back.
+    ///
+    /// Operations fail with [`Reason::ArgumentInvalid`] if a listed level is not weaker than the requested
+    /// one.
     #[must_use]
     pub fn with_accept(mut self, levels: impl IntoIterator<Item = Level>) -> Self {
         self.options.accept = levels.into_iter().collect();
         self
     }
 
-    /// Binds this handle and its clones to the keyspace that answers their first request. Use it for a job of many
-    /// requests, such as an import: if the keyspace is dropped, they fail with [`Reason::KeyspaceUnknown`], or with
-    /// [`Reason::KeyspaceChanged`] once another keyspace has its name. An unpinned handle follows the name.
+    /// Binds this handle and its clones to the keyspace that serves their first request.
+    ///
+    /// Use it for a job of many requests, such as an import. If the keyspace is dropped, the requests fail
+    /// with [`Reason::KeyspaceUnknown`], or with [`Reason::KeyspaceChanged`] once a new keyspace has the same
+    /// name. An unpinned handle would continue in the new keyspace.
     #[must_use]
     pub fn pinned(mut self) -> Self {
         self.options.pin.get_or_insert_default();
@@ -189,15 +199,16 @@ impl Keyspace {
         self
     }
 
-    /// Checks what can be checked before anything is asked.
+    /// Validates the options and the session before a request is sent.
     pub(crate) fn check(&self) -> Result<()> {
         self.options.check()?;
         self.options.session.as_ref().map_or(Ok(()), Session::check)
     }
 
-    /// Reads a key of a keyspace of registers; `None` if it does not exist. For the other types there are
-    /// [`Keyspace::counter`], [`Keyspace::members`], [`Keyspace::fields`], [`Keyspace::flag`] and
-    /// [`Keyspace::siblings`], for all of them [`Keyspace::get_any`].
+    /// Reads a register. The value is `None` if the key does not exist.
+    ///
+    /// For other value types, use [`Keyspace::counter`], [`Keyspace::members`], [`Keyspace::fields`],
+    /// [`Keyspace::flag`] or [`Keyspace::siblings`]. [`Keyspace::get_any`] reads any type.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Answer<Option<Value>>> {
         self.operate(&Operation::get(key)).await?.try_map(|outcome| match outcome {
             Outcome::Got(value) => Ok(value),
@@ -206,7 +217,7 @@ impl Keyspace {
         })
     }
 
-    /// Writes a key, with or without a value before; returns the version written.
+    /// Writes a key unconditionally, and returns the new version.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -215,13 +226,15 @@ impl Keyspace {
         self.operate(&Operation::put(key, value)).await?.try_map(written)
     }
 
-    /// Removes a key, whether or not it exists; gives the version of the removal.
+    /// Deletes a key, and returns the version of the deletion. Succeeds even if the key does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Answer<WriteTime>> {
         self.operate(&Operation::delete(key)).await?.try_map(written)
     }
 
-    /// Writes a key if it holds what is expected; a new value of `None` removes it. A condition that does
-    /// not hold is no error but a [`CasOutcome::Mismatch`].
+    /// Atomically writes a register if its current state matches `expected`. A `new_value` of `None` deletes
+    /// the key.
+    ///
+    /// If the state does not match, the result is [`CasOutcome::Mismatch`], not an error.
     pub async fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -244,23 +257,26 @@ impl Keyspace {
         self.compare_and_set(key, Expected::Absent, Some(value.into())).await
     }
 
-    /// Reads a span of keys in order, across ranges, until the scan's limit or its end. The parts of
-    /// different ranges are read one after another, not at one moment; the answer's receipt is the last
-    /// part's. All parts and pages come from one keyspace: if it is dropped meanwhile, the scan fails.
+    /// Reads one page of keys in order, across range boundaries. [`Page::next`] continues the scan.
+    ///
+    /// A page is not a snapshot: its ranges are read one after another. The receipt names the node and range
+    /// of the last read, and the guarantees that hold for the whole page. If the keyspace is dropped during a
+    /// scan or between its pages, the scan fails.
     pub async fn scan(&self, scan: Scan) -> Result<Answer<Page>> {
         scan::run(&self.client.inner, self, scan).await
     }
 
-    /// Runs independent operations at the same time and gives their results in the order given: no
-    /// atomicity between them, and one may fail while others succeed. Each is retried by itself.
+    /// Runs independent operations concurrently, and returns their results in the same order.
+    ///
+    /// A batch is not atomic: some operations may fail while others succeed. Each is retried separately.
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer<Outcome>>> {
         let running = operations.iter().map(|operation| self.operate(operation));
         futures::future::join_all(running).await
     }
 
-    /// When an operation that starts now must end.
+    /// The deadline of an operation that began at `started`.
     pub(crate) fn deadline(&self, started: Instant) -> Instant {
-        // `Duration::MAX` is a way to say "for ever".
+        // Callers may pass `Duration::MAX` for no timeout, which would overflow.
         started + self.options.timeout.min(TIMEOUT_MAX)
     }
 
@@ -295,7 +311,7 @@ pub(crate) fn written(outcome: Outcome) -> Result<WriteTime> {
     }
 }
 
-/// The receipt, if it can be read. One that cannot must not turn a success into a failure.
+/// Parses the receipt. An invalid one is dropped, because it must not turn a success into a failure.
 pub(crate) fn receipt(wire: Option<v1::Receipt>) -> Option<Receipt> {
     wire.and_then(|wire| Receipt::from_wire(wire).ok())
 }

@@ -1,33 +1,52 @@
-//! The Rust SDK of Latitude.
+//! The Rust SDK for Latitude, a geo-replicated key-value database.
 //!
-//! ```text
-//!   Keyspace::put ─▶ run (one operation: attempts until it is answered or its deadline passes)
-//!                     │  ├─ ids     one id for all attempts of a write; births by the cluster's clock
-//!                     │  ├─ session what was seen and done before, joined from every reply
-//!                     │  ├─ routes  which range holds the key, who leads it, where the nodes are
-//!                     ▼  └─ what an error says: at once elsewhere │ wait │ give up
-//!                   link (one per node) ══ one stream, many commands a frame ══▶ node
+//! Create one [`Client`], get a [`Keyspace`] handle from it, and choose a consistency [`Level`] for each
+//! handle. The SDK needs a Tokio runtime.
+//!
+//! ```no_run
+//! # async fn example() -> latitude_client::Result<()> {
+//! use latitude_client::{Client, Level};
+//!
+//! let client = Client::builder().seeds(["127.0.0.1:7400"]).build();
+//! let zones = client.keyspace("default").with_level(Level::Strict);
+//! zones.put("zone/berlin", "UTC+1").await?;
+//! assert!(zones.get("zone/berlin").await?.value.is_some());
+//! # Ok(()) }
 //! ```
 //!
-//! What the caller may rely on:
+//! [`Session`] orders operations across nodes and processes. [`Url`] configures a client from one string.
+//! [`Admin`] manages the cluster.
 //!
-//! - A write takes effect at most once, however often it was attempted: all attempts carry one id.
-//! - An error whose `outcome` is `NotApplied` says that the write has not happened and never will. As
-//!   soon as one attempt may have happened, the operation's error says `Unknown`, also if later
-//!   attempts failed for certain.
-//! - An operation ends by its deadline. One silent node does not use it up.
-//! - A level is never weakened behind the caller's back.
-//! - A session never loses what one of its replies knew.
-//! - A client stays with the cluster of the first seed that answers, and checks every connection against it.
-//! - One reachable seed is enough: it forwards commands if the addresses that nodes advertise fail.
+//! # Guarantees
 //!
-//! Connections come from the port [`Net`], time from tokio's clock and randomness from one seed, so the
-//! SDK runs unchanged inside a simulation. It knows nothing of how a server works: only `/proto`, and how
-//! tokens are joined.
+//! - A write takes effect at most once, however often it is retried: all attempts carry the same id.
+//! - If [`Error::may_have_applied`] is false, the failed write had no effect and never will. It is true as
+//!   soon as any attempt may have taken effect, even if later attempts were rejected.
+//! - An operation ends by its deadline. A single unresponsive node does not use up the whole timeout.
+//! - An operation uses a weaker level only if you allow it with [`Keyspace::with_accept`].
+//! - A session keeps the dependencies of all its replies.
+//! - A client binds to the cluster of the first seed that replies, and checks every connection against it.
+//! - One reachable seed is enough: it forwards commands if the advertised addresses of the nodes are
+//!   unreachable.
 //!
-//! The design of the stream follows TiKV's `BatchCommands`; the ids that make retries harmless follow
-//! Lee, Park, Kejriwal, Matsushita, Ousterhout: *Implementing Linearizability at Large Scale and Low
-//! Latency* (SOSP 2015).
+//! # Design
+//!
+//! ```text
+//!   Keyspace::put ─▶ run (one operation: attempts until a reply or the deadline)
+//!                     │  ├─ ids     one id for all attempts of a write, with a birth from the cluster's clock
+//!                     │  ├─ session the dependencies, merged from every reply
+//!                     │  ├─ routes  the key's range, its leader, and the addresses of nodes
+//!                     ▼  └─ retry   after an error: try another node │ back off │ fail
+//!                   link (one per node) ══ one stream, many commands per frame ══▶ node
+//! ```
+//!
+//! Connections come from the [`Net`] trait, time from Tokio's clock and randomness from one seed, so the SDK
+//! runs unchanged in a simulation. It depends only on the protocol in `/proto` and the token format, not on
+//! server internals.
+//!
+//! The stream follows the design of TiKV's `BatchCommands`. The ids that make retries safe follow Lee, Park,
+//! Kejriwal, Matsushita, Ousterhout: *Implementing Linearizability at Large Scale and Low Latency* (SOSP
+//! 2015).
 
 mod admin;
 mod answer;
@@ -58,7 +77,7 @@ pub use client::{Builder, Client, Cluster};
 pub use keyspace::Keyspace;
 pub use latitude_rpc::Credentials;
 pub use latitude_rpc::net::{Net, Tcp};
-/// The messages of `/proto` that the administration takes and gives.
+/// The protobuf messages that [`Admin`] accepts and returns.
 pub use latitude_rpc::pb::v1 as wire;
 pub use latitude_tls::{FileError, Tls};
 pub use latitude_types::{

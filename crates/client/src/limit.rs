@@ -17,10 +17,11 @@ use crate::run::{START_PATIENCE, patience};
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
 impl Keyspace {
-    /// Takes tokens of a rate limit that all clients of the cluster share. Calls with the same key and rate share a
-    /// bucket; the value of the key is not touched.
+    /// Takes tokens from a cluster-wide rate limit. Calls with the same keyspace, key and rate share one
+    /// token bucket. The value stored under the key is not affected.
     ///
-    /// If a node fails during the call, another one is asked, and the tokens may be counted twice.
+    /// A refusal is not an error: check [`Allowance::is_allowed`]. If a node fails during the call, the
+    /// client retries on another node, and the tokens may be counted twice.
     ///
     /// ```no_run
     /// # async fn example(keyspace: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -61,7 +62,8 @@ impl Keyspace {
         Err(last.into_read())
     }
 
-    /// Asks the nearest node that answers, if possible not the one that was `asked` last.
+    /// Sends the request to the nearest responsive node. Avoids the node of the `previous` attempt if
+    /// possible.
     async fn try_take(
         &self,
         request: &v1::TakeRequest,
@@ -78,7 +80,7 @@ impl Keyspace {
             link = race(greetings).await.map_err(|mut failures| failures.remove(0))?;
         }
         *asked = Some(Arc::clone(link));
-        // The node may wait for the limit's home.
+        // The node may have to wait for the limit's home node.
         link.take(request.clone(), patience(link, 1)).await
     }
 }

@@ -2,16 +2,18 @@
 //!
 //! ```text
 //!   callers ──Job──▶ queue ──▶ ┌───────── event loop ─────────┐ ──CommandFrame──▶ node
-//!                              │ pending: tag ▶ who waits      │
-//!   callers ◀────── answer ─── └───────────────────────────────┘ ◀──ReplyFrame──── node
+//!                              │ pending: tag ▶ caller         │
+//!   callers ◀─────── reply ─── └───────────────────────────────┘ ◀──ReplyFrame──── node
 //! ```
 //!
-//! All commands that are ready leave in one frame, which costs a fraction of a call each. When the
-//! stream breaks, what was in a frame is *unknown* and what was still queued certainly was not sent; the
-//! loop then reconnects on its own. Until then it refuses new commands, so that they go elsewhere at once.
+//! All commands that are ready are sent in one frame, which is much cheaper than one call for each. When the
+//! stream breaks, the outcome of sent commands is *unknown*, and queued commands fail as not applied. The
+//! event loop then reconnects. Until it succeeds, it rejects new commands, so that callers try another node
+//! immediately.
 //!
-//! A link that is silent while something is outstanding is probed with `Hello`: a network that swallows
-//! packets shows no other sign. The probes also measure the round trip, without the server's work.
+//! If a node stays silent while commands are in flight, the link probes it with `Hello`: there is no other
+//! way to detect a network that drops packets. The probes also measure the round-trip time without the
+//! server's work.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -39,29 +41,29 @@ use crate::ids::Ids;
 use crate::lock;
 use crate::transport::{Channel, OPEN_TIMEOUT, Transport};
 
-/// The most commands in a frame.
+/// The maximum number of commands in a frame.
 const FRAME_COMMANDS_MAX: usize = 512;
-/// About the most bytes in a frame; one command alone may have more.
+/// The approximate maximum size of a frame. A single command may exceed it.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// What a command weighs beside what may be long: ids, tag, numbers.
+/// The estimated size of a command's fixed fields: ids, tag and numbers.
 const COMMAND_OVERHEAD: usize = 128;
-/// The most a command may weigh: the message that carries it alone is a little longer.
+/// The maximum size of a command. It leaves room for the enclosing message.
 const COMMAND_WEIGHT_MAX: usize = MESSAGE_LEN_MAX - 1024;
-/// The most commands sent and not answered.
+/// The maximum number of commands in flight.
 const IN_FLIGHT_MAX: usize = 8192;
-/// The most commands waiting to be put in a frame; more wait in their callers.
+/// The capacity of the queue. When it is full, callers wait.
 const QUEUE_MAX: usize = 1024;
 /// How long a probe may take before the connection counts as dead.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a link in use looks after itself.
+/// How often an active link checks whether it needs a probe.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a link in use measures the round trip.
+/// How often an active link measures the round-trip time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
-/// Of how many recent measurements the smallest counts.
+/// The round-trip time is the minimum of this many recent samples.
 const ROUND_TRIPS_KEPT: usize = 8;
 const RECONNECT_WAIT_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(1);
-/// After so many failed reconnections in a row a link rests until it is wanted again.
+/// After this many consecutive failures, a link stops reconnecting until the next command.
 const RECONNECTS_MAX: u32 = 30;
 
 /// The connection to one address.
@@ -85,14 +87,14 @@ pub(crate) enum Reach {
 #[derive(Clone, Copy)]
 enum Contact {
     Untried,
-    /// This node of the client's cluster answered.
+    /// This node of the client's cluster replied.
     Node(NodeId),
     Failed,
 }
 
 impl Link {
-    /// Starts a link: spawns its event loop, which connects when the first command comes. It ends when
-    /// the link is dropped.
+    /// Spawns the link's event loop. It connects when the first command arrives, and ends when the link is
+    /// dropped.
     pub(crate) fn start(
         transport: Transport,
         address: &str,
@@ -123,7 +125,7 @@ impl Link {
         Ok(Self { jobs, shared, process: std::process::id() })
     }
 
-    /// Where the node is.
+    /// The address that the link connects to.
     pub(crate) fn address(&self) -> &str {
         &self.shared.address
     }
@@ -133,7 +135,7 @@ impl Link {
         self.jobs.is_closed() || self.process != std::process::id()
     }
 
-    /// The node that answered the last contact, if that succeeded.
+    /// The node that replied at the last contact, if that succeeded.
     pub(crate) fn node(&self) -> Option<NodeId> {
         match *lock(&self.shared.contact) {
             Contact::Node(node) => Some(node),
@@ -169,21 +171,22 @@ impl Link {
         lock(&self.shared.round_trips).iter().min().copied()
     }
 
-    /// Whether the node has lately been silent or unreachable: ask another one first.
+    /// Whether the node was recently unresponsive or unreachable. Callers should try other nodes first.
     pub(crate) fn is_doubtful(&self) -> bool {
         self.shared.doubtful.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing listens at the address, as far as the last attempt tells.
+    /// Whether the last attempt to connect was refused, found no such host, or failed the certificate check.
     pub(crate) fn is_refused(&self) -> bool {
         self.shared.refused.load(Ordering::Relaxed)
     }
 
-    /// Sends a command and waits for its reply for `patience`, and no longer than until `deadline`.
+    /// Sends a command and waits for its reply, for at most `timeout` and not beyond `deadline`. If
+    /// `for_node` is set, the command is sent only to that node.
     ///
-    /// The outcome of an error is exact: `Unknown` only if the command was in a frame. A reply that says
-    /// the command failed is a reply. A command that no frame can carry is refused: to try would end the stream, and
-    /// all that is on it. A command `for_node` is sent to no other node.
+    /// An error has the outcome `Unknown` only if the command was put into a frame. An error from the server
+    /// is returned as a reply. A command that is too large for a message is rejected here, because sending it
+    /// would break the stream for all other commands.
     pub(crate) async fn send(
         &self,
         command: v1::Command,
@@ -233,13 +236,13 @@ impl Link {
         Error { outcome: claim.withdraw(), ..Error::new(Reason::Unreachable, message) }
     }
 
-    /// Asks the node who it is; takes in its clock and the round trip.
+    /// Sends `Hello`, and records the node's identity, its clock and the round-trip time.
     pub(crate) async fn hello(&self, patience: Duration) -> Result<v1::HelloReply> {
         self.shared.hello(&self.shared.connection(), patience).await
     }
 
-    /// Requests the node's status. The reply names its cluster, so no `Hello` precedes it: a node that is full or has
-    /// left the cluster refuses `Hello` and still reports its status.
+    /// Requests the node's status. The reply identifies its cluster, so no `Hello` precedes it: a node that
+    /// is full or has left the cluster rejects `Hello` but still reports its status.
     pub(crate) async fn status(&self, patience: Duration) -> Result<v1::StatusReply> {
         let mut admin = admin_client(self.shared.connection().channel());
         let reply = self.shared.unary(patience, admin.status(v1::StatusRequest {})).await?;
@@ -249,7 +252,7 @@ impl Link {
         Ok(reply)
     }
 
-    /// Asks the node where ranges are.
+    /// Requests the locations of ranges.
     pub(crate) async fn locate(
         &self,
         request: v1::LocateRequest,
@@ -258,7 +261,7 @@ impl Link {
         let connection = self.shared.connection();
         self.shared.check(&connection, patience).await?;
         let reply = self.shared.unary(patience, client(&connection).locate(request)).await?;
-        // A node that was in no cluster a moment ago has joined one.
+        // If the node had no cluster at the first check, it has joined one since.
         self.shared.check(&connection, patience).await?;
         Ok(reply)
     }
@@ -276,18 +279,18 @@ impl Link {
             Err(error) => Err(error),
         };
         if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
-            // Not the nearest any more, until it is measured again.
+            // Stop ranking this node as the nearest until it is measured again.
             lock(&self.shared.round_trips).clear();
         }
         reply
     }
 
-    /// A client of the node's administration, on the connection that last answered `Hello`. Call [`Link::hello`] first.
+    /// An admin client on the connection that last replied to `Hello`. Call [`Link::hello`] first.
     pub(crate) fn admin(&self) -> AdminClient<Channel> {
         admin_client(lock(&self.shared.greeted).clone())
     }
 
-    /// Runs a unary call. One that is not answered in time makes the next call open a new connection.
+    /// Runs a unary call. After a timeout, the next call opens a new connection.
     pub(crate) async fn unary<T>(
         &self,
         patience: Duration,
@@ -297,24 +300,24 @@ impl Link {
     }
 }
 
-/// Who may decide about a command that has not left yet: the event loop claims it to send it, the
-/// caller to withdraw it. The first one wins, so that exactly what was sent counts as unknown.
+/// Settles the race between the event loop, which sends a queued command, and the caller, which withdraws it.
+/// The first claim wins, so only commands that were really sent have an unknown outcome.
 #[derive(Debug, Clone, Default)]
 struct Claim(Arc<AtomicBool>);
 
 impl Claim {
-    /// Whether the command may be sent.
+    /// Claims the command for sending. Returns false if it was withdrawn.
     fn send(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
 
-    /// Takes the command back: certainly not applied if it had not been sent.
+    /// Withdraws the command. Returns `NotApplied` if it was not sent yet.
     fn withdraw(&self) -> Outcome {
         if self.0.swap(true, Ordering::AcqRel) { Outcome::Unknown } else { Outcome::NotApplied }
     }
 }
 
-/// A command and who waits for its reply.
+/// A queued command and the channel for its reply.
 #[derive(Debug)]
 struct Job {
     command: v1::Command,
@@ -330,14 +333,14 @@ impl Job {
         data + keyspace.len() + token.len() + request_id.len() + COMMAND_OVERHEAD
     }
 
-    /// Tells the caller that the command was not sent. A caller who no longer waits does not mind.
+    /// Fails the command as not applied. The caller may already have stopped waiting.
     fn refuse(self, why: &Error) {
         let error = Error { outcome: Outcome::NotApplied, ..why.clone() };
         let _ = self.reply.send(Err(error));
     }
 }
 
-/// What the link and its event loop both see.
+/// The state shared by the link and its event loop.
 struct Shared {
     transport: Transport,
     address: String,
@@ -350,16 +353,15 @@ struct Shared {
     /// The channel of the last connection whose `Hello` was accepted.
     greeted: Mutex<Channel>,
     contact: Mutex<Contact>,
-    /// When the last check in the background began.
+    /// When the last background check began.
     checked_at: Mutex<Option<Instant>>,
     round_trips: Mutex<VecDeque<Duration>>,
-    /// Counts signs of life.
+    /// Counts received frames and successful probes.
     frames_heard: AtomicU64,
     doubtful: AtomicBool,
-    /// The last attempt to connect found that there is nothing to connect to, or a node that this client does not trust
-    /// or that does not trust it.
+    /// Whether the last attempt to connect was refused, found no such host, or failed the certificate check.
     refused: AtomicBool,
-    /// Why the certificates did not fit, until a call succeeds.
+    /// The last certificate error, kept until a call succeeds.
     untrusted: Mutex<Option<String>>,
 }
 
@@ -381,7 +383,7 @@ impl Shared {
         current.clone()
     }
 
-    /// Leaves the connection to those who still use it; the next call opens a new one.
+    /// Makes the next call open a new connection. Calls in flight keep the old one.
     fn renew(&self) {
         if let Ok(connection) = Connection::new(&self.transport, &self.address) {
             *lock(&self.connection) = connection;
@@ -407,7 +409,7 @@ impl Shared {
             Ok(Err(status)) => Err(self.explain(&status)),
             Err(_) => {
                 self.renew();
-                // Not the nearest any more, until it is measured again.
+                // Stop ranking this node as the nearest until it is measured again.
                 lock(&self.round_trips).clear();
                 let message = format!("{} has not answered in {patience:?}", self.address);
                 Err(Error::unknown(Reason::Unreachable, message))
@@ -415,7 +417,7 @@ impl Shared {
         }
     }
 
-    /// The error of a status, with the node's address where the gRPC library made it.
+    /// Converts a status to an error, and adds the node's address to transport errors.
     fn explain(&self, status: &tonic::Status) -> Error {
         let error = error_from_status(status);
         if error.reason != Reason::Unreachable {
@@ -459,7 +461,8 @@ impl Shared {
         Ok(reply)
     }
 
-    /// Checks the node that answered `Hello`. The connection stays unchecked while the node or the client has no cluster.
+    /// Checks the node that replied to `Hello`. The connection stays unchecked while the node or the client
+    /// has no cluster.
     fn identify(&self, connection: &Connection, reply: &v1::HelloReply) -> Result<()> {
         let cluster = &self.transport.cluster;
         if reply.node == 0 {
@@ -486,9 +489,10 @@ impl Shared {
         }
     }
 
-    /// Opens the stream. It carries no command yet, so the check runs beside it and costs no extra round trip.
+    /// Opens the stream. It carries no command yet, so the check runs concurrently and costs no extra round
+    /// trip.
     async fn open(&self) -> Result<Stream> {
-        // One frame ahead: commands that come while the connection is busy go into the next frame.
+        // Buffers one frame. Commands that arrive while the connection is busy are batched into the next.
         let (outgoing, mut frames) = mpsc::channel(1);
         let frames = futures::stream::poll_fn(move |cx| frames.poll_recv(cx));
         let connection = self.connection();
@@ -517,9 +521,9 @@ fn admin_client(channel: Channel) -> AdminClient<Channel> {
 
 /// Why another attempt to connect will most likely fail too.
 enum Refusal {
-    /// There is nothing to connect to: what can be said before the address.
+    /// There is nothing to connect to. Holds the text that precedes the address in the message.
     Absent(&'static str),
-    /// Certificates do not fit.
+    /// One side rejected the other's certificate.
     Untrusted(String),
 }
 
@@ -532,7 +536,8 @@ fn refusal(cause: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
         std::io::ErrorKind::PermissionDenied => return Some(Refusal::Untrusted(error.to_string())),
         _ => {}
     }
-    // Such an error has no kind of its own. One of a name server that does not answer reads otherwise, and may pass.
+    // An unknown host has no error kind of its own. An unreachable name server gives another text, and may
+    // recover.
     let is_unknown = error.to_string().contains("not known");
     is_unknown.then_some(Refusal::Absent("no machine has the name in"))
 }
@@ -549,7 +554,7 @@ struct Stream {
 async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>, mut rng: SmallRng) {
     loop {
         let mut pump = Pump::new(&shared);
-        // Nothing to do until a command comes.
+        // Stay idle until a command arrives.
         if jobs.recv_many(&mut pump.backlog, FRAME_COMMANDS_MAX).await == 0 {
             return;
         }
@@ -598,17 +603,17 @@ async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>, mut rng: SmallR
                 }
             };
         }
-        // Rests: the next command for the node tries it.
+        // Stop reconnecting. The next command for this node tries again.
         shared.doubtful.store(false, Ordering::Relaxed);
     }
 }
 
-/// One stream's life.
+/// Sends commands and dispatches replies for the lifetime of one stream.
 struct Pump<'a> {
     shared: &'a Arc<Shared>,
     /// Taken from the queue and not yet in a frame.
     backlog: Vec<Job>,
-    /// In a frame and not answered, by tag.
+    /// The commands in flight, by tag.
     pending: BTreeMap<u64, oneshot::Sender<Result<v1::Reply>>>,
     next_tag: u64,
 }
@@ -618,7 +623,7 @@ impl<'a> Pump<'a> {
         Self { shared, backlog: Vec::new(), pending: BTreeMap::new(), next_tag: 1 }
     }
 
-    /// Moves commands and replies until the stream breaks, and says why; `None` if the link was dropped.
+    /// Runs until the stream breaks, and returns the cause. Returns `None` if the link was dropped.
     async fn run(&mut self, stream: Stream, jobs: &mut mpsc::Receiver<Job>) -> Option<Error> {
         let Stream { connection, node, outgoing, mut incoming } = stream;
         self.shared.heard();
@@ -656,7 +661,7 @@ impl<'a> Pump<'a> {
                         self.backlog.push(job);
                     }
                     if !used && self.pending.is_empty() {
-                        // The link was idle: its silence begins now.
+                        // The link was idle, so measure its silence from here.
                         check_at = Instant::now() + CHECK_INTERVAL;
                         heard = self.shared.frames_heard.load(Ordering::Relaxed);
                     }
@@ -679,7 +684,8 @@ impl<'a> Pump<'a> {
                     let silent = heard == heard_now && !self.pending.is_empty()
                         || self.shared.doubtful.load(Ordering::Relaxed);
                     heard = heard_now;
-                    // Commands whose callers are gone; they would hold their places until the end.
+                    // Drop commands whose callers are gone. They would otherwise count as in flight until the
+                    // stream ends.
                     self.pending.retain(|_, reply| !reply.is_closed());
                     if probe.is_none() && (silent || probed_at.elapsed() >= MEASURE_INTERVAL) {
                         probed_at = Instant::now();
@@ -696,7 +702,8 @@ impl<'a> Pump<'a> {
         Box::pin(async move { shared.hello(&connection, PROBE_TIMEOUT).await.map(drop) })
     }
 
-    /// The next frame: what is ready, as far as it fits. Empty if all of it had been withdrawn.
+    /// Builds the next frame from as much of the backlog as fits. It is empty if all those commands were
+    /// withdrawn.
     fn frame(&mut self, node: NodeId) -> v1::CommandFrame {
         let mut bytes = 0;
         let mut fits = 0;
@@ -733,16 +740,16 @@ impl<'a> Pump<'a> {
             self.shared.ids.observe(&self.shared.address, Timestamp(clock));
         }
         for reply in frame.replies {
-            // A tag that is not pending belongs to a command that was given up.
+            // An unknown tag belongs to a command whose caller is gone.
             if let Some(waiting) = self.pending.remove(&reply.tag) {
                 let _ = waiting.send(Ok(reply));
             }
         }
     }
 
-    /// Ends the life of a stream: what was sent is unknown, the rest certainly was not sent.
+    /// Fails all commands of a broken stream: sent ones with an unknown outcome, the others as not applied.
     fn fail(&mut self, why: &Error) {
-        // First, so that a command that fails here does not come straight back.
+        // Mark the link first, so that the failed commands are not retried on it.
         self.shared.doubtful.store(true, Ordering::Relaxed);
         *lock(&self.shared.contact) = Contact::Failed;
         for (_, waiting) in std::mem::take(&mut self.pending) {

@@ -16,9 +16,9 @@ use crate::routes::{Route, Target};
 use crate::run::patience;
 
 impl Inner {
-    /// Finds the target's range by asking nodes, nearest first, then the seeds, side by side if they take long. `turn`
-    /// counts the times the same operation asked: each time another node begins, because one that lags would repeat
-    /// itself.
+    /// Requests the target's range from the known nodes and seeds, nearest first, and concurrently if they
+    /// are slow. `turn` counts the operation's earlier lookups. Each lookup starts at another node, because a
+    /// lagging node would return the same stale routes again.
     pub(crate) async fn locate(
         &self,
         keyspace: &str,
@@ -27,7 +27,8 @@ impl Inner {
         deadline: Instant,
     ) -> Result<Arc<Route>> {
         let located = timeout_at(deadline, async {
-            // One at a time; the others go on, all at once, as soon as it has learnt what they need.
+            // Only one lookup runs at a time. Waiting operations continue as soon as it has cached their
+            // routes.
             let _alone = loop {
                 let learnt = self.learnt.notified();
                 if let Some(route) = lock(&self.routes).find(keyspace, target) {
@@ -51,8 +52,8 @@ impl Inner {
                     self.learnt.notify_waiters();
                     Ok(route)
                 }
-                // What a node says outweighs that another one cannot be reached; but it may not have heard yet of a
-                // keyspace just made, so all were asked.
+                // A node's own error is more useful than "unreachable". All nodes were tried, because one may
+                // not know a new keyspace yet.
                 Err(failures) => {
                     let told = failures.iter().find(|failure| !failure.is_retryable());
                     let told = told.or(failures.first()).cloned();
@@ -73,7 +74,7 @@ impl Inner {
         if self.ids.needs_clock() {
             link.hello(patience).await?;
         }
-        // Of a keyspace not known at all, learn as much as comes in one answer.
+        // For a keyspace without cached routes, fetch as many ranges as one reply holds.
         let (mut start, end, limit) = match target {
             Target::At(_) if !lock(&self.routes).knows(keyspace) => (Bytes::new(), None, 0),
             Target::At(key) => (key.clone(), None, 16),
@@ -94,7 +95,7 @@ impl Inner {
             if let Some(route) = lock(&self.routes).find(keyspace, target) {
                 return Ok(route);
             }
-            // More ranges than one answer holds: go on where it ended, or straight at the key.
+            // The reply did not reach the target. Continue after its last range, or directly at the key.
             start = match (reached, target) {
                 (Some(reached), Target::At(key)) if *key >= reached && *key > start => key.clone(),
                 (Some(reached), Target::Below { .. }) if reached > start => reached,

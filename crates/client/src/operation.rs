@@ -1,85 +1,87 @@
-//! What can be asked of one key.
+//! Operations on a single key.
 
 use bytes::Bytes;
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Key, Result, WriteTime};
 
-/// What a key must hold for a conditional write.
+/// The condition of a compare-and-set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expected {
     /// The key does not exist.
     Absent,
-    /// Exactly this value.
+    /// The key has exactly this value.
     Value(Bytes),
-    /// The value of exactly this version.
+    /// The key's value has exactly this version.
     Version(WriteTime),
 }
 
-/// One operation of a batch. Which types of keyspaces have it is said at each; in any other it fails with
+/// One operation of a [batch](crate::Keyspace::batch).
+///
+/// Each variant lists the value types that support it. In a keyspace of another type, it fails with
 /// [`Reason::TypeMismatch`].
 ///
 /// [`Reason::TypeMismatch`]: crate::Reason::TypeMismatch
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Every type: reads a key.
+    /// All types: reads a key.
     Get {
         /// The key.
         key: Bytes,
     },
-    /// Registers: writes a key, with or without a value before. Siblings: writes one more, in the place of none.
+    /// Registers: writes a key unconditionally. Siblings: adds a value and replaces none.
     Put {
         /// The key.
         key: Bytes,
         /// The value.
         value: Bytes,
     },
-    /// Every type but flags: removes a key.
+    /// All types except flags: deletes a key.
     Delete {
         /// The key.
         key: Bytes,
     },
-    /// Registers: writes a key if it holds what is expected.
+    /// Registers: writes a key if its current state matches `expected`.
     CompareAndSet {
         /// The key.
         key: Bytes,
-        /// What it must hold.
+        /// The condition.
         expected: Expected,
-        /// The new value; `None` removes the key.
+        /// The new value. `None` deletes the key.
         new_value: Option<Bytes>,
     },
-    /// Siblings: writes a key in the place of those that were read.
+    /// Siblings: replaces the values that were read with a new one.
     PutSibling {
         /// The key.
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// The [`Siblings::context`](crate::Siblings::context) of what was read.
+        /// The [`Siblings::context`](crate::Siblings::context) returned by the read.
         context: Bytes,
     },
-    /// Siblings: removes those that were read.
+    /// Siblings: deletes the values that were read.
     DeleteSiblings {
         /// The key.
         key: Bytes,
-        /// The [`Siblings::context`](crate::Siblings::context) of what was read.
+        /// The [`Siblings::context`](crate::Siblings::context) returned by the read.
         context: Bytes,
     },
-    /// Counters: adds.
+    /// Counters: adds an amount.
     Add {
         /// The key.
         key: Bytes,
-        /// How much; may be negative.
+        /// The amount to add. It may be negative.
         amount: i64,
     },
-    /// Counters: adds if the sum is within bounds afterwards.
+    /// Counters: adds an amount if the new sum is within the bounds.
     AddWithin {
         /// The key.
         key: Bytes,
-        /// How much; may be negative.
+        /// The amount to add. It may be negative.
         amount: i64,
-        /// The sum must not be less.
+        /// The minimum of the new sum, inclusive.
         least: Option<i64>,
-        /// The sum must not be more.
+        /// The maximum of the new sum, inclusive.
         most: Option<i64>,
     },
     /// Counters: sets the sum to zero.
@@ -117,12 +119,12 @@ pub enum Operation {
         /// The field.
         field: Bytes,
     },
-    /// Flags: turns one on.
+    /// Flags: turns the flag on.
     Enable {
         /// The key.
         key: Bytes,
     },
-    /// Flags: turns one off.
+    /// Flags: turns the flag off.
     Disable {
         /// The key.
         key: Bytes,
@@ -135,17 +137,17 @@ impl Operation {
         Self::Get { key: copied(key) }
     }
 
-    /// Writes a key, with or without a value before.
+    /// Writes a key unconditionally.
     pub fn put(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
         Self::Put { key: copied(key), value: value.into() }
     }
 
-    /// Removes a key, whether or not it exists.
+    /// Deletes a key. Succeeds even if the key does not exist.
     pub fn delete(key: impl AsRef<[u8]>) -> Self {
         Self::Delete { key: copied(key) }
     }
 
-    /// Writes a key if it holds what is expected; `None` removes it.
+    /// Writes a key if its current state matches `expected`. A `new_value` of `None` deletes the key.
     pub fn compare_and_set(
         key: impl AsRef<[u8]>,
         expected: Expected,
@@ -154,12 +156,12 @@ impl Operation {
         Self::CompareAndSet { key: copied(key), expected, new_value }
     }
 
-    /// Writes one sibling in the place of those that were read.
+    /// Replaces the siblings that were read with a new value.
     pub fn put_sibling(key: impl AsRef<[u8]>, value: impl Into<Bytes>, context: Bytes) -> Self {
         Self::PutSibling { key: copied(key), value: value.into(), context }
     }
 
-    /// Removes the siblings that were read.
+    /// Deletes the siblings that were read.
     pub fn delete_siblings(key: impl AsRef<[u8]>, context: Bytes) -> Self {
         Self::DeleteSiblings { key: copied(key), context }
     }
@@ -169,7 +171,7 @@ impl Operation {
         Self::Add { key: copied(key), amount }
     }
 
-    /// Adds to a counter if the sum is within the bounds afterwards.
+    /// Adds to a counter if the new sum is between `least` and `most`, inclusive.
     pub fn add_within(
         key: impl AsRef<[u8]>,
         amount: i64,
@@ -218,7 +220,7 @@ impl Operation {
         Self::Disable { key: copied(key) }
     }
 
-    /// The operation's key, checked: a key no server would take is refused here.
+    /// Returns the key, or an error if it is empty or too long.
     pub(crate) fn key(&self) -> Result<&Bytes> {
         let (Self::Get { key }
         | Self::Put { key, .. }
@@ -277,8 +279,8 @@ impl Operation {
         }
     }
 
-    /// Judged in the log, at every level. The removal of a counter is, too; but only the server knows that
-    /// it is one, and sends the client to the leader.
+    /// Whether the operation goes through the log at every level. So does the delete of a counter, but only
+    /// the server knows the value type, and it redirects the client to the leader.
     pub(crate) fn is_conditional(&self) -> bool {
         match self {
             Self::CompareAndSet { .. } | Self::AddWithin { .. } | Self::Reset { .. } => true,

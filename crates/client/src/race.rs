@@ -1,13 +1,13 @@
-//! Asking several nodes when one answer is enough, as browsers dial several addresses ("happy eyeballs", RFC 8305).
+//! Hedged requests, for calls that any node can serve ("happy eyeballs", RFC 8305).
 //!
 //! ```text
 //!   first   ├──────────────── silent ─ ─ ─ ─ dropped
-//!   second  │← HEAD_START →├──── answers: it wins
-//!   third   │              │← HEAD_START →│   not begun any more
+//!   second  │← HEAD_START →├──── replies and wins
+//!   third   │              │← HEAD_START →│   never started
 //! ```
 //!
-//! A node that is off or behind a firewall that drops packets costs its head start and not a timeout. The first one
-//! that is asked nearly always answers within it, so that the others hear nothing.
+//! A node that is down, or behind a firewall that drops packets, costs one head start instead of a timeout.
+//! The first node nearly always replies within its head start, so the others receive no request.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use futures::stream::FuturesUnordered;
 use latitude_types::{Error, Result};
 use tokio::time::sleep;
 
-/// How long each attempt is alone before the next one begins beside it.
+/// How long an attempt runs before the next one starts.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Begins the attempts in their order, the next one `HEAD_START` after the one before it or as soon as one has failed.
-/// The first that succeeds wins, and the others are dropped: they must be such that this does no harm.
+/// Starts the attempts in order, each one `HEAD_START` after the previous one or as soon as any attempt
+/// fails. Returns the first success and drops the other attempts, so they must be safe to cancel.
 ///
 /// # Errors
-/// What each attempt failed with, in the order in which they did.
+/// The errors of all attempts, in the order in which they failed.
 pub(crate) async fn race<T>(
     attempts: Vec<impl Future<Output = Result<T>>>,
 ) -> Result<T, Vec<Error>> {
@@ -54,7 +54,8 @@ mod tests {
 
     use super::*;
 
-    /// Attempts that end after so many milliseconds, `true` with an answer; and when each of them began.
+    /// Races attempts given as (milliseconds, succeeds). Returns the result, the total time and each start
+    /// time.
     async fn run(attempts: &[(u64, bool)]) -> (Result<usize, usize>, Duration, Vec<u128>) {
         let (started, begun) = (Instant::now(), RefCell::new(Vec::new()));
         let attempt = |(number, (takes, answers)): (usize, &(u64, bool))| {

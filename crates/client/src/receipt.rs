@@ -1,4 +1,4 @@
-//! What was delivered: the receipt of an answer.
+//! Receipts, which report how a request was served.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Result, Timestamp, WriteTime};
 
-/// How much an answer says about how it was served.
+/// How much detail a [`Receipt`] has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReceiptDetail {
     /// No receipt.
@@ -15,7 +15,7 @@ pub enum ReceiptDetail {
     /// Level, node, region, role, range and version.
     #[default]
     Short,
-    /// Everything the server knows.
+    /// All fields.
     Full,
 }
 
@@ -36,7 +36,7 @@ macro_rules! words {
         pub enum $name { $($(#[$word_doc])* $word,)* }
 
         impl $name {
-            /// `None` if the server did not say, or said what this version does not know.
+            /// `None` if the value is unspecified or unknown to this version.
             fn from_wire(wire: v1::$name) -> Option<Self> {
                 match wire { v1::$name::Unspecified => None, $(v1::$name::$word => Some(Self::$word),)* }
             }
@@ -51,19 +51,19 @@ macro_rules! words {
 }
 
 words! {
-    /// The part the replica played that served a request.
+    /// The Raft role of the replica that served a request.
     Role {
-        /// It leads the range.
+        /// The leader of the range.
         Leader = "leader",
-        /// It votes and follows.
+        /// A voter that is not the leader.
         Follower = "follower",
-        /// It follows without a vote.
+        /// A non-voting replica.
         Learner = "learner",
     }
 }
 
 words! {
-    /// What proves that an answer is what its level promises.
+    /// The mechanism that guaranteed the consistency level of a reply.
     Proof {
         /// The entry was committed by a quorum and applied.
         Committed = "committed",
@@ -71,41 +71,44 @@ words! {
         ReadIndex = "read index",
         /// The leader's lease covered the read.
         Lease = "lease",
-        /// The replica's closed timestamp covered the session's time.
+        /// The replica's closed timestamp covered the session timestamp.
         ClosedTime = "closed time",
-        /// The replica's watermarks covered the session's past.
+        /// The replica's watermarks covered the session's dependencies.
         Watermarks = "watermarks",
-        /// The node that took the local write has it on its disk.
+        /// The node that accepted the local write has persisted it.
         Durable = "durable",
     }
 }
 
 words! {
-    /// Whether a write's id had been seen before.
+    /// Whether the server recognized a write as a retry.
     Duplicate {
-        /// This request made the write.
+        /// This attempt applied the write.
         No = "no",
-        /// An earlier attempt had made it; the answer is that attempt's.
+        /// An earlier attempt applied the write, and the reply has that attempt's result.
         Yes = "yes",
-        /// The server cannot tell.
+        /// The server could not determine it.
         Unknown = "unknown",
     }
 }
 
-/// What was delivered. The second half is there in full receipts only.
+/// Reports how a request was served: at which level, by which replica, and with which guarantees.
+///
+/// The fields from [`log`](Self::log) on are set only with [`ReceiptDetail::Full`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Receipt {
-    /// The level asked for, the keyspace's default filled in.
+    /// The requested level, or the keyspace's default if the request had none.
     pub level_asked: Option<Level>,
-    /// The level delivered.
+    /// The level at which the request was served.
     pub level_given: Option<Level>,
-    /// Why another level was given than asked for: the reason of the failure at that level.
+    /// After a fallback to a weaker level, the name of the [`Reason`](crate::Reason) why the requested level
+    /// failed.
     pub fallback: Option<String>,
     /// The node that served the request.
     pub node: NodeId,
-    /// Its region.
+    /// The region of that node.
     pub region: String,
-    /// The part its replica played.
+    /// The Raft role of its replica.
     pub role: Option<Role>,
     /// The range that holds the key.
     pub range: RangeId,
@@ -116,41 +119,43 @@ pub struct Receipt {
     /// The version of the value read or written.
     pub version: Option<WriteTime>,
 
-    /// Term and index of a write's own log entry; for a read, of the last entry applied before it.
+    /// The Raft term and index of a write's log entry. For a read, those of the last applied entry.
     pub log: Option<(u64, u64)>,
-    /// The time the answer stands for.
+    /// The commit timestamp of that entry.
     pub as_of: Option<Timestamp>,
-    /// Up to when a replica that answered a sequential read knew every entry of the range.
+    /// For a sequential read, the replica's closed timestamp: it had every entry of the range up to this
+    /// time.
     pub closed: Option<Timestamp>,
-    /// What proves the level.
+    /// The mechanism that guaranteed the level.
     pub proof: Option<Proof>,
-    /// For a write: whether an earlier attempt had made it.
+    /// For a write, whether an earlier attempt had already applied it.
     pub duplicate: Option<Duplicate>,
-    /// The nodes known to hold the write durably.
+    /// The nodes that are known to have persisted the write.
     pub durable_on: Vec<NodeId>,
-    /// Whether any node would recognise a retry.
+    /// Whether every node would recognize a retry of the write.
     pub retry_safe: bool,
-    /// Upper bound of the staleness; `None` where none is proved.
+    /// An upper bound on the staleness of a read. `None` if the replica could not prove one.
     pub staleness: Option<Duration>,
-    /// Whether the answer takes the whole session into account.
+    /// Whether the result reflects all dependencies of the session.
     pub covers_session: bool,
-    /// Whether a scan's parts of different ranges are *not* closed over each other's pasts.
+    /// True if a causal scan may contain a write without its dependencies, as when it reads several ranges.
     pub not_closed: bool,
-    /// Local writes that went into the answer and were not in the range's log there yet.
+    /// The local writes that the result includes and that were not in the replica's Raft log yet, by origin.
     pub unfolded: Vec<Unfolded>,
-    /// Whether a write is known to be outweighed by one whose time is larger: it was accepted, and no read will show
-    /// it.
+    /// True if the write was accepted but is known to lose to a write with a higher timestamp. No read will
+    /// return it.
     pub superseded: bool,
-    /// Nodes that take no local writes of the range any more, with the position up to which they took any there: of
-    /// what the session has seen or done at them nothing above was waited for.
+    /// The sealed origins of the range, each with the last origin timestamp that it accepted there. The
+    /// request did not wait for the session's later dependencies on these nodes, which belong to other
+    /// ranges.
     pub capped: Vec<(NodeId, Timestamp)>,
-    /// How long the server worked on the request.
+    /// The time that the server spent on the request.
     pub server_time: Duration,
 }
 
 impl Receipt {
-    /// The receipt of an answer that was put together from one more part, of another range or of the same one later.
-    /// Where it was served and where that stood is told of the last part; what is promised holds for all of them.
+    /// Merges the receipt of a scan's next part into this one. The node and log position come from the last
+    /// part. The guarantees are those that hold for all parts.
     pub(crate) fn with_part(self, last: Self) -> Self {
         let mut unfolded = self.unfolded;
         for of in last.unfolded {
@@ -168,12 +173,12 @@ impl Receipt {
         capped.dedup();
         let is_causal = last.level_given == Some(Level::Causal);
         Self {
-            // The weakest.
+            // Weaker levels compare greater.
             level_given: self.level_given.max(last.level_given),
             fallback: self.fallback.or(last.fallback),
             staleness: self.staleness.zip(last.staleness).map(|(one, other)| one.max(other)),
             covers_session: self.covers_session && last.covers_session,
-            // Each part knows its own range only.
+            // Each part covers only the dependencies within its own range.
             not_closed: self.not_closed || last.not_closed || is_causal,
             unfolded,
             capped,
@@ -183,14 +188,14 @@ impl Receipt {
     }
 }
 
-/// Local writes of one node that are not in the log yet.
+/// The local (causal or eventual) writes of one origin that are not in the Raft log yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unfolded {
-    /// The node that took them.
+    /// The origin: the node that accepted the writes.
     pub node: NodeId,
-    /// How many.
+    /// The number of writes.
     pub count: u64,
-    /// The position of the last one in that node's stream.
+    /// The origin timestamp of the latest write.
     pub highest: Timestamp,
 }
 
@@ -237,7 +242,7 @@ impl FromWire<v1::Receipt> for Receipt {
     }
 }
 
-/// One line for a person: `strict by leader n1 (eu), range r7e2, read index`.
+/// Formats a one-line summary, such as `strict by leader n1 (eu), range r7e2, read index`.
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.level_given {
@@ -267,7 +272,7 @@ impl fmt::Display for Receipt {
 mod tests {
     use super::*;
 
-    /// A damaged server may say so, and its client must live on.
+    /// A faulty server may send such counts, and the client must not panic.
     #[test]
     fn counts_that_cannot_be_are_added_up_all_the_same() {
         let unfolded = |node| v1::Unfolded { node, count: u64::MAX, highest: 9 };

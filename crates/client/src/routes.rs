@@ -1,5 +1,5 @@
-//! What the client knows of where things are: the ranges of each keyspace, who leads them, and where
-//! the nodes are reached. All of it may be out of date; a node that is asked wrongly says so.
+//! The route cache: the ranges of each keyspace, their leaders, and the addresses of nodes. Any entry may be
+//! stale. A node that receives a misrouted command replies with a redirect.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,16 +12,16 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Epoch, KeyspaceId, Level, NodeId, RangeId, Result};
 use tokio::time::Instant;
 
-/// How old what is known of a keyspace may be.
+/// The age at which the routes of a keyspace are refreshed.
 const REFRESH_EVERY: Duration = Duration::from_secs(30);
 
-/// What an operation must reach.
+/// Selects the range that an operation is sent to.
 #[derive(Debug, Clone)]
 pub(crate) enum Target {
     /// The range that holds this key (or, for a scan, this lower bound, which may be empty).
     At(Bytes),
-    /// The range that holds the keys just below `end`; `None`: the last range. `start` is where the
-    /// scan ends, so that no range below it need be located.
+    /// The range that holds the keys just below `end`, or the last range if `end` is `None`. A reverse scan
+    /// stops at `start`, so ranges below it need no lookup.
     Below {
         /// The scan's lower bound.
         start: Bytes,
@@ -30,11 +30,11 @@ pub(crate) enum Target {
     },
 }
 
-/// One range as the client knows it.
+/// The cached location of one range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) keyspace: KeyspaceId,
-    /// The keyspace's default level, if the node named one.
+    /// The keyspace's default level, if the node reported one.
     pub(crate) default_level: Option<Level>,
     pub(crate) range: RangeId,
     pub(crate) epoch: Epoch,
@@ -63,7 +63,7 @@ impl Route {
     }
 }
 
-/// Where a node is.
+/// The address and region of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) address: String,
@@ -80,11 +80,11 @@ pub(crate) struct Routes {
 #[derive(Debug, Default)]
 struct Ranges {
     id: KeyspaceId,
-    /// Of the newest answer.
+    /// The directory version of the newest reply.
     version: u64,
-    /// When an answer came, or was last asked for in the background.
+    /// The time of the last reply or background refresh.
     asked: Option<Instant>,
-    /// By their start; disjoint, with gaps where nothing is known.
+    /// Disjoint ranges by start key. The cache may have gaps.
     by_start: BTreeMap<Bytes, Arc<Route>>,
 }
 
@@ -95,7 +95,7 @@ impl Ranges {
             Some(end) => Bound::Excluded(end),
             None => Bound::Unbounded,
         };
-        // They are disjoint, so seen from the end downwards the first that does not overlap is the last.
+        // The ranges are disjoint, so going down from the end we can stop at the first that does not overlap.
         let below_end = self.by_start.range::<Bytes, _>((Bound::Unbounded, up_to_end)).rev();
         below_end
             .map(|(_, known)| known)
@@ -126,8 +126,8 @@ impl Routes {
         self.keyspaces.get(keyspace).is_some_and(|ranges| !ranges.by_start.is_empty())
     }
 
-    /// Whether what is known of a keyspace is old, and should be asked for again in the background: replicas may have
-    /// moved nearer, and no error would tell. `true` once in a while, for one caller.
+    /// Whether the routes of a keyspace need a background refresh. Replicas may have moved nearer, which no
+    /// error would reveal. Returns true to only one caller per interval.
     pub(crate) fn is_due(&mut self, keyspace: &str) -> bool {
         let Some(ranges) = self.keyspaces.get_mut(keyspace) else { return false };
         let now = Instant::now();
@@ -139,7 +139,7 @@ impl Routes {
         is_due
     }
 
-    /// Takes in an answer that was asked for in the background, unless it is older than what is known.
+    /// Stores the reply to a background refresh, unless it is older than the cache.
     pub(crate) fn refresh(&mut self, keyspace: &str, reply: v1::LocateReply) -> Result<()> {
         let is_older = |known: &Ranges| reply.version < known.version;
         match self.keyspaces.get(keyspace).is_some_and(is_older) {
@@ -148,8 +148,8 @@ impl Routes {
         }
     }
 
-    /// Takes in an answer. It replaces what it overlaps, except a range known at a higher epoch: that
-    /// answer comes from a node that lags.
+    /// Stores a reply. Its ranges replace the cached ones that they overlap, unless the cache has the same
+    /// range at a higher epoch, which means that the replying node lags.
     pub(crate) fn learn(&mut self, keyspace: &str, reply: v1::LocateReply) -> Result<()> {
         let id = KeyspaceId(reply.keyspace_id);
         let default_level = Option::<Level>::from_wire(reply.default_level)?;
@@ -180,7 +180,7 @@ impl Routes {
                 continue;
             }
             if route.leader.is_none() {
-                // The node asked has no replica, and a leader that is known is mostly right.
+                // The replying node has no replica of the range. The cached leader is usually still right.
                 let same = replaced.iter().find(|known| known.range == route.range);
                 let leader = same.and_then(|known| known.leader);
                 route.leader = leader.filter(|leader| route.replicas.contains(leader));
@@ -193,7 +193,7 @@ impl Routes {
         Ok(())
     }
 
-    /// Notes who leads a range; `None`: not the one that was thought to.
+    /// Sets the cached leader of a range, or clears it with `None`.
     pub(crate) fn set_leader(&mut self, keyspace: &str, route: &Route, leader: Option<NodeId>) {
         let known = self.keyspaces.get_mut(keyspace).and_then(|r| r.by_start.get_mut(&route.start));
         if let Some(known) = known.filter(|known| known.range == route.range) {
@@ -201,7 +201,7 @@ impl Routes {
         }
     }
 
-    /// Drops what is known of a range, so that the next operation locates it again.
+    /// Evicts a range, so that the next operation locates it again.
     pub(crate) fn forget_range(&mut self, keyspace: &str, route: &Route) {
         if let Some(ranges) = self.keyspaces.get_mut(keyspace)
             && ranges.by_start.get(&route.start).is_some_and(|known| known.range == route.range)
@@ -210,17 +210,17 @@ impl Routes {
         }
     }
 
-    /// Drops what is known of a keyspace.
+    /// Evicts all ranges of a keyspace.
     pub(crate) fn forget_keyspace(&mut self, keyspace: &str) {
         self.keyspaces.remove(keyspace);
     }
 
-    /// Where a node is.
+    /// The address and region of a node.
     pub(crate) fn place(&self, node: NodeId) -> Option<&Place> {
         self.nodes.get(&node)
     }
 
-    /// Every node known.
+    /// The addresses and regions of all known nodes.
     pub(crate) fn places(&self) -> impl Iterator<Item = &Place> {
         self.nodes.values()
     }

@@ -1,23 +1,24 @@
-//! One operation: attempts until it is answered, refused for good, or its deadline passes.
+//! The retry loop of one operation. It ends with a reply, a permanent error or the deadline.
 //!
 //! ```text
 //!            ┌──────────────────────────────────────────────┐
 //!            ▼                                              │
-//!   route ─▶ choose a node ─▶ attempt ─▶ answered ─▶ done   │
+//!   route ─▶ choose a node ─▶ attempt ─▶ success ──▶ done   │
 //!                               │                           │
-//!                               ├─ Redirect    ─▶ at once, elsewhere (after a few in a row: wait)
-//!                               ├─ Unavailable ─▶ elsewhere if possible; wait a little
-//!                               ├─ Exhausted   ─▶ wait as long as told
-//!                               ├─ TOKEN_FROM_FUTURE ─▶ elsewhere; if all say so: done
-//!                               └─ any other   ─▶ done
+//!                               ├─ Redirect    ─▶ retry elsewhere immediately; back off after a few in a row
+//!                               ├─ Unavailable ─▶ retry elsewhere if possible; back off
+//!                               ├─ Exhausted   ─▶ wait for `retry_after`
+//!                               ├─ TOKEN_FROM_FUTURE ─▶ retry elsewhere; fail if all replicas reject it
+//!                               └─ any other   ─▶ fail
 //! ```
 //!
-//! What only the leader can serve goes to the leader. A read that any replica can serve goes to the
-//! nearest (the client's own region first, then by round trip); one that is behind, silent or gone costs
-//! a share of the time left, and the next nearest is asked at once. In each round every replica is asked
-//! once, so the leader at the latest as the last.
+//! An operation that needs the leader goes to the leader. Any other goes to the nearest replica: the client's
+//! own region first, then by round-trip time. A replica that lags or does not reply gets only a share of the
+//! remaining time, and then the next nearest is tried. Each round tries every replica once, including the
+//! leader.
 //!
-//! Invariant: once an attempt of a write may have happened, every error of the operation says so.
+//! Invariant: once any attempt of a write may have taken effect, the operation's error has the outcome
+//! `Unknown`.
 
 mod attempt;
 mod failure;
@@ -42,13 +43,14 @@ use crate::link::Link;
 use crate::routes::{Route, Target};
 use crate::session::{Asked, Sent};
 
-/// A silent node is waited for at least so long.
+/// The minimum timeout of an attempt.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
-/// On top of four round trips: a write is two (to the leader, and on to its quorum), the node works.
+/// The time allowed for the server's work, added to four round trips. A write needs two: to the leader, and
+/// from there to its quorum.
 const PATIENCE_WORK: Duration = Duration::from_millis(500);
-/// Patience doubles at most so often.
+/// How often the timeout of an attempt can double.
 const PATIENCE_DOUBLINGS_MAX: u32 = 4;
-/// Where nothing listens, a node that was started a moment ago is waited for so long.
+/// How long to retry while all seeds refuse connections. The nodes may have just started.
 pub(crate) const START_PATIENCE: Duration = Duration::from_secs(1);
 const WAIT_MIN: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -62,13 +64,14 @@ pub(crate) struct Call<'a> {
     pub(crate) write: bool,
     /// Goes through the log at every level.
     pub(crate) conditional: bool,
-    /// The wire form for a route; a scan asks each range for its own part.
+    /// Builds the wire operation for a route. A scan requests a different span from each range.
     pub(crate) operation: &'a (dyn Fn(&Route) -> v1::command::Operation + Send + Sync),
 }
 
 impl Call<'_> {
-    /// The levels at which a write may be tried after its own: a condition is checked in the log alone, and a level
-    /// that goes the same way as the one asked for finds the same in its way.
+    /// The levels that a write may fall back to. A conditional write has none, because it needs the log. If
+    /// the requested level uses the log, other such levels are skipped, because they would fail for the same
+    /// reason.
     fn accepted_for_a_write(&self) -> Vec<Level> {
         let options = self.keyspace.options();
         if !self.write || self.conditional {
@@ -80,23 +83,23 @@ impl Call<'_> {
     }
 }
 
-/// An answered operation.
+/// The reply to a successful operation.
 pub(crate) struct Served {
     pub(crate) reply: v1::Reply,
     pub(crate) route: Arc<Route>,
     pub(crate) attempts: u32,
 }
 
-/// How long a node may be silent before an attempt is given up. A write is then attempted again, with
-/// the same id, at another replica, which either leads by now or says who does: so one node that is
-/// paused or cut off costs this long and not the whole deadline. Patience doubles with each attempt
-/// given up, so that a cluster that is merely slow is not flooded with repetitions.
+/// The timeout of one attempt. After it, the client retries with the same id at another replica, which has
+/// either become the leader or knows the new one. So a paused or partitioned node costs one timeout instead
+/// of the whole deadline. The timeout doubles after each of the earlier `timeouts`, so that retries do not
+/// flood a slow cluster.
 pub(crate) fn patience(link: &Link, given_up: u32) -> Duration {
     let round_trips = link.round_trip().unwrap_or_default() * 4;
     (round_trips + PATIENCE_WORK).max(PATIENCE_MIN) * 2u32.pow(given_up.min(PATIENCE_DOUBLINGS_MAX))
 }
 
-/// What an operation has lived through.
+/// The state of an operation across its attempts.
 struct Run<'a> {
     client: &'a Inner,
     call: &'a Call<'a>,
@@ -107,49 +110,49 @@ struct Run<'a> {
     /// The write's id, from its first attempt on.
     ticket: Option<Ticket>,
     attempts: u32,
-    /// Whether an attempt of a write may have happened.
+    /// Whether an attempt of a write may have taken effect.
     unknown: bool,
-    /// What the last attempt failed with, and where.
+    /// The error of the last attempt, and where it occurred.
     last: Option<(Error, String)>,
-    /// What a node said last, and which: that another one cannot be reached does not outweigh it.
+    /// The last error that a node returned, and that node. It is more useful than a later "unreachable".
     told: Option<(Error, String)>,
-    /// Redirections since the last wait.
+    /// Redirects since the last backoff.
     redirects: u32,
     waits: u32,
     given_up: u32,
     keyspace_changes: u32,
-    /// The keyspace in which an attempt of a write may have happened.
+    /// The keyspace in which an attempt of a write may have taken effect.
     written_to: Option<KeyspaceId>,
     /// How many attempts went through a gateway.
     detours: usize,
     /// Whether the write was given a second id.
     renamed: bool,
-    /// How often the operation had the range located.
+    /// The number of range lookups.
     located: usize,
-    /// Where a hint sends the next attempt.
+    /// The node for the next attempt, from a leader hint.
     next: Option<Next>,
-    /// Replicas that were asked in this round.
+    /// The replicas that were tried in this round.
     asked: BTreeSet<NodeId>,
-    /// Whether the last attempt was given only a share of the time left.
+    /// Whether the last attempt got only a share of the remaining time.
     shared: bool,
-    /// Whether a node found nothing wrong with the session's token.
+    /// Whether any node accepted the session token.
     token_taken: bool,
-    /// What the last attempt was sent with, of its session.
+    /// The session state that the last attempt was sent with.
     sent: Sent,
-    /// What it asked.
+    /// The range and level of the last attempt.
     asks: Option<Asked>,
-    /// How often a client's own session began again for it.
+    /// How often this operation has reset the client's default session.
     sessions: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Next {
     node: NodeId,
-    /// The node is to pass the command on to a leader that we cannot reach.
+    /// Whether the node may forward the command, because the client cannot reach the leader.
     forward: bool,
 }
 
-/// What to do after a failed attempt.
+/// The action after a failed attempt.
 enum Step {
     Fail(Error),
     AtOnce,
@@ -158,11 +161,11 @@ enum Step {
 
 /// Where an attempt failed.
 enum Place {
-    /// Before a node could be chosen: no node could say where the range is.
+    /// Before a node was chosen, typically in the range lookup.
     Seeds,
     Node {
         node: NodeId,
-        /// What the attempt went by.
+        /// The route that the attempt used.
         route: Arc<Route>,
     },
 }
@@ -177,10 +180,10 @@ impl std::fmt::Display for Place {
 }
 
 impl Inner {
-    /// Runs an operation until its deadline: at its level or, if that cannot be had, at one accepted instead.
+    /// Runs an operation until its deadline, at the requested level or a fallback level.
     ///
-    /// A read gives way at the servers, which know best. A write does so here, because at another level it is
-    /// another write, with another id: so only once it has certainly not happened.
+    /// A read falls back on the server, which knows best. A write falls back here, because it needs a new id
+    /// at another level. That is safe only if the write certainly had no effect.
     pub(crate) async fn run(
         &self,
         call: &Call<'_>,
@@ -201,7 +204,7 @@ impl Inner {
         loop {
             let next = accept.next();
             let left = deadline.saturating_duration_since(began);
-            // What is left must be enough for the weaker level.
+            // Reserve a quarter of the time for the weaker level.
             let until = if next.is_some() { deadline - left / 4 } else { deadline };
             let at = Call { keyspace: &keyspace, target: call.target.clone(), ..*call };
             let error = match self.run_at_level(&at, began, until, next.is_some()).await {

@@ -1,4 +1,4 @@
-//! Scans: rows in key order, put together over ranges.
+//! Scans, which read rows in key order across ranges.
 
 use bytes::Bytes;
 use latitude_rpc::FromWire;
@@ -15,12 +15,12 @@ use crate::run::Call;
 use crate::session::Session;
 use crate::typed::TypedValue;
 
-/// How many rows a page has unless the scan says otherwise.
+/// The default number of rows in a page.
 const LIMIT_DEFAULT: usize = 1000;
-/// The most rows a server gives at once.
+/// The maximum number of rows in one reply.
 const PART_ROWS_MAX: usize = 10_000;
 
-/// What to read.
+/// The span and options of a scan. Run it with [`Keyspace::scan`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scan {
     start: Bytes,
@@ -46,18 +46,18 @@ impl PartialEq for Origin {
 impl Eq for Origin {}
 
 impl Scan {
-    /// All keys.
+    /// Scans all keys.
     pub fn all() -> Self {
         Self::of(&KeySpan::all())
     }
 
-    /// The keys that begin with `prefix`.
+    /// Scans the keys that start with `prefix`.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         Self::of(&KeySpan::prefix(prefix.as_ref()))
     }
 
-    /// The keys from `start` (included) to `end` (excluded). A span whose end is not above its start is
-    /// refused when it is scanned.
+    /// Scans the keys from `start` (inclusive) to `end` (exclusive). If `end` is not greater than `start`,
+    /// the scan fails with [`Reason::ScanSpanEmpty`].
     pub fn span(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
         let end = Some(Bytes::copy_from_slice(end.as_ref()));
         Self { start: Bytes::copy_from_slice(start.as_ref()), end, ..Self::all() }
@@ -75,26 +75,28 @@ impl Scan {
         }
     }
 
-    /// At most this many rows in a page; 1000 unless set. At least one.
+    /// Sets the maximum number of rows in a page. The default is 1000, and the minimum is 1.
     #[must_use]
     pub fn limit(self, rows: usize) -> Self {
         Self { limit: rows.max(1), ..self }
     }
 
-    /// A page also ends when its keys and values have this many bytes; no bound unless set. The row or
-    /// the server's answer that reaches the bound is still in the page: at most 8 MiB and a row more.
+    /// Ends a page once its keys and values reach this size. By default there is no limit.
+    ///
+    /// The limit is soft: the page includes the whole server reply that crosses it, which adds at most 8 MiB
+    /// and one row.
     #[must_use]
     pub fn page_bytes(self, bytes: usize) -> Self {
         Self { page_bytes: bytes.max(1), ..self }
     }
 
-    /// From the last key down.
+    /// Scans in descending key order.
     #[must_use]
     pub fn reverse(self) -> Self {
         Self { reverse: true, ..self }
     }
 
-    /// Without the values: rows hold empty ones.
+    /// Omits the values. [`Row::value`] is then empty, and [`Row::typed`] is `None`.
     #[must_use]
     pub fn keys_only(self) -> Self {
         Self { keys_only: true, ..self }
@@ -125,11 +127,11 @@ impl Scan {
         }
     }
 
-    /// What is left after `part`, of which the server has answered all but what begins at `resume`;
-    /// `None` if nothing is.
+    /// Returns the rest of the scan after the reply to `part`, or `None` if the scan is complete. `resume` is
+    /// set if the server stopped before the end of the part.
     ///
     /// # Errors
-    /// If `resume` is not in the part: rows would come twice, or be missing.
+    /// If `resume` is outside the part, which would repeat or skip rows.
     pub(crate) fn after(&self, part: &v1::Scan, resume: Option<Bytes>) -> Result<Option<Self>> {
         let is_in_part = |resume: &Bytes| {
             part.start <= *resume && part.end.as_ref().is_none_or(|end| resume <= end)
@@ -140,7 +142,7 @@ impl Scan {
         let mut rest = self.clone();
         if self.reverse {
             let reached = resume.unwrap_or_else(|| part.start.clone());
-            // The first key there is has nothing below it.
+            // Nothing is left once the scan reaches its lower bound.
             let goes_on = reached > self.start;
             rest.end = Some(reached);
             return Ok(goes_on.then_some(rest));
@@ -152,23 +154,23 @@ impl Scan {
     }
 }
 
-/// Rows of a scan, in its order.
+/// One page of a scan's rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// At most as many as the scan's limit and its bound of bytes allow.
+    /// The rows in scan order, up to [`Scan::limit`] and [`Scan::page_bytes`].
     pub rows: Vec<Row>,
-    /// Goes on after the last row; `None`: the scan is complete. The next page may turn out empty.
+    /// The scan for the next page, or `None` if the scan is complete. The next page may be empty.
     pub next: Option<Scan>,
 }
 
-/// A key and what it holds.
+/// A key and its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
     /// The key.
     pub key: Bytes,
-    /// A register's value; empty if only keys were asked for.
+    /// The value in a register keyspace. Empty with [`Scan::keys_only`].
     pub value: Bytes,
-    /// The value in a keyspace of any other type; `None` if only keys were asked for.
+    /// The value in a keyspace of any other type. `None` with [`Scan::keys_only`].
     pub typed: Option<TypedValue>,
     /// The value's version.
     pub version: WriteTime,
@@ -184,13 +186,13 @@ impl FromWire<v1::Row> for Row {
 }
 
 impl Row {
-    /// About how many bytes the value has.
+    /// The approximate size of the value, in bytes.
     fn size(&self) -> usize {
         self.value.len() + self.typed.as_ref().map_or(0, TypedValue::size)
     }
 }
 
-/// Scans range after range until a limit, the end, or the deadline, which holds for all of it.
+/// Reads range after range until the page is full or the span ends. One deadline applies to the whole page.
 pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Result<Answer<Page>> {
     let started = Instant::now();
     let deadline = keyspace.deadline(started);
@@ -199,8 +201,9 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         _ => keyspace.clone().pinned(),
     };
     let keyspace = &pinned;
-    // Its parts are reads one after another, so they are in one session, the scan's own if it has no other. At causal
-    // level a part may have causes that this region lacks in the next range: then they are not closed, and say so.
+    // The parts are consecutive reads, so they share a session, a temporary one if the handle has none. At
+    // the causal level, a part may have dependencies in the next range that this region lacks. The receipt
+    // then reports `not_closed`.
     let may_be_local = |level: &Level| matches!(level, Level::Causal | Level::Eventual);
     let options = keyspace.options();
     let own_session = options.session.is_none() && !options.accept.iter().any(may_be_local);
@@ -270,7 +273,7 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         }
         let next = next.expect("the page has not ended");
         if next == rest && rows.len() == had {
-            // It would go on for ever.
+            // Without progress, the loop would never end.
             return Err(unfitting("scan", false));
         }
         rest = next;

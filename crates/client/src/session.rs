@@ -1,4 +1,4 @@
-//! A session: what its operations have seen and done, carried from each reply to the next command.
+//! Sessions, which carry dependencies from each reply to the next command.
 //!
 //! ```text
 //!   command ◀── token ── Session ◀── join ── token of every reply
@@ -8,10 +8,10 @@
 //!
 //! Invariants:
 //!
-//! - A session never loses what one of its replies knew: tokens of operations that run side by side are
-//!   joined, in any order.
-//! - A reply whose token cannot be taken in leaves its operation what it is, a success, and breaks the
-//!   session: it no longer knows all it has seen, so its next operation fails before it is sent.
+//! - A session keeps the dependencies of all its replies. Tokens of concurrent operations are joined in any
+//!   order.
+//! - If the token of a reply cannot be merged, that operation still succeeds, but the session is broken. Its
+//!   dependencies are incomplete, so its next operation fails before it is sent.
 
 use std::str::FromStr;
 use std::sync::{Arc, Mutex};
@@ -27,21 +27,21 @@ use tracing::warn;
 
 use crate::lock;
 
-/// For so long a client's own session waits, over all operations that fail for it, for what no replica has.
+/// How long operations may keep failing on a missing dependency before the client's default session is reset.
 const UNSERVED_MAX: Duration = Duration::from_secs(30);
 
-/// What a row of operations has seen and done, so that each takes all earlier ones into account,
-/// on any node. Cheap to clone; all clones are one session, also in different tasks.
+/// Orders a sequence of operations: each one sees the reads and writes of the earlier ones, whichever node
+/// serves it. Only eventual reads are exempt.
 ///
-/// Operations that one task runs one after the other are in that order. Operations that run side by side
-/// are not: none of them is sure to see another.
+/// Clones are cheap and share the same session, even across tasks. An operation is ordered after those that
+/// finished before it started. Concurrent operations may or may not see each other.
 ///
-/// - **A write of unknown outcome** leaves no trace in the session: it does not know whether the write
-///   happened, and a later read of it may see the write or not. Read at level strict to find out.
-/// - **Births**: a write is born above all its session has seen, also if that was elsewhere
+/// - **A write with an unknown outcome** is not recorded in the session, so later reads may or may not see
+///   it. To find out whether it took effect, read at [`Level::Strict`].
+/// - **A write is newer** than everything that its session has seen, including in another process
 ///   ([`Session::from_token`]).
-/// - **One cluster**: the token of another, or of this one before it was restored from a backup, is
-///   refused with [`Reason::TokenForeign`]. Then begin a new session.
+/// - **A session belongs to one cluster.** A token from another cluster, or from before a restore from
+///   backup, is rejected with [`Reason::TokenForeign`]. Start a new session in that case.
 ///
 /// ```
 /// # use latitude_client::{Client, Level, Result, Session};
@@ -49,10 +49,10 @@ const UNSERVED_MAX: Duration = Duration::from_secs(30);
 /// let session = Session::new();
 /// let zones = client.keyspace("zones").with_level(Level::Sequential).with_session(session.clone());
 /// zones.put("berlin", "UTC+2").await?;
-/// // Served by the nearest replica, and never without the put.
+/// // The nearest replica serves this read, and it always sees the put.
 /// zones.get("berlin").await?;
 ///
-/// // The next request of the same user may come to another process: it goes on from here.
+/// // The user's next request may reach another process, which continues from the token.
 /// let cookie = session.token();
 /// # let cookie = cookie.unwrap_or_default();
 /// let session = Session::from_token(&cookie)?;
@@ -65,25 +65,26 @@ pub struct Session {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None`: nothing has been seen. Shared with commands under way, which were sent with it.
+    /// `None` before the first reply. Shared with the commands in flight that were sent with it.
     known: Option<Arc<Token>>,
-    /// The token as it is sent; `None`: to be encoded.
+    /// The cached encoding of `known`.
     encoded: Option<Bytes>,
-    /// Why the session no longer knows all it has seen.
+    /// Set once a reply's token could not be merged.
     broken: Option<Error>,
-    /// Set for a client's own session: it begins again where another one would fail for ever.
+    /// Set for a client's default session, which is reset where an explicit session would fail forever.
     renewal: Option<Renewal>,
 }
 
-/// How a client's own session begins again. The program has not asked for it and may not know that it exists.
+/// The state for resetting a client's default session. The program did not create this session and may not
+/// know of it, so it cannot replace it.
 #[derive(Debug, Default)]
 struct Renewal {
-    /// Counts the beginnings.
+    /// The number of resets.
     life: u64,
     unserved: Option<Unserved>,
 }
 
-/// Operations that failed, one after the other, because no replica had what the session follows.
+/// A run of operations that failed because no replica had the session's dependencies.
 #[derive(Debug)]
 struct Unserved {
     of: Asked,
@@ -93,13 +94,13 @@ struct Unserved {
     until: Instant,
 }
 
-/// Which range an operation asked, and at which level: what one cannot have for its session another may.
+/// The range and level of an operation. A dependency may be missing for one pair and available for another.
 pub(crate) type Asked = (RangeId, Option<Level>);
 
-/// What a command was sent with.
+/// The session state that a command was sent with.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
-    /// As it is on the wire; empty if nothing had been seen.
+    /// The encoded token. Empty for a new session.
     pub(crate) token: Bytes,
     said: Option<Arc<Token>>,
     life: u64,
@@ -118,9 +119,9 @@ impl State {
         }
     }
 
-    /// A reply's token says all that the one sent with the command said, but for what need not be said any more. So
-    /// it takes that one's place, unless another reply came in between: then only what both had said, and
-    /// the reply does not, is dropped.
+    /// Merges the token of a reply. It contains the token that was sent, minus the dependencies that have
+    /// become stable, so it replaces that token. If another reply arrived in between, a dependency is dropped
+    /// only if both the sent and the current token have it and the reply does not.
     fn follow(&mut self, sent: &Sent, token: Token) -> Result<()> {
         match (&mut self.known, &sent.said) {
             (Some(known), Some(said)) if known.cluster == token.cluster => {
@@ -155,16 +156,17 @@ impl State {
 }
 
 impl Session {
-    /// A session that has seen nothing.
+    /// Creates an empty session.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The session whose token this is, as [`Session::token`] gave it; white space around it does not
-    /// count. From here on the two are different sessions.
+    /// Continues a session from the result of [`Session::token`]. Surrounding whitespace is ignored. The new
+    /// session is independent of the original.
     ///
     /// # Errors
-    /// [`Reason::TokenInvalid`], with what is wrong with it.
+    /// [`Reason::TokenInvalid`] if the token is malformed, or [`Reason::ArgumentInvalid`] if it is a login
+    /// token.
     pub fn from_token(text: &str) -> Result<Self> {
         if text.trim().starts_with("lat_") {
             let message = "this token logs a user in, and is no session: give it in LATITUDE_TOKEN";
@@ -181,23 +183,24 @@ impl Session {
         Ok(session)
     }
 
-    /// All the session has seen and done, in base64 (standard alphabet, at most a few hundred characters);
-    /// `None` while that is nothing. A session that goes on with it takes into account what was answered here
-    /// until now.
+    /// Returns the session token in standard base64, at most a few hundred characters. `None` if the session
+    /// is empty.
+    ///
+    /// A session created with [`Session::from_token`] sees every operation that has finished here so far.
     pub fn token(&self) -> Option<String> {
         let mut state = lock(&self.state);
         state.known.is_some().then(|| BASE64.encode(state.encoded()))
     }
 
-    /// From now on this session also knows what `other` knows now: for instance when work done side by
-    /// side in several sessions is put together.
+    /// Adds the current dependencies of `other` to this session. Use it to combine work that ran concurrently
+    /// in separate sessions.
     ///
     /// # Errors
-    /// [`Reason::TokenForeign`] if they are of different clusters, and what [`Session::check`] says of
-    /// `other`; the session is unchanged then.
+    /// [`Reason::TokenForeign`] if the sessions belong to different clusters, or the error of
+    /// [`Session::check`] for `other`. This session is then unchanged.
     pub fn join(&self, other: &Self) -> Result<()> {
         other.check()?;
-        // Two statements, for two locks that are never held together.
+        // Two statements, so that the two locks are never held together.
         let known = lock(&other.state).known.clone();
         match known {
             Some(known) => lock(&self.state).join(&known),
@@ -205,39 +208,38 @@ impl Session {
         }
     }
 
-    /// Whether the session knows all it has seen. An operation of one that does not fails with this
-    /// error before it is sent.
+    /// Checks that the session is usable. Operations of a broken session fail with the same error before they
+    /// are sent.
     ///
     /// # Errors
-    /// [`Reason::TokenInvalid`] or [`Reason::TokenForeign`]: an earlier reply's token could not be taken
-    /// in, because the server is broken, is too new for this library, or its cluster has been replaced by
-    /// another.
+    /// [`Reason::TokenInvalid`] or [`Reason::TokenForeign`] if the token of an earlier reply could not be
+    /// merged. Either the server is faulty or too new for this SDK, or the cluster was replaced.
     pub fn check(&self) -> Result<()> {
         lock(&self.state).broken.clone().map_or(Ok(()), Err)
     }
 
-    /// The session of a client whose program names none.
+    /// Creates the default session of a client.
     pub(crate) fn of_client() -> Self {
         let session = Self::new();
         lock(&session.state).renewal = Some(Renewal::default());
         session
     }
 
-    /// What the next command is sent with.
+    /// Returns the session state for the next command.
     pub(crate) fn to_send(&self) -> Sent {
         let mut state = lock(&self.state);
         let life = state.renewal.as_ref().map_or(0, |renewal| renewal.life);
         Sent { token: state.encoded(), said: state.known.clone(), life }
     }
 
-    /// A time that nothing the session has seen exceeds. All that it writes from here on is above it.
+    /// Returns an upper bound on all timestamps that the session has seen. Its future writes get higher
+    /// timestamps.
     pub fn clock(&self) -> Timestamp {
         lock(&self.state).known.as_ref().map_or(Timestamp::ZERO, |known| known.clock())
     }
 
-    /// Takes in the token of the reply to a command that was sent with `sent`.
-    ///
-    /// - `served`: what it asked, if it was not refused.
+    /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range
+    /// and level, if it succeeded.
     pub(crate) fn meet(&self, sent: &Sent, token: &[u8], served: Option<Asked>) {
         let decoded = Token::decode(token);
         let mut state = lock(&self.state);
@@ -262,14 +264,14 @@ impl Session {
         }
     }
 
-    /// No node of the cluster takes the token that a command was sent with: a client's own session begins again.
-    /// `false`: another one does not, or there is nothing that it could forget.
+    /// Resets a client's default session after the cluster rejected the token in `sent`. Returns false for an
+    /// explicit session or an empty token.
     pub(crate) fn refused(&self, sent: &Sent, error: &Error) -> bool {
         let mut state = lock(&self.state);
         let Some(renewal) = state.renewal.as_ref().filter(|_| !sent.token.is_empty()) else {
             return false;
         };
-        // Else it has begun again since.
+        // Otherwise another operation has already reset it.
         if renewal.life == sent.life {
             warn!(%error, "the client's session begins again");
             state.begin_anew(None);
@@ -277,13 +279,14 @@ impl Session {
         true
     }
 
-    /// An operation that began then fails because no replica that it asked has what the session follows. Its caller is
-    /// told. If that goes on for long, what is missing died with a node, and a client's own session goes on without it.
+    /// Records that an operation failed because no replica had the session's dependencies. If such failures
+    /// last for `UNSERVED_MAX`, the dependency was probably lost with a node, and a client's default session
+    /// is reset.
     pub(crate) fn unserved(&self, of: Asked, began: Instant, error: &Error) {
         let now = Instant::now();
         let mut state = lock(&self.state);
         let Some(renewal) = &mut state.renewal else { return };
-        // Of two failures far apart the later one is another matter.
+        // Failures that are far apart do not belong to the same run.
         let before = renewal.unserved.take().filter(|before| now - before.until < UNSERVED_MAX);
         let (of, since) = before.map_or((of, began), |before| (before.of, before.since));
         renewal.unserved = Some(Unserved { of, since, until: now });
@@ -310,12 +313,12 @@ mod tests {
 
     const CLUSTER: ClusterIdentity = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
 
-    /// Takes in what a reply says to a command that was sent with this.
+    /// Delivers `token` as the reply to a command that was sent with `sent`.
     fn meet(session: &Session, sent: &Sent, token: &Token) {
         session.meet(sent, &token.encode(), None);
     }
 
-    /// Takes in a first reply.
+    /// Delivers a first reply.
     fn begin(session: &Session, token: &Token) {
         meet(session, &Sent::default(), token);
     }
@@ -355,7 +358,7 @@ mod tests {
         let other = session.clone();
         meet(&session, &sent, &short);
         assert_eq!(session.to_send().token, short.encode());
-        // Two at once: what the other reply said counts as well.
+        // With two concurrent commands, the dependencies of the other reply are kept.
         let sent = session.to_send();
         meet(&other, &sent, &long);
         let mut reply = short.clone();
@@ -366,7 +369,7 @@ mod tests {
         assert_eq!(session.to_send().token, both.encode());
     }
 
-    /// Tasks that share a client never find their session as they left it, and its token must not grow for that.
+    /// Tasks that share a client always have concurrent replies. The token must not grow because of that.
     #[test]
     fn what_two_replies_at_once_no_longer_say_is_forgotten_and_what_came_between_is_not() {
         let mut first = met(4, 1000);
@@ -374,7 +377,7 @@ mod tests {
         let session = Session::new();
         begin(&session, &first);
         let sent = [session.to_send(), session.to_send()];
-        // Everything that was said is stable by now; each reply has met one thing more.
+        // All sent dependencies have become stable, and each reply adds a new one.
         let mut stable = first.clone();
         stable.forget_stable(&first.past().seen.clone(), |_, _, _| true);
         let mut replies = [stable.clone(), stable.clone()];
@@ -404,10 +407,10 @@ mod tests {
         for session in [&own, &other] {
             begin(session, &met(4, 1000));
             assert!(!fails(session, 4).await && !fails(session, 4).await);
-            // An answer in between: what was missing has come.
+            // A success in between shows that the dependency has arrived.
             session.meet(&session.to_send(), &met(4, 1001).encode(), Some(asked(4)));
             assert!(!fails(session, 4).await && !fails(session, 4).await);
-            // Elsewhere all is well, which says nothing of this range.
+            // A success in another range proves nothing about this one.
             session.meet(&session.to_send(), &met(5, 1002).encode(), Some(asked(5)));
         }
         tokio::time::sleep(UNSERVED_MAX).await;

@@ -1,4 +1,4 @@
-//! The channels of a client: its network, and its credentials on every call.
+//! Builds gRPC channels that use the client's network and send its credentials with every call.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use tonic::{Request, Status};
 
 use crate::connection::OwnCluster;
 
-/// How long it may take to connect.
+/// The timeout for opening a connection.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A channel to one node.
 pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Authorization>;
 
-/// How a client reaches nodes.
+/// The network, credentials and cluster that all links of a client share.
 #[derive(Clone)]
 pub(crate) struct Transport {
     pub(crate) net: Arc<dyn Net>,

@@ -1,7 +1,7 @@
-//! Values of other types than register: counters, sets, maps, flags, siblings.
+//! The value types other than register: counters, sets, maps, flags and siblings.
 //!
-//! A keyspace has one type for all its keys, which is said when it is created; it decides how writes merge
-//! that did not see each other. What an operation of another type gets is [`Reason::TypeMismatch`].
+//! A keyspace has one value type, chosen at creation. The type decides how concurrent writes merge. An
+//! operation for another type fails with [`Reason::TypeMismatch`].
 
 use bytes::Bytes;
 use latitude_rpc::FromWire;
@@ -12,82 +12,82 @@ use crate::answer::{Answer, Outcome, unfitting};
 use crate::keyspace::{Keyspace, written};
 use crate::operation::Operation;
 
-/// What a key of any type holds.
+/// The value and version of a key of any type. Returned by [`Keyspace::get_any`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
     /// The value.
     pub value: TypedValue,
-    /// Its version; `None`: the key does not exist. An empty set or map, no siblings, and a flag that is off
-    /// do not.
+    /// The version, or `None` if the key does not exist. An empty set, an empty map, a key without siblings
+    /// and a disabled flag count as not existing.
     pub version: Option<WriteTime>,
 }
 
 /// A value of any type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TypedValue {
-    /// A register's bytes; `None`: the key does not exist.
+    /// The bytes of a register, or `None` if the key does not exist.
     Register(Option<Bytes>),
-    /// A counter's sum; 0 also if the key does not exist, an end of the range if the sum lies beyond it.
+    /// The sum of a counter, or 0 if the key does not exist. Saturates at the limits of `i64`.
     Counter(i64),
-    /// A set's elements, in order.
+    /// The elements of a set, in byte order.
     Set(Vec<Bytes>),
-    /// A map's fields with their values, in order.
+    /// The fields of a map with their values, in byte order of the fields.
     Map(Vec<(Bytes, Bytes)>),
     /// Whether a flag is on.
     Flag(bool),
-    /// All values written unseen of each other.
+    /// The concurrently written values of a key.
     Siblings(Siblings),
 }
 
-/// All values of a key that were written unseen of each other.
+/// The concurrently written values of a key. All are kept until a client reads and replaces them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Siblings {
     /// The values.
     pub values: Vec<Sibling>,
-    /// Names them in the next write, which takes their place: opaque, for this key only. Empty if there are
-    /// none.
+    /// Identifies these values. Pass it to [`Keyspace::put_sibling`] or [`Keyspace::delete_siblings`] to
+    /// replace them. It is opaque, valid only for this key, and empty if there are no values.
     pub context: Bytes,
 }
 
-/// One of several values.
+/// One of the concurrently written values of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sibling {
     /// The value.
     pub value: Bytes,
-    /// Its own version.
+    /// The version of this value.
     pub version: WriteTime,
 }
 
-/// A counter was added to.
+/// The result of a successful counter add.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Added {
-    /// The version it has now.
+    /// The new version of the counter.
     pub version: WriteTime,
-    /// The sum right after it; `None` at levels that do not write through the log.
+    /// The sum after the add. `None` for a causal or eventual add, which does not go through the Raft log.
     pub sum: Option<i64>,
 }
 
-/// How an add within bounds went. Both are successes: the bounds were checked.
+/// The result of a counter add with bounds. Exceeding a bound is a result, not an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AddOutcome {
-    /// The sum is within the bounds.
+    /// The amount was added.
     Applied(Added),
-    /// It would have left them, and nothing was added.
+    /// The new sum would have been out of bounds, so nothing was added.
     OutOfBounds {
-        /// The sum found.
+        /// The current sum.
         found: i64,
     },
 }
 
 impl AddOutcome {
-    /// Whether it was added.
+    /// Whether the amount was added.
     pub fn is_applied(&self) -> bool {
         matches!(self, Self::Applied(_))
     }
 }
 
 impl TypedValue {
-    /// The name of the value's type, as keyspaces are created with.
+    /// Returns the name of the value type, as used when creating a keyspace.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Register(_) => "register",
@@ -99,7 +99,7 @@ impl TypedValue {
         }
     }
 
-    /// About how many bytes it has.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Register(value) => value.as_ref().map_or(0, Bytes::len),
@@ -114,7 +114,7 @@ impl TypedValue {
     }
 }
 
-/// A value of this version's types; one of a later version's is an error.
+/// Fails for a value type that this version does not know.
 impl FromWire<v1::TypedValue> for TypedValue {
     fn from_wire(wire: v1::TypedValue) -> Result<Self> {
         use v1::typed_value::Value as Wire;
@@ -168,7 +168,7 @@ impl FromWire<v1::CounterAddResult> for AddOutcome {
     }
 }
 
-/// A key of a keyspace of another type was read.
+/// The error for a read that expects another value type than the keyspace has.
 pub(crate) fn wrong_type(wanted: &str, value: &TypedValue) -> Error {
     let message = format!(
         "the keyspace's type is {}, not {wanted}: read it as what it is, or with `get_any`",
@@ -177,7 +177,7 @@ pub(crate) fn wrong_type(wanted: &str, value: &TypedValue) -> Error {
     Error::new(Reason::TypeMismatch, message)
 }
 
-/// Of any type.
+/// Any value type.
 impl Keyspace {
     /// Reads a key in a keyspace of any type.
     ///
@@ -205,7 +205,7 @@ impl Keyspace {
         })
     }
 
-    /// Reads a key of one type.
+    /// Reads a key that must have the type `wanted`.
     async fn get_of<T>(
         &self,
         key: impl AsRef<[u8]>,
@@ -218,7 +218,7 @@ impl Keyspace {
     }
 }
 
-/// Counters: every add counts, exactly once.
+/// Counters. Every add counts exactly once.
 impl Keyspace {
     /// Reads a counter's sum; 0 if the key does not exist.
     pub async fn counter(&self, key: impl AsRef<[u8]>) -> Result<Answer<i64>> {
@@ -246,13 +246,15 @@ impl Keyspace {
         })
     }
 
-    /// Adds to a counter if the sum is within the bounds afterwards, checked at the add's place in the log. Bounds
-    /// that would be left are no error but [`AddOutcome::OutOfBounds`]. Adds of others at levels that do not write
-    /// through the log may carry the sum beyond the bounds all the same, unless the keyspace is log-only.
+    /// Adds to a counter if the new sum is between `least` and `most`, inclusive. Otherwise the result is
+    /// [`AddOutcome::OutOfBounds`], not an error.
+    ///
+    /// The bounds are checked when the add is applied from the Raft log. Concurrent causal or eventual adds
+    /// can still push the sum out of bounds, unless the keyspace is log-only.
     ///
     /// ```no_run
     /// # async fn example(stock: latitude_client::Keyspace) -> latitude_client::Result<()> {
-    /// // Take one out, if there is one.
+    /// // Take one bicycle, unless they are sold out.
     /// let taken = stock.add_within("bicycle", -1, Some(0), None).await?.value;
     /// assert!(taken.is_applied(), "sold out");
     /// # Ok(())
@@ -272,7 +274,8 @@ impl Keyspace {
         })
     }
 
-    /// Sets a counter to zero, at its place in the log; what others add without having seen it counts after it.
+    /// Sets a counter to zero, through the Raft log. Concurrent causal or eventual adds count after the
+    /// reset.
     ///
     /// ```no_run
     /// # async fn example(visits: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -285,9 +288,9 @@ impl Keyspace {
     }
 }
 
-/// Sets: an add wins over a remove that had not seen it. Several elements at once: [`Keyspace::batch`].
+/// Sets. An add wins over a concurrent remove. To change several elements, use [`Keyspace::batch`].
 impl Keyspace {
-    /// Reads a set's elements, in order; none if the key does not exist.
+    /// Reads the elements of a set in byte order. The result is empty if the key does not exist.
     pub async fn members(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<Bytes>>> {
         self.get_of(key, "set", |value| match value {
             TypedValue::Set(elements) => Ok(elements),
@@ -296,7 +299,7 @@ impl Keyspace {
         .await
     }
 
-    /// Adds an element of 1 to 4096 bytes, whether or not it is in the set.
+    /// Adds an element of 1 to 4096 bytes to a set. Succeeds even if the set already contains it.
     ///
     /// ```no_run
     /// # async fn example(carts: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -314,7 +317,7 @@ impl Keyspace {
         self.operate(&Operation::set_add(key, element)).await?.try_map(written)
     }
 
-    /// Removes an element, whether or not it is in the set.
+    /// Removes an element from a set. Succeeds even if the set does not contain it.
     pub async fn set_remove(
         &self,
         key: impl AsRef<[u8]>,
@@ -324,9 +327,10 @@ impl Keyspace {
     }
 }
 
-/// Maps: each field is a register of its own. Several fields at once: [`Keyspace::batch`].
+/// Maps. Each field is a separate register. To change several fields, use [`Keyspace::batch`].
 impl Keyspace {
-    /// Reads a map's fields with their values, in order; none if the key does not exist.
+    /// Reads the fields of a map with their values, in byte order of the fields. The result is empty if the
+    /// key does not exist.
     pub async fn fields(&self, key: impl AsRef<[u8]>) -> Result<Answer<Vec<(Bytes, Bytes)>>> {
         self.get_of(key, "map", |value| match value {
             TypedValue::Map(fields) => Ok(fields),
@@ -335,7 +339,7 @@ impl Keyspace {
         .await
     }
 
-    /// Writes a field of 1 to 4096 bytes, with or without a value before.
+    /// Writes a field of a map unconditionally. The field's name has 1 to 4096 bytes.
     ///
     /// ```no_run
     /// # async fn example(profiles: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -356,7 +360,7 @@ impl Keyspace {
         self.operate(&Operation::map_put(key, field, value)).await?.try_map(written)
     }
 
-    /// Removes a field, whether or not it exists.
+    /// Removes a field from a map. Succeeds even if the field does not exist.
     pub async fn map_remove(
         &self,
         key: impl AsRef<[u8]>,
@@ -366,9 +370,9 @@ impl Keyspace {
     }
 }
 
-/// Flags: an enable wins over a disable that had not seen it.
+/// Flags. An enable wins over a concurrent disable.
 impl Keyspace {
-    /// Whether a flag is on.
+    /// Reads whether a flag is on.
     pub async fn flag(&self, key: impl AsRef<[u8]>) -> Result<Answer<bool>> {
         self.get_of(key, "flag", |value| match value {
             TypedValue::Flag(on) => Ok(on),
@@ -391,16 +395,17 @@ impl Keyspace {
         self.operate(&Operation::enable(key)).await?.try_map(written)
     }
 
-    /// Turns a flag off. An enable that this had not seen stays, and so does the flag.
+    /// Turns a flag off. If there is a concurrent enable, the flag stays on.
     pub async fn disable(&self, key: impl AsRef<[u8]>) -> Result<Answer<WriteTime>> {
         self.operate(&Operation::disable(key)).await?.try_map(written)
     }
 }
 
-/// Siblings: a write takes the place of what its writer has read; values written unseen of each other are all
-/// kept. [`Keyspace::put`] reads nothing, so it writes one more.
+/// Siblings. A write replaces the values that its writer has read, and all concurrent values are kept.
+/// [`Keyspace::put`] has no context, so it adds a value and replaces none.
 impl Keyspace {
-    /// Reads all values of a key, with the context for the next write; none if the key does not exist.
+    /// Reads all values of a key, with the context for the next write. There are no values if the key does
+    /// not exist.
     pub async fn siblings(&self, key: impl AsRef<[u8]>) -> Result<Answer<Siblings>> {
         self.get_of(key, "siblings", |value| match value {
             TypedValue::Siblings(siblings) => Ok(siblings),
@@ -409,7 +414,7 @@ impl Keyspace {
         .await
     }
 
-    /// Writes a value in the place of the siblings that were read.
+    /// Replaces the siblings identified by `context` with a new value.
     ///
     /// ```no_run
     /// # async fn example(notes: latitude_client::Keyspace) -> latitude_client::Result<()> {
@@ -428,7 +433,7 @@ impl Keyspace {
         self.operate(&Operation::put_sibling(key, value, context)).await?.try_map(written)
     }
 
-    /// Removes the siblings that were read.
+    /// Deletes the siblings identified by `context`.
     pub async fn delete_siblings(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! A cluster, a user and a keyspace in one string.
+//! Connection URLs.
 
 use std::env;
 use std::fmt;
@@ -15,8 +15,14 @@ use crate::keyspace::Keyspace;
 
 const PORT_DEFAULT: u16 = 7400;
 
-/// `latitude://[USER[:PASSWORD]@]HOST[:PORT][,HOST[:PORT]…][/KEYSPACE][?NAME=VALUE&…]`, with the parameters `level`,
-/// `region`, `ca`, `cert` and `key`.
+/// A connection URL: the seeds, the user, the keyspace and options in one string.
+///
+/// ```text
+/// latitude://[USER[:PASSWORD]@]HOST[:PORT][,HOST[:PORT]…][/KEYSPACE][?NAME=VALUE&…]
+/// ```
+///
+/// The parameters are `level`, `region`, `ca`, `cert` and `key`. The default port is 7400. Reserved
+/// characters must be percent-encoded.
 ///
 /// ```no_run
 /// # async fn example() -> latitude_client::Result<()> {
@@ -27,32 +33,36 @@ const PORT_DEFAULT: u16 = 7400;
 #[derive(Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Url {
-    /// The user.
+    /// The user name.
     pub user: Option<String>,
-    /// Its password.
+    /// The user's password.
     pub password: Option<String>,
-    /// Some nodes, as `host:port`.
+    /// The seed nodes, as `host:port`.
     pub seeds: Vec<String>,
-    /// The keyspace.
+    /// The keyspace. If `None`, [`Url::open`] uses `default`.
     pub keyspace: Option<String>,
-    /// The level of requests.
+    /// The consistency level of requests.
     pub level: Option<Level>,
     /// The client's region.
     pub region: Option<String>,
-    /// The file of the certificate authority.
+    /// The path of the CA certificate.
     pub ca: Option<String>,
-    /// The file of the client's certificate.
+    /// The path of the client certificate.
     pub cert: Option<String>,
-    /// The file of its key, unless that is the one beside it that ends in `.key`.
+    /// The path of the client's private key. The default is the path of `cert` with the extension `.key`.
     pub key: Option<String>,
 }
 
 impl Url {
-    /// The keyspace, on a new client. What the URL leaves out comes from `LATITUDE_CA`, `LATITUDE_CERT`, `LATITUDE_KEY`,
-    /// and from `LATITUDE_PASSWORD` if it names a user, else from `LATITUDE_TOKEN`.
+    /// Creates a client and returns a handle to the URL's keyspace.
+    ///
+    /// Settings that the URL omits come from the environment variables `LATITUDE_CA`, `LATITUDE_CERT` and
+    /// `LATITUDE_KEY`. If the URL has a user but no password, it uses `LATITUDE_PASSWORD`. If it has no user,
+    /// it uses `LATITUDE_TOKEN`.
     ///
     /// # Errors
-    /// If a file cannot be used, or the user has no password.
+    /// [`Reason::ArgumentInvalid`] if a certificate or key cannot be loaded, `cert` is set without `ca`, or
+    /// the user has no password.
     pub fn open(&self) -> Result<Keyspace> {
         let or_env = |given: &Option<String>, name| {
             given.clone().or_else(|| env::var(name).ok().filter(|value| !value.is_empty()))
@@ -87,7 +97,7 @@ impl Url {
     }
 }
 
-/// Errors quote nothing of the text: any part of a malformed URL may be a part of its password.
+/// Errors never quote the input, because any part of a malformed URL may belong to the password.
 impl FromStr for Url {
     type Err = Error;
 
@@ -135,7 +145,7 @@ impl FromStr for Url {
     }
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Url")
@@ -161,7 +171,7 @@ fn seed(text: &str) -> Result<String> {
     seed.ok_or_else(|| invalid("write its nodes as HOST or HOST:PORT, with commas between them"))
 }
 
-/// `None` if it is empty.
+/// Percent-decodes a part. Returns `None` if it is empty.
 fn decode(part: &str) -> Result<Option<String>> {
     let text =
         percent_decode_str(part).decode_utf8().map_err(|_| invalid("a part is not UTF-8"))?;

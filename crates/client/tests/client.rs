@@ -1,4 +1,4 @@
-//! The client against a scripted cluster. Time is paused: what takes seconds here takes none.
+//! Tests the client against a scripted cluster. Tokio's clock is paused, so waits take no real time.
 
 #[allow(dead_code, reason = "each test binary uses its part of it")]
 use crate::support;
@@ -144,7 +144,8 @@ async fn what_no_attempt_can_have_done_is_not_applied_at_the_deadline() {
     assert_eq!(before.elapsed().as_secs(), 3);
 }
 
-/// In a minority: the node near by says which quorum is missing, and the others say nothing, in any order.
+/// In a minority partition, the nearby node reports the missing quorum and the others are unreachable, in any
+/// order.
 #[tokio::test(start_paused = true)]
 async fn what_a_node_said_outweighs_that_others_cannot_be_reached() {
     let cluster = Cluster::start().await;
@@ -172,7 +173,7 @@ async fn while_an_operation_waits_the_client_says_why() {
     let (put, why) = tokio::join!(zones.put("a", "1"), client.hindered());
     put.unwrap();
     assert_eq!(why, no_quorum());
-    // It waits no more.
+    // No operation is backing off any more.
     assert!(tokio::time::timeout(ms(1), client.hindered()).await.is_err());
 }
 
@@ -223,7 +224,7 @@ async fn an_exhausted_node_is_given_the_time_it_asks_for() {
     let at: Vec<_> = cluster.seen().iter().map(|seen| seen.at).collect();
     assert!((700..710).contains(&(at[1] - at[0]).as_millis()), "{at:?}");
 
-    // Longer than the deadline allows: the caller hears it now.
+    // The wait exceeds the deadline, so the call fails immediately.
     let full = full.retry_after(Duration::from_secs(60));
     cluster.script(1, [Act::Fail(full)]);
     let before = Instant::now();
@@ -284,9 +285,9 @@ async fn a_paused_leader_does_not_eat_the_deadline() {
     cluster.set_leader(2);
     let put = zones.put("a", "2").await.unwrap();
     assert!(put.latency < Duration::from_secs(2), "{:?}", put.latency);
-    // The next one does not wait for it at all.
+    // The next write does not wait for the paused node.
     assert_eq!(zones.put("a", "3").await.unwrap().latency, Duration::ZERO);
-    // What the paused node held back arrives in the end and changes nothing.
+    // The delayed command finally arrives and changes nothing.
     let applied = cluster.applied();
     cluster.net.release(&address(1));
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -398,7 +399,7 @@ async fn three_ranges() -> (Cluster, Keyspace) {
     (cluster, zones)
 }
 
-/// Every page of a scan, as the keys it holds.
+/// Returns the keys of each page of a scan.
 async fn pages(zones: &Keyspace, scan: Scan) -> Vec<String> {
     let mut pages = Vec::new();
     let mut next = Some(scan);
@@ -421,7 +422,7 @@ async fn a_scan_goes_on_over_ranges_until_its_limit_and_then_where_it_stopped() 
     assert_eq!(pages(&zones, Scan::span("b", "f")).await, ["bcde"]);
     assert_eq!(pages(&zones, Scan::span("b", "f").reverse().limit(2)).await, ["ed", "cb"]);
     assert_eq!(pages(&zones, Scan::prefix("d")).await, ["d"]);
-    // A page takes whole answers, here of one range each, until it has its bytes.
+    // A page includes whole replies, here one per range, until it reaches its size.
     assert_eq!(pages(&zones, Scan::all().page_bytes(1)).await, ["ab", "cd", "efg"]);
     assert_eq!(pages(&zones, Scan::all().page_bytes(5)).await, ["abcd", "efg"]);
     assert_eq!(pages(&zones, Scan::all().page_bytes(1000)).await, ["abcdefg"]);
@@ -509,7 +510,7 @@ async fn many_commands_share_one_stream_and_its_frames() {
     assert!(frames * 20 < commands, "{commands} commands in {frames} frames");
     assert!(cluster.frames().iter().all(|&commands| commands <= 512));
     assert_eq!((cluster.streams(), cluster.locates()), (1, 1));
-    // Also when nothing need be learnt first.
+    // Commands are also batched when no lookup precedes them.
     let operations = (0..500).map(|i| Operation::get(format!("{i:04}"))).collect();
     assert!(zones.batch(operations).await.iter().all(Result::is_ok));
     let more = cluster.frames().split_off(frames);
@@ -579,8 +580,8 @@ fn what_runs_in_tasks_can_be_sent_to_them() {
     sendable(admin.drop_keyspace("zones"));
 }
 
-/// A machine that sleeps stops the clock that births are made with. A node that refuses such a birth cannot know
-/// whether an earlier copy of the write took effect; the client knows that there was none.
+/// Suspending a machine stops the monotonic clock that births are based on. A node that rejects such a birth
+/// cannot know whether an earlier attempt took effect, but the client knows that there was none.
 #[tokio::test(start_paused = true)]
 async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happened() {
     let cluster = Cluster::start().await;
@@ -592,7 +593,7 @@ async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happene
     let sequences: Vec<_> = seen.iter().map(|seen| seen.id().sequence).collect();
     assert_eq!(sequences, [1, 2, 3]);
     assert!(cluster.now().ms() - Timestamp(seen[2].id().birth).ms() < 100);
-    // The births after it are of the new time, too.
+    // Later births use the new time too.
     assert_eq!(zones.put("a", "3").await.unwrap().attempts, 1);
 
     cluster.script(1, [Act::ApplyAndCut]);
@@ -604,7 +605,7 @@ async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happene
     assert!(cluster.seen().iter().skip(4).all(|seen| seen.id().sequence == 5));
 }
 
-/// Then the cluster is at fault, not this client; but the write still has not happened.
+/// A second rejection is the cluster's fault, but the write still had no effect.
 #[tokio::test(start_paused = true)]
 async fn a_write_gets_one_new_birth_and_no_more() {
     let cluster = Cluster::start().await;
@@ -614,7 +615,7 @@ async fn a_write_gets_one_new_birth_and_no_more() {
     assert_eq!(cluster.seen().len(), 2);
 }
 
-/// A node that passes a command on may have lost the answer to a copy that took effect.
+/// A forwarding node may have lost the reply to an attempt that took effect.
 #[tokio::test(start_paused = true)]
 async fn what_a_node_that_passes_on_says_of_an_id_is_believed() {
     let cluster = Cluster::start().await;
@@ -627,7 +628,7 @@ async fn what_a_node_that_passes_on_says_of_an_id_is_believed() {
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdExpired, true));
 }
 
-/// Commands share the link: what one does to it affects all others.
+/// Commands share a stream, so one that broke it would fail all others.
 #[tokio::test(start_paused = true)]
 async fn a_command_that_no_message_can_carry_is_refused_and_harms_no_other() {
     let cluster = Cluster::start().await;
@@ -654,7 +655,7 @@ async fn a_connection_that_swallows_everything_is_replaced() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
-    // Bytes on the old connections are lost for good; new ones work.
+    // The old connections drop all bytes. New ones work.
     cluster.net.lose(&address(1));
     zones.put("a", "2").await.unwrap();
     tokio::time::sleep(Duration::from_secs(5)).await;
@@ -690,10 +691,10 @@ async fn a_change_without_an_id_is_not_repeated_when_it_may_have_happened() {
     let error = admin.create_keyspace(request.clone()).await.unwrap_err();
     assert!(error.may_have_applied());
     assert_eq!(cluster.take_admin_calls(), [(1, "create_keyspace")]);
-    // What reads, or can be repeated, goes on to the next node.
+    // Reads and idempotent calls are retried on the next node.
     assert_eq!(admin.status().await.unwrap().node, 2);
     admin.transfer_leader(RangeId(7), NodeId(3)).await.unwrap();
-    // So does a change that certainly has not happened.
+    // So is a change that certainly had no effect.
     let stopping = Error::new(Reason::ShuttingDown, "the node is stopping");
     cluster.fail_admin(1, status_from_error(&stopping));
     admin.create_keyspace(request).await.unwrap();

@@ -20,7 +20,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// A client in the region `eu` that knows n1.
+/// A client in the region `eu` with n1 as its seed.
 fn client(cluster: &Cluster, seed: u64) -> Client {
     Client::builder()
         .seeds([address(1)])
@@ -43,7 +43,7 @@ async fn spread() -> Cluster {
     cluster
 }
 
-/// A handle that has measured n2 and n3, and the number of commands until then.
+/// Returns a handle that has measured n2 and n3, and the number of commands sent so far.
 async fn measured(cluster: &Cluster) -> (Keyspace, usize) {
     let zones = sequential(cluster);
     for _ in 0..2 {
@@ -125,7 +125,7 @@ async fn a_replica_that_cannot_serve_is_left_at_once_for_the_next_nearest() {
         let answer = zones.get("a").await.unwrap();
         assert_eq!(nodes(&cluster.seen().split_off(before)), [3, 2, 1], "{reason}");
         assert_eq!((answer.attempts, answer.latency), (3, Duration::ZERO), "{reason}");
-        // The nearest is still the nearest.
+        // The client still prefers the nearest replica.
         zones.get("a").await.unwrap();
         assert_eq!(cluster.seen().pop().unwrap().node, 3, "{reason}");
     }
@@ -144,7 +144,7 @@ async fn when_no_replica_can_serve_they_are_asked_again_after_a_pause_until_the_
     assert_eq!((error.reason, error.may_have_applied()), (Reason::ReplicaBehind, false));
     let asked = cluster.seen().len() - before;
     assert!((6..200).contains(&asked), "{asked}");
-    // At first the client looks for a replica itself, then the node that it reaches may.
+    // In the first round the client tries each replica itself. Afterwards it allows forwarding.
     let seen = cluster.seen().split_off(before);
     assert!(seen[..3].iter().all(|seen| seen.command.no_forward));
     assert!(seen[3..].iter().all(|seen| !seen.command.no_forward));
@@ -161,7 +161,7 @@ async fn a_silent_replica_costs_a_share_of_the_deadline() {
     assert!(answer.latency < ms(700), "{:?}", answer.latency);
     let seen = cluster.seen().split_off(before);
     assert_eq!(nodes(&seen), [3, 2, 1]);
-    // Each was told its share, none was to pass it on; the last one may take what is left.
+    // Each replica got its share of the time and could not forward. The last one got the rest.
     assert!(seen.iter().all(|seen| seen.command.no_forward));
     let times: Vec<_> = seen.iter().map(|seen| seen.command.timeout_ms).collect();
     assert_eq!(times[0], 300);
@@ -176,7 +176,7 @@ async fn a_replica_whose_share_has_passed_is_not_the_end_of_the_read() {
     cluster.script(3, [Act::Fail(late.clone())]);
     zones.get("a").await.unwrap();
     assert_eq!(nodes(&cluster.seen().split_off(before)), [3, 2]);
-    // Of a strict read it is.
+    // For a strict read, the same error is final.
     cluster.script(1, [Act::Fail(late)]);
     let error = zones.with_level(Level::Strict).get("a").await.unwrap_err();
     assert_eq!(error.reason, Reason::DeadlineExceeded);
@@ -189,7 +189,7 @@ async fn without_a_session_no_token_is_sent() {
     zones.put("a", "1").await.unwrap();
     let answer = zones.get("a").await.unwrap();
     assert!(cluster.seen().iter().all(|seen| seen.command.token.is_empty()));
-    // What the reply said is still there.
+    // The answer still has the reply's token.
     Token::decode_for(&answer.token, support::CLUSTER).unwrap();
 }
 
@@ -259,8 +259,8 @@ async fn the_parts_of_a_scan_follow_each_other() {
     assert_eq!(known.token(), session.token());
 }
 
-/// Contract 1.1: a scan is a sequence of reads. One without a session is a session of its own, not as many as it has
-/// parts, and its caller is given no more than was asked for.
+/// Contract 1.1: a scan is a sequence of reads. Without a session, its parts share a temporary one, and the
+/// caller gets a receipt and a token only on request.
 #[tokio::test(start_paused = true)]
 async fn the_parts_of_a_scan_without_a_session_follow_each_other() {
     let cluster = Cluster::start_with(vec![
@@ -280,8 +280,8 @@ async fn the_parts_of_a_scan_without_a_session_follow_each_other() {
     }
 }
 
-/// Contract 1.1: the parts of a causal scan are closed over each other's pasts, or the receipt says that they are not;
-/// each server knows its own range alone.
+/// Contract 1.1: the parts of a causal scan include each other's dependencies, or the receipt reports
+/// `not_closed`. Each server knows only its own range.
 #[tokio::test(start_paused = true)]
 async fn a_causal_scan_of_several_ranges_says_that_it_is_not_closed() {
     let cluster = Cluster::start_with(vec![
@@ -309,7 +309,7 @@ async fn another_process_goes_on_with_a_session_and_its_births_are_above_it() {
     let zones = sequential(&cluster).with_session(first.clone());
     zones.put("a", "1").await.unwrap();
     let cookie = first.token().unwrap();
-    // The node that the other process asks has a clock that lags.
+    // The second process reads the clock of a lagging node.
     cluster.set_clock_back(400);
     let second = Session::from_token(&cookie).unwrap();
     let zones =
@@ -368,7 +368,7 @@ async fn a_token_that_the_cluster_refuses_is_the_end_of_the_operation() {
     }
 }
 
-/// It may be the node's clock that is wrong.
+/// The node's clock may be wrong, not the session.
 #[tokio::test(start_paused = true)]
 async fn a_node_to_which_a_session_is_of_the_future_is_left_for_another() {
     for level in [Level::Sequential, Level::Causal, Level::Eventual] {
@@ -393,7 +393,7 @@ async fn a_session_that_is_of_the_future_to_every_node_is() {
         let error = zones.put("a", "1").await.unwrap_err();
         assert_eq!((error.reason, error.may_have_applied()), (Reason::TokenFromFuture, false));
     }
-    // Nor does one that says nothing say otherwise.
+    // An unreachable node does not count as accepting the token.
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster).with_session(Session::new()).with_timeout(ms(2000));
     (1..=2).for_each(|node| cluster.habit(node, Act::Fail(token_from_future())));
@@ -402,7 +402,7 @@ async fn a_session_that_is_of_the_future_to_every_node_is() {
     assert_eq!(error.reason, Reason::TokenFromFuture, "{error}");
 }
 
-/// A leader whose clock is slow hands over before long.
+/// A leader with a slow clock soon transfers its leadership.
 #[tokio::test(start_paused = true)]
 async fn a_leader_to_which_a_session_is_of_the_future_is_asked_until_another_leads() {
     let cluster = Cluster::start().await;
@@ -418,7 +418,7 @@ async fn a_leader_to_which_a_session_is_of_the_future_is_asked_until_another_lea
     assert_eq!(cluster.applied(), 1);
 }
 
-/// After a standstill the client's estimate of the cluster's clock is of before it, and one node alone is not believed.
+/// After a suspension, the client's clock estimate is too old, and a single node cannot advance it that far.
 #[tokio::test(start_paused = true)]
 async fn a_session_that_seems_of_the_future_after_a_standstill_has_other_nodes_asked() {
     let cluster = Cluster::start().await;
@@ -524,7 +524,7 @@ async fn a_write_that_may_have_happened_gives_way_to_nothing() {
     assert_eq!(cluster.applied(), 1);
 }
 
-/// At another level it is another write: were the ids the same, a copy that comes late could count twice.
+/// At another level it is a different write. With the same id, a delayed copy could be applied twice.
 #[tokio::test(start_paused = true)]
 async fn a_write_gives_way_with_another_id_and_only_if_it_has_no_condition() {
     let cluster = Cluster::start().await;
@@ -546,7 +546,7 @@ async fn a_write_gives_way_with_another_id_and_only_if_it_has_no_condition() {
     assert!(conditional.iter().all(|seen| seen.command.level == 1));
 }
 
-/// A partition that has no leader in it can still give what was accepted, if it is asked to.
+/// A partition without a leader can still serve a fallback level.
 #[tokio::test(start_paused = true)]
 async fn a_strict_read_that_accepts_less_lets_any_node_answer_once_the_leader_has_failed() {
     let cluster = Cluster::start().await;

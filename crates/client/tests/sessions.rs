@@ -1,4 +1,4 @@
-//! A client is a session by itself, against a scripted cluster. Time is paused.
+//! Tests the default session of a client against a scripted cluster. Time is paused.
 
 use crate::support::{Act, Cluster, NODES, address, token_from_future};
 #[allow(dead_code, reason = "each test binary uses its part of it")]
@@ -9,7 +9,7 @@ fn client(cluster: &Cluster) -> Client {
     Client::builder().seeds([address(1)]).region("eu").net(net).random_seed(1).build()
 }
 
-/// The token that the last command was sent with, in base64 as sessions tell it.
+/// The token of the last command, in the base64 form of `Session::token`.
 fn last_token(cluster: &Cluster) -> Option<String> {
     use base64::Engine;
     let token = cluster.seen().pop().unwrap().command.token;
@@ -56,8 +56,8 @@ async fn a_client_or_a_keyspace_is_of_another_session_or_of_none_if_it_says_so()
     assert_eq!(last_token(&cluster), of_user_before);
 }
 
-/// A refused token, as from a node whose clock was wrong for a moment, must not end a program that does not use
-/// sessions.
+/// A rejected token, for example from a node whose clock was briefly wrong, must not break a program that
+/// does not manage sessions.
 #[tokio::test(start_paused = true)]
 async fn a_client_whose_token_is_refused_begins_anew_and_goes_on() {
     let refusals = [

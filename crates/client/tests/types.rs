@@ -39,7 +39,7 @@ async fn bounds_that_would_be_left_are_an_answer_and_a_reset_begins_anew() {
     assert_eq!(stock.counter("k").await.unwrap().value, 0);
 }
 
-/// What is checked in the log goes to the leader at once, at every level of the handle.
+/// Conditional writes go directly to the leader, whatever the handle's level.
 #[tokio::test(start_paused = true)]
 async fn what_is_judged_in_the_log_is_sent_to_the_leader() {
     let cluster = Cluster::start().await;

@@ -19,7 +19,7 @@ use crate::routes::Route;
 use crate::session::Session;
 
 impl Run<'_> {
-    /// One attempt; a failure comes with the place it happened at.
+    /// Makes one attempt. An error includes where it occurred.
     pub(super) async fn attempt(&mut self) -> Result<Served, (Error, Place)> {
         let keyspace = self.call.keyspace.name();
         let known = lock(&self.client.routes).find(keyspace, &self.call.target);
@@ -36,7 +36,7 @@ impl Run<'_> {
         self.check_keyspace(&route).map_err(|error| (error, Place::Seeds))?;
         let mut next = self.choose(&route);
         let mut link = self.client.link_of(next.node).map_err(|error| {
-            // The next answer may say where the node is.
+            // The next lookup may return the node's address.
             lock(&self.client.routes).forget_range(keyspace, &route);
             (error, Place::Seeds)
         })?;
@@ -48,7 +48,7 @@ impl Run<'_> {
             (link, for_node, next.forward) = (gateway, None, true);
         }
         let options = self.call.keyspace.options();
-        // Before the write is named: it is born above all that is said.
+        // Read the token before assigning the id, so that the birth is above every timestamp in it.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
         if self.call.write && self.ticket.is_none() {
             self.ticket = Some(self.name(&link).await?);
@@ -59,15 +59,15 @@ impl Run<'_> {
         let (time, patience) = match self.share(&route, next.node, left) {
             Some(share) => {
                 let time = share.min(patience);
-                // The answer that it could not in this time is to arrive before the node is given up.
+                // Allow a round trip more, so that the node's own timeout error arrives before ours.
                 (time, time + self.client.distance(next.node).round_trip)
             }
             None => (left, patience),
         };
         self.shared = time < left;
         let read = !self.call.write;
-        // A server gives a token to whom it sends a receipt, or who sent one: a session that has none yet
-        // must ask for a receipt to get its first.
+        // A server returns a token only if the command has one or requests a receipt. So a new session must
+        // request a receipt to get its first token.
         let asks = (route.range, options.level);
         self.asks = Some(asks);
         let token = self.sent.token.clone();
@@ -77,11 +77,12 @@ impl Run<'_> {
             }
             receipt => receipt,
         };
-        // A write has given way before it is sent.
+        // Writes fall back in the client, not on the server.
         let accept: &[Level] = if read { &options.accept } else { &[] };
-        // If the leader cannot be had, any node may find that, and serve a level accepted instead.
+        // If the leader is unavailable, any node can detect that and serve a fallback level.
         let any_node = read && !accept.is_empty() && self.attempts > 0;
-        // After asking all replicas itself, the client leaves the search to them: they may reach each other.
+        // After trying all replicas, the client lets them forward the command: they may be able to reach each
+        // other.
         let may_pass_on = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
         let command = v1::Command {
             tag: 0,
@@ -113,7 +114,7 @@ impl Run<'_> {
         };
         let refused = matches!(reply.result, Some(v1::reply::Result::Error(_)));
         if let Some(session) = &options.session
-            // A refusal may have nothing to add to what the session knows.
+            // An error reply may have no token.
             && !(refused && reply.token.is_empty())
         {
             session.meet(&self.sent, &reply.token, (!refused).then_some(asks));
@@ -144,7 +145,7 @@ impl Run<'_> {
         pin.and_then(|pin| pin.get().copied()).or(self.written_to)
     }
 
-    /// Refuses a route into another keyspace than the one that the operation is bound to.
+    /// Rejects a route into any keyspace but the one that the operation is bound to.
     fn check_keyspace(&self, route: &Route) -> Result<()> {
         match self.bound_to() {
             // Ids increase, so this route is from a node that lags.
@@ -169,9 +170,9 @@ impl Run<'_> {
     }
 }
 
-/// What a node's refusal says of the attempt that it answers. A node that refuses an id as too old, or as answered
-/// before, cannot know whether an earlier copy of the write took effect. This client knows what became of the earlier
-/// ones; and this one was not passed on, so it had no effect.
+/// Narrows the outcome of an error to this attempt. A node that rejects an id as expired or retired cannot
+/// know whether an earlier attempt took effect. The client tracks earlier attempts itself, and this one was
+/// not forwarded, so it had no effect.
 fn of_this_attempt(error: Error) -> Error {
     match error.reason {
         Reason::IdExpired | Reason::IdRetired => Error { outcome: Outcome::NotApplied, ..error },
@@ -179,7 +180,7 @@ fn of_this_attempt(error: Error) -> Error {
     }
 }
 
-/// In whole milliseconds, rounded down: no staler than asked for.
+/// Rounds down to milliseconds, so that the staleness bound is never loosened.
 fn whole_ms(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -5,7 +5,8 @@ use latitude_types::{Error, Outcome, Reason};
 use super::{Call, Run};
 
 impl Run<'_> {
-    /// What stands in the way, and where that was said: a node's word outweighs that another one cannot be reached.
+    /// The most useful error so far, and where it occurred. A node's explanation is preferred to
+    /// "unreachable".
     pub(super) fn cause(&self) -> Option<&(Error, String)> {
         let last = self.last.as_ref()?;
         let told = self.told.as_ref().filter(|(told, _)| says_why(told.reason));
@@ -22,7 +23,7 @@ impl Run<'_> {
         let mut error = Error::new(Reason::DeadlineExceeded, "");
         if let (Some((last, place)), Some((cause, told_at))) = (&self.last, self.cause()) {
             message = match self.attempts {
-                // No node was found that could serve it.
+                // No node was found, so no command was sent.
                 0 => format!("{message}: {last}"),
                 attempts => {
                     format!("{message} in {attempts} attempts; the last one, at {place}: {last}")
@@ -31,7 +32,7 @@ impl Run<'_> {
             if cause != last {
                 message = format!("{message}; before, at {told_at}: {cause}");
             }
-            // More time would not have helped: the cause says more than the deadline.
+            // More time would not have helped, so report the cause instead of the deadline.
             if says_why(cause.reason) || cause.reason == Reason::Unreachable {
                 error.reason = cause.reason;
             }
@@ -40,8 +41,8 @@ impl Run<'_> {
         Error { message, ..error }
     }
 
-    /// The operation's error: a write of which any attempt may have happened is unknown, and a read has
-    /// no effect.
+    /// Sets the outcome of the final error: `Unknown` for a write if any attempt may have taken effect,
+    /// otherwise `NotApplied`.
     pub(super) fn seal(&self, error: Error) -> Error {
         let unknown = self.call.write && (self.unknown || error.may_have_applied());
         let outcome = if unknown { Outcome::Unknown } else { Outcome::NotApplied };
@@ -49,7 +50,7 @@ impl Run<'_> {
     }
 }
 
-/// Whether a node that gives this reason has said why the operation cannot be served, also later.
+/// Whether this reason explains a lasting failure, as opposed to one failed attempt.
 fn says_why(reason: Reason) -> bool {
     matches!(
         reason,

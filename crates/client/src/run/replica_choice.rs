@@ -9,37 +9,37 @@ use crate::client::Inner;
 use crate::lock;
 use crate::routes::Route;
 
-/// What a round trip counts as before it is measured, in the client's region and elsewhere.
+/// The assumed round-trip times before a measurement: within the client's region, and to other regions.
 const NEAR: Duration = Duration::from_millis(1);
 const FAR: Duration = Duration::from_millis(100);
 
-/// How far a node is. The nearest is the least.
+/// The distance to a node. Nearer nodes compare less.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Distance {
-    /// Lately silent or unreachable.
+    /// Recently unresponsive or unreachable.
     pub(crate) doubtful: bool,
-    /// In another region than the client.
+    /// Outside the client's region.
     pub(crate) elsewhere: bool,
-    /// Measured or guessed.
+    /// Measured or assumed.
     pub(crate) round_trip: Duration,
 }
 
 impl Run<'_> {
-    /// How much of the time left an attempt at this node may take, if others can serve the same.
+    /// This attempt's share of the remaining time. `None` if no other replica could serve the operation.
     pub(super) fn share(&self, route: &Route, node: NodeId, left: Duration) -> Option<Duration> {
         let others = self.unasked(route).filter(|other| *other != node).count() as u32;
         (others > 0 && !self.wants_leader(route)).then(|| left / (others + 1))
     }
 
-    /// The replicas not yet asked in this round, each once.
+    /// The replicas that were not tried in this round.
     pub(super) fn unasked<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = NodeId> + 'a {
-        // A leader outside the known replicas is a newer fact than they are.
+        // A leader that is not among the cached replicas is newer than that list.
         let leader = route.leader.filter(|leader| !route.replicas.contains(leader));
         let candidates = leader.into_iter().chain(route.replicas.iter().copied());
         candidates.filter(|node| !self.asked.contains(node))
     }
 
-    /// Whether only the leader can serve this.
+    /// Whether only the leader can serve the operation.
     pub(super) fn wants_leader(&self, route: &Route) -> bool {
         let level = self.call.keyspace.options().level.or(route.default_level);
         match level {
@@ -48,7 +48,7 @@ impl Run<'_> {
         }
     }
 
-    /// The node to ask next.
+    /// Chooses the node for the next attempt.
     pub(super) fn choose(&mut self, route: &Route) -> Next {
         if let Some(next) = self.next.take() {
             return next;
@@ -62,7 +62,7 @@ impl Run<'_> {
         let leader = route.leader.or(preferred);
         let leader = leader.filter(|_| self.wants_leader(route));
         let leads = |node: NodeId| leader == Some(node);
-        // Nearly always so, and cheaper than comparing distances.
+        // The common case, and cheaper than comparing distances.
         if let Some(node) = leader.filter(|node| !self.asked.contains(node))
             && !self.client.distance(node).doubtful
         {

@@ -11,15 +11,15 @@ use super::{Next, Place, Run, START_PATIENCE, Step};
 use crate::lock;
 use crate::routes::Route;
 
-/// After so many redirections in a row the map is in motion: wait before the next.
+/// After this many consecutive redirects, routes are probably changing, and the client backs off.
 const REDIRECTS_AT_ONCE: u32 = 3;
 
-/// A client's own session begins again at most so often for one operation: commands side by side may bring back what
-/// was refused.
+/// How often one operation may reset the client's default session. Replies to concurrent commands can bring
+/// the rejected token back.
 const SESSIONS_MAX: u32 = 3;
 
 impl Run<'_> {
-    /// Notes a failure and decides what follows.
+    /// Records a failed attempt and decides the next step.
     pub(super) fn judge(&mut self, error: Error, place: Place) -> Step {
         debug!(operation = self.call.name, attempt = self.attempts, %error, at = %place, "attempt failed");
         if self.call.write
@@ -60,7 +60,7 @@ impl Run<'_> {
         }
         let routes = || lock(&self.client.routes);
         let kind = match error.kind() {
-            // Its share of the time, not ours.
+            // Only this attempt's share of the time expired, not the operation's deadline.
             Kind::Deadline if self.shared && matches!(place, Place::Node { .. }) => {
                 Kind::Unavailable
             }
@@ -78,8 +78,8 @@ impl Run<'_> {
                 Step::Fail(error.clone())
             }
             Kind::Precondition => {
-                // The caller named the keyspace, the number is ours: with the new number the operation
-                // is the one he asked for. Unless an attempt may have happened in the old one.
+                // The caller chose the keyspace by name, so a retry with the new id is the same operation.
+                // That does not hold if an attempt may have taken effect in the old keyspace.
                 if error.reason == Reason::KeyspaceChanged {
                     routes().forget_keyspace(keyspace);
                     self.keyspace_changes += 1;
@@ -87,9 +87,8 @@ impl Run<'_> {
                         return Step::AtOnce;
                     }
                 }
-                // This process stood still (a machine asleep) and its births are of before that. The
-                // cluster tells its clock again; a write that has certainly not happened may take another
-                // id.
+                // This process was suspended, so its clock estimate is too old. Read the cluster's clock
+                // again. A write that certainly had no effect may get a new id.
                 if error.reason == Reason::IdExpired && !self.unknown && !self.renamed {
                     self.renamed = true;
                     self.ticket = None;
@@ -105,7 +104,7 @@ impl Run<'_> {
                 self.redirects += 1;
                 if self.redirects <= REDIRECTS_AT_ONCE { Step::AtOnce } else { Step::Wait(None) }
             }
-            // Longer only for a node that is just starting.
+            // Refused connections are retried only while the nodes may be starting.
             Kind::Unavailable
                 if self.started.elapsed() >= START_PATIENCE && self.client.nothing_listens() =>
             {
@@ -116,7 +115,7 @@ impl Run<'_> {
                     self.asked.insert(*node);
                     let silent = error.reason == Reason::Unreachable && error.may_have_applied();
                     self.given_up += u32::from(silent);
-                    // That a replica is behind says nothing against the map.
+                    // A lagging replica does not mean that the route is stale.
                     let behind = matches!(
                         error.reason,
                         Reason::ReplicaBehind | Reason::StalenessUnproved | Reason::NotFolded
@@ -147,7 +146,7 @@ impl Run<'_> {
             Kind::Exhausted => {
                 let left = self.deadline.saturating_duration_since(Instant::now());
                 match error.retry_after {
-                    // There will be no other attempt: say now, and in the server's words, why.
+                    // No retry fits before the deadline, so return the server's error immediately.
                     Some(wait) if wait >= left => Step::Fail(error.clone()),
                     wait => Step::Wait(wait),
                 }
@@ -155,8 +154,9 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the operation may go on in a new session, after its token was refused: in a client's own, unless it is a
-    /// write that may have happened, whose id was born above the old one.
+    /// Resets the client's default session after its token was rejected, and returns whether the operation
+    /// may retry. A write that may have taken effect must keep its id, whose birth depends on the old
+    /// session, so it may not.
     fn begins_session_anew(&mut self, error: &Error) -> bool {
         let session = self.call.keyspace.options().session.as_ref();
         if self.unknown || self.sessions >= SESSIONS_MAX {
@@ -171,7 +171,8 @@ impl Run<'_> {
         begins
     }
 
-    /// The session is ahead of a node's clock: the session is wrong, or that clock. The other replicas know.
+    /// Handles a token that is ahead of a node's clock. Either one may be wrong, so the other replicas
+    /// decide.
     fn doubted(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) -> Step {
         self.asked.insert(node);
         if self.unasked(route).next().is_some() {
@@ -183,7 +184,8 @@ impl Run<'_> {
                 false => Step::Fail(error.clone()),
             };
         }
-        // Only this node can serve it, as long as it leads: with such a clock that is not long.
+        // Another node accepted the token, but only this leader can serve the operation. With a wrong clock
+        // it will soon lose its leadership.
         self.end_round(route);
         Step::Wait(error.retry_after)
     }
@@ -191,7 +193,7 @@ impl Run<'_> {
     fn redirected(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) {
         let keyspace = self.call.keyspace.name();
         if error.reason != Reason::NotLeader {
-            // RANGE_MOVED, RANGE_NOT_HERE: the map is wrong.
+            // RANGE_MOVED or RANGE_NOT_HERE: the route is stale.
             lock(&self.client.routes).forget_range(keyspace, route);
             self.asked.clear();
             return;
@@ -201,7 +203,7 @@ impl Run<'_> {
         let known = hint.filter(|hint| lock(&self.client.routes).place(*hint).is_some());
         match known {
             Some(leader) if self.client.distance(leader).doubtful => {
-                // The leader does not answer us, but it may answer the node that names it.
+                // The client cannot reach the leader, but the node that sent the hint may.
                 Mark::HintToDoubtful.hit();
                 if self.client.is_shadowed(leader) {
                     lock(&self.client.routes).set_leader(keyspace, route, Some(leader));
@@ -221,18 +223,18 @@ impl Run<'_> {
                     routes.set_leader(keyspace, route, None);
                 }
                 if hint.is_some() {
-                    // A node we have never heard of: learn where it is.
+                    // The hint is for an unknown node, so look up its address.
                     routes.forget_range(keyspace, route);
                 }
                 drop(routes);
-                // No node knows at the moment; an election takes longer than a question.
+                // No leader is known. An election takes longer than a retry, so back off.
                 self.redirects = REDIRECTS_AT_ONCE;
                 self.end_round(route);
             }
         }
     }
 
-    /// When no replica could answer, what is known of the range may be out of date.
+    /// Evicts the route once all replicas have failed, because it may be stale.
     fn end_round(&mut self, route: &Route) {
         if self.unasked(route).next().is_none() {
             Mark::ReplicasAllAsked.hit();

@@ -9,21 +9,22 @@ use crate::link::Link;
 use crate::lock;
 use crate::session::Session;
 
-/// So many other nodes are asked for their clocks at most, where one node's is in doubt.
+/// How many other nodes' clocks are read to confirm a clock jump.
 const CLOCKS_ASKED_MAX: usize = 4;
 
 impl Run<'_> {
-    /// The write's id. Without one the server would make one, which no retry could repeat.
+    /// Assigns the write's id. Without one, the server would generate an id that a retry cannot repeat.
     pub(super) async fn name(&self, link: &Link) -> Result<Ticket, (Error, Place)> {
         let ids = &self.client.ids;
         let seen = self.call.keyspace.options().session.as_ref().map(Session::clock);
         let above = seen.unwrap_or_default();
         if ids.needs_clock_for(above) {
-            // If it fails: an old clock is better than none, and the attempt will tell.
+            // Ignore a failure: an old clock is better than none, and the attempt will report the error.
             let _ = self.hear_clock(link).await;
         }
         let begun = match ids.begin(above) {
-            // Either the session is wrong, or the estimate, which one node alone does not move so far.
+            // Either the session or the estimate is wrong. A single node cannot advance the estimate that
+            // far.
             Err(error) if error.reason == Reason::TokenFromFuture => {
                 self.hear_other_clocks(link, above).await;
                 ids.begin(above)
@@ -32,7 +33,7 @@ impl Run<'_> {
         };
         begun.map_err(|error| {
             if error.reason == Reason::ClockUnsynced {
-                // Asked again when the range is located.
+                // The next range lookup reads the clock again.
                 lock(&self.client.routes).forget_keyspace(self.call.keyspace.name());
             }
             (error, Place::Seeds)
@@ -44,7 +45,7 @@ impl Run<'_> {
         link.hello(patience(link, 0).min(left)).await.map(drop)
     }
 
-    /// Asks nodes for their clocks, but for the one that has just been asked, until what they tell reaches `above`.
+    /// Reads the clocks of nodes other than `tried`, until the estimate is close enough to `above`.
     async fn hear_other_clocks(&self, asked: &Link, above: Timestamp) {
         let mut others = self.client.links_to_ask().unwrap_or_default();
         others.retain(|other| other.address() != asked.address());

@@ -1,4 +1,4 @@
-//! The administration of the fake cluster: says who was asked, or fails as told.
+//! The admin API of the fake cluster. It records each call and fails on demand.
 
 use bytes::Bytes;
 use latitude_rpc::pb::v1;
@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Cluster, NODES, address};
 
-/// A node's administration.
+/// The admin service of one node.
 pub(crate) struct FakeAdmin {
     pub(crate) node: u32,
     pub(crate) cluster: Cluster,

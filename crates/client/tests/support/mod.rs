@@ -1,5 +1,5 @@
-//! A cluster made up for tests: the wire is real, the network is memory, and what nodes answer is
-//! scripted. It keeps values and results of ids, so that a test can count how often a write happened.
+//! A fake cluster with real gRPC, an in-memory network and scripted replies. It stores values and
+//! deduplicates writes by id, so that a test can count how often a write took effect.
 
 mod admin;
 mod net;
@@ -27,16 +27,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 pub(crate) use net::MemoryNet;
 
-/// What a node does with a command.
+/// How a node handles a command.
 #[derive(Debug, Clone)]
 pub(crate) enum Act {
-    /// Serves it if it leads the range, else names the leader.
+    /// Serves it if the node leads the range, and otherwise redirects to the leader.
     Serve,
-    /// Does nothing and answers with this.
+    /// Returns this error without applying the command.
     Fail(Error),
-    /// Never answers.
+    /// Never replies.
     Silent,
-    /// Applies it and cuts the connection before the answer.
+    /// Applies it and cuts the connection before the reply.
     ApplyAndCut,
     /// Serves it after a while.
     After(Duration),
@@ -76,7 +76,7 @@ struct State {
     /// How many writes took effect.
     applied: u64,
     scripts: BTreeMap<u32, VecDeque<Act>>,
-    /// What a node does when its script is over.
+    /// Each node's act after its script has ended.
     habits: BTreeMap<u32, Act>,
     seen: Vec<Seen>,
     /// Commands per frame.
@@ -86,9 +86,9 @@ struct State {
     clock_ms: u64,
     admin_calls: Vec<(u32, &'static str)>,
     admin_failures: BTreeMap<u32, Status>,
-    /// Where nodes are; `eu` unless said.
+    /// The region of each node. The default is `eu`.
     regions: BTreeMap<u32, &'static str>,
-    /// How long a greeting takes to be answered.
+    /// Each node's delay before it replies to `Hello`.
     round_trips: BTreeMap<u32, Duration>,
 }
 
@@ -135,7 +135,7 @@ impl Cluster {
         tokio::spawn(server.serve_with_incoming(incoming));
     }
 
-    /// A client of the cluster that knows n1 and n2.
+    /// A client with n1 and n2 as its seeds.
     pub(crate) fn client(&self) -> Client {
         Client::builder()
             .seeds([address(1), address(2)])
@@ -144,12 +144,12 @@ impl Cluster {
             .build()
     }
 
-    /// The next commands at a node meet these acts, one each.
+    /// Scripts how a node handles its next commands, one act for each.
     pub(crate) fn script(&self, node: u32, acts: impl IntoIterator<Item = Act>) {
         self.state.lock().unwrap().scripts.entry(node).or_default().extend(acts);
     }
 
-    /// From now on, when its script is over, the node does this.
+    /// Sets how a node handles all commands after its script has ended.
     pub(crate) fn habit(&self, node: u32, act: Act) {
         self.state.lock().unwrap().habits.insert(node, act);
     }
@@ -164,19 +164,19 @@ impl Cluster {
         }
     }
 
-    /// Where a node is, and how far away.
+    /// Sets a node's region and round-trip time.
     pub(crate) fn place(&self, node: u32, region: &'static str, round_trip: Duration) {
         let mut state = self.state.lock().unwrap();
         state.regions.insert(node, region);
         state.round_trips.insert(node, round_trip);
     }
 
-    /// Sets the cluster's clock back by so much.
+    /// Sets the cluster's clock back.
     pub(crate) fn set_clock_back(&self, ms: u64) {
         self.state.lock().unwrap().clock_ms -= ms;
     }
 
-    /// Sets the cluster's clock forward by so much: as a client sees it that stood still.
+    /// Sets the cluster's clock forward. To a client, this looks like its own suspension.
     pub(crate) fn set_clock_forward(&self, ms: u64) {
         self.state.lock().unwrap().clock_ms += ms;
     }
@@ -206,12 +206,12 @@ impl Cluster {
         self.state.lock().unwrap().locates
     }
 
-    /// From now on the node fails every call of the administration with this.
+    /// Makes a node fail all admin calls with this status.
     pub(crate) fn fail_admin(&self, node: u32, failure: Status) {
         self.state.lock().unwrap().admin_failures.insert(node, failure);
     }
 
-    /// Which nodes were asked what, since the last time.
+    /// Returns and clears the recorded admin calls, as (node, method).
     pub(crate) fn take_admin_calls(&self) -> Vec<(u32, &'static str)> {
         std::mem::take(&mut self.state.lock().unwrap().admin_calls)
     }
@@ -348,35 +348,35 @@ fn error(error: &Error) -> v1::reply::Result {
     v1::reply::Result::Error(error_to_pb(error))
 }
 
-/// The refusal of a node that does not lead.
+/// The error of a node that is not the leader.
 pub(crate) fn not_leader(range: u64, leader: Option<u32>) -> Error {
     let leader = leader.map(|node| LeaderHint { range: RangeId(range), node: NodeId(node) });
     Error { leader, ..Error::new(Reason::NotLeader, "another node leads the range") }
 }
 
-/// How long after its birth a write is taken.
+/// How long after its birth a write is accepted.
 const ID_LIFETIME_MS: u64 = 600_000;
 
-/// The refusal of a write that was born too long ago. A node does not know of earlier copies of the write.
+/// The error for an expired id. Its outcome is unknown, because a node does not know of earlier attempts.
 pub(crate) fn id_expired() -> Error {
     Error::unknown(Reason::IdExpired, "the write's id is more than ten minutes old")
 }
 
-/// The refusal of a write whose answer is no longer kept.
+/// The error for a write whose result is no longer stored.
 pub(crate) fn id_retired() -> Error {
     Error::unknown(Reason::IdRetired, "the write was answered before")
 }
 
-/// The refusal of a session that is ahead of the node's clock.
+/// The error for a session that is ahead of the node's clock.
 pub(crate) fn token_from_future() -> Error {
     Error::new(Reason::TokenFromFuture, "the session is ahead of this node's clock")
 }
 
-/// The cluster that all tokens are of.
+/// The identity of the cluster in all tokens.
 pub(crate) const CLUSTER: ClusterIdentity =
     ClusterIdentity { id: ClusterId([9; 16]), incarnation: 1 };
 
-/// The session after a command: it has met an entry of the range's log, stamped now.
+/// The token after a command: it depends on a log entry of the range with the commit timestamp `clock`.
 fn token_after(command: &v1::Command, clock: Timestamp, node: u32) -> Bytes {
     let mut token = match &command.token[..] {
         [] => Token::new(CLUSTER),
@@ -393,7 +393,7 @@ struct FakeNode {
 }
 
 impl FakeNode {
-    /// Starts on a command; the reply may come later or never.
+    /// Starts to handle a command. The reply may come later or never.
     fn take(&self, command: v1::Command, replies: &mpsc::UnboundedSender<v1::Reply>) {
         let (node, cluster) = (self.node, self.cluster.clone());
         let tag = command.tag;
@@ -415,7 +415,7 @@ impl FakeNode {
                 ..Default::default()
             };
             let told = command.receipt() != v1::ReceiptDetail::None;
-            // As a node does: no token for those who will not look at it.
+            // Like a real node, return a token only if the command has one or requests a receipt.
             let continued = told || !command.token.is_empty();
             v1::Reply {
                 tag: command.tag,

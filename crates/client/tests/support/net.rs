@@ -38,17 +38,17 @@ impl MemoryNet {
         }
     }
 
-    /// Swallows all that is sent on the connections there are, without closing them.
+    /// Drops all bytes on the existing connections, without closing them.
     pub(crate) fn lose(&self, address: &str) {
         self.lost.send_modify(|lost| *lost.entry(address.to_string()).or_default() += 1);
     }
 
-    /// From now on nothing passes to or from the address, and neither side gets an error.
+    /// Delays all traffic to and from the address. Neither side gets an error.
     pub(crate) fn hold(&self, address: &str) {
         self.held.0.send_if_modified(|held| held.insert(address.to_string()));
     }
 
-    /// What was held passes again.
+    /// Delivers the delayed traffic.
     pub(crate) fn release(&self, address: &str) {
         self.held.0.send_if_modified(|held| held.remove(address));
     }
@@ -59,7 +59,7 @@ impl MemoryNet {
         self.cut(address);
     }
 
-    /// Takes connections to the address again.
+    /// Accepts connections to the address again.
     pub(crate) fn accept(&self, address: &str) {
         self.refused.lock().unwrap().remove(address);
     }

@@ -1,4 +1,4 @@
-//! Values of other types than register, as far as a client can tell: no merging, one writer.
+//! A minimal model of the value types other than register. It has one writer and never merges.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,18 @@ use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_rpc::pb::v1::typed_value::Value;
 
-/// What keys hold.
+/// The value of each key.
 #[derive(Default)]
 pub(super) struct Types(BTreeMap<Bytes, Value>);
 
 impl Types {
-    /// Of a key that has been written as something else than a register.
+    /// Reads a key. `None` unless it was written as one of these types.
     pub(super) fn get(&self, key: &Bytes, version: &v1::Version) -> Option<v1::GetResult> {
         let typed = v1::TypedValue { value: Some(self.0.get(key)?.clone()) };
         Some(v1::GetResult { value: None, version: Some(version.clone()), typed: Some(typed) })
     }
 
-    /// Does a write of these types.
+    /// Applies a write.
     pub(super) fn write(
         &mut self,
         operation: Operation,
@@ -110,7 +110,7 @@ impl Types {
     }
 }
 
-/// A context is how many siblings were read, the oldest first.
+/// In this model, a context is the number of siblings that were read, oldest first.
 fn read_of(context: &Bytes) -> usize {
     context.first().copied().unwrap_or(0).into()
 }
