@@ -1,4 +1,4 @@
-//! How the replicas of a range change, and the state of a node.
+//! The state transitions of a range's replicas and of a node.
 //!
 //! ```text
 //!   at rest ── begin ──▶ next is set ── finish ──▶ at rest, others leaving ── drop_leaving ──▶ at rest
@@ -6,9 +6,9 @@
 //!      └────── cancel ────────┘   the replica that was being added is leaving
 //! ```
 //!
-//! The record says which replicas a range should have; its log says which it has. Each method gives the record to write
-//! by one conditional write in place of the one it was called on, or says why there is none. Each `begin` takes a
-//! generation, so no record returns, and a write that comes late fails.
+//! The record has the desired replicas of a range, and its Raft log has the actual ones. Each method returns
+//! the new record, which the caller writes with a compare-and-set, or an error. Each `begin` consumes a
+//! generation, so a record never returns to an earlier value and a delayed compare-and-set fails.
 
 use std::collections::BTreeSet;
 
@@ -18,12 +18,12 @@ use serde::{Deserialize, Serialize};
 use crate::format::{CHANGES_LEVEL, META_LEVEL};
 use crate::{Directory, NodeRecord, NodeState, RangeRecord};
 
-/// Which replicas vote in a range, and which follow.
+/// The voters and learners of a range.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Placement {
     /// The voters; the first is the preferred leader.
     pub voters: Vec<ReplicaId>,
-    /// Replicas that follow without a vote.
+    /// The non-voting replicas.
     pub learners: Vec<ReplicaId>,
 }
 
@@ -34,17 +34,17 @@ impl Placement {
     }
 }
 
-/// What is changing about a range's replicas. Nothing, by default; more comes from the methods of [`RangeRecord`]
-/// alone.
+/// The pending change of a range's replicas. The default is no change. Only the methods of [`RangeRecord`]
+/// create others.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Change {
     next: Option<Placement>,
     leaving: Vec<ReplicaId>,
-    /// The last generation taken, if it is above those of the replicas in the record; else 0.
+    /// The last generation consumed, if it is above those of the replicas in the record. Otherwise 0.
     taken: Generation,
 }
 
-/// The members of a range by its committed configuration.
+/// The members of a range in its committed Raft configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Members<'a> {
     /// The voters: two sets while the configuration is joint.
@@ -65,10 +65,10 @@ impl Members<'_> {
     }
 }
 
-/// A record cannot change in this way now.
+/// Why a change of a record is not allowed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// A node of the cluster could not read the directory any more.
+    /// A node runs a version that could not read the changed record.
     #[error(
         "a node of the cluster runs a version that cannot read it (feature level {0}): upgrade that node first"
     )]
@@ -76,16 +76,16 @@ pub enum ChangeError {
     /// The feature level of a node is not known.
     #[error("a node of the cluster has not been heard yet: its version must be known")]
     UnheardNode,
-    /// One change of the replicas at a time.
+    /// Only one change of the replicas can be in progress.
     #[error("a change of the range's replicas is under way: let it end, or cancel it")]
     UnderWay,
     /// There is no change to cancel or to finish.
     #[error("no change of the range's replicas is under way")]
     AtRest,
-    /// These replicas are none that a range can have next.
+    /// The requested placement is invalid.
     #[error("the range cannot have these replicas next: {0}")]
     Unfit(String),
-    /// The node is no place for a new replica.
+    /// The node cannot receive a new replica.
     #[error("{0} is no place for a new replica: it is leaving, has left, or is not known")]
     NotUp(NodeId),
     /// An older replica on that node must be removed first.
@@ -94,16 +94,16 @@ pub enum ChangeError {
     /// The committed configuration does not allow it yet.
     #[error("the range's committed configuration says otherwise")]
     NotCommitted,
-    /// The node has no replica that could do this.
+    /// The node has no suitable replica.
     #[error("no replica of the range on {0} could do this")]
     NoReplica(NodeId),
     /// A node that has left never returns.
     #[error("{0} has left for ever: start an empty node in its place")]
     Gone(NodeId),
-    /// Ranges still name the node.
+    /// Ranges still have replicas on the node.
     #[error("{0} still has {1} replicas")]
     HasReplicas(NodeId, usize),
-    /// A node leaves before it is gone.
+    /// A node must be leaving before it can retire.
     #[error("{0} is not leaving")]
     NotLeaving(NodeId),
 }
@@ -117,22 +117,22 @@ fn check_level(level: u32, needed: u32) -> Result<(), ChangeError> {
 }
 
 impl RangeRecord {
-    /// The replicas wanted, while a change is under way.
+    /// The desired replicas, while a change is in progress.
     pub fn next(&self) -> Option<&Placement> {
         self.change.next.as_ref()
     }
 
-    /// The replicas that are no longer wanted and not removed yet.
+    /// The replicas that are waiting to be removed.
     pub fn leaving(&self) -> &[ReplicaId] {
         &self.change.leaving
     }
 
-    /// The replicas wanted: those of `next`, or else those at rest.
+    /// The desired replicas: those of `next`, or the current ones if no change is in progress.
     pub fn target(&self) -> Placement {
         self.next().cloned().unwrap_or_else(|| self.at_rest())
     }
 
-    /// The replica that is being added, if one is.
+    /// The replica that is being added, if any.
     pub fn joining(&self) -> Option<ReplicaId> {
         self.next()?.replicas().find(|replica| !self.rests(*replica))
     }
@@ -147,9 +147,8 @@ impl RangeRecord {
         self.newest().max(self.change.taken)
     }
 
-    /// Begins a change: `next` are the replicas wanted, all of this record but one at most, which has the
-    /// [next generation](Self::next_generation). It may be on a node whose present replica is damaged and not in
-    /// `next`.
+    /// Begins a change to the replicas in `next`. At most one of them may be new, and it must have the [next
+    /// generation](Self::next_generation). The new replica may replace a damaged one on the same node.
     ///
     /// `level` is the lowest feature level of the cluster's nodes.
     pub fn begin(
@@ -169,7 +168,7 @@ impl RangeRecord {
         Ok(record.tidied())
     }
 
-    /// An older node would not see that the meta range has other replicas, or could not read the record.
+    /// An older node could not read the record, or would miss that the meta range has moved.
     fn check_level(&self, level: u32) -> Result<(), ChangeError> {
         check_level(level, if self.id == RangeId::META { META_LEVEL } else { CHANGES_LEVEL })
     }
@@ -203,7 +202,7 @@ impl RangeRecord {
         }
     }
 
-    /// Takes a change back: the replicas at rest stay, and the new one is leaving.
+    /// Cancels the change. The current replicas stay, and the new one becomes a leaving replica.
     pub fn cancel(&self) -> Result<Self, ChangeError> {
         let joining = self.joining();
         let mut record = self.clone();
@@ -212,8 +211,8 @@ impl RangeRecord {
         Ok(record.tidied())
     }
 
-    /// Ends a change that the committed configuration has reached: the replicas wanted are those at rest, and the
-    /// others are leaving.
+    /// Finishes the change once the committed configuration matches it. The desired replicas become the
+    /// current ones, and all others are leaving.
     pub fn finish(&self, committed: Members<'_>) -> Result<Self, ChangeError> {
         let mut record = self.clone();
         let next = record.change.next.take().ok_or(ChangeError::AtRest)?;
@@ -226,7 +225,7 @@ impl RangeRecord {
         Ok(record.tidied())
     }
 
-    /// Makes the voter on `node` the preferred leader. `level` as for [`begin`](Self::begin).
+    /// Makes the voter on `node` the preferred leader. See [`begin`](Self::begin) for `level`.
     pub fn prefer(&self, node: NodeId, level: u32) -> Result<Self, ChangeError> {
         if self.id == RangeId::META {
             self.check_level(level)?;
@@ -240,7 +239,7 @@ impl RangeRecord {
         Ok(record)
     }
 
-    /// Forgets a replica that was leaving and is no member any more. Its node then deletes it.
+    /// Removes a leaving replica from the record once it is out of the Raft group. Its node then deletes it.
     pub fn drop_leaving(
         &self,
         replica: ReplicaId,
@@ -270,7 +269,8 @@ impl RangeRecord {
         self.held().map(|replica| replica.generation).max().unwrap_or_default()
     }
 
-    /// Says nothing twice: so a range at rest is written as version 3 wherever that gives the next generation.
+    /// Clears `taken` if the replicas imply it, so that a range at rest is encoded as version 3 whenever
+    /// possible.
     fn tidied(mut self) -> Self {
         if self.change.taken <= self.newest() {
             self.change.taken = Generation::default();
@@ -280,18 +280,19 @@ impl RangeRecord {
 }
 
 impl NodeRecord {
-    /// Has the node leave: its replicas move to others. `level` is the lowest feature level of the cluster's nodes.
+    /// Starts to decommission the node: its replicas move to other nodes. `level` is the lowest feature level
+    /// of the cluster's nodes.
     pub fn leave(&self, level: u32) -> Result<Self, ChangeError> {
         check_level(level, CHANGES_LEVEL)?;
         self.with_state(NodeState::Leaving)
     }
 
-    /// Has a node stay that was leaving.
+    /// Cancels the decommissioning of the node.
     pub fn stay(&self) -> Result<Self, ChangeError> {
         self.with_state(NodeState::Up)
     }
 
-    /// Notes that a leaving node has left: no range has a replica there.
+    /// Marks a leaving node as gone, once no range has a replica on it.
     pub fn retire(&self, directory: &Directory) -> Result<Self, ChangeError> {
         if self.state == NodeState::Up {
             return Err(ChangeError::NotLeaving(self.id));
@@ -302,7 +303,8 @@ impl NodeRecord {
         }
     }
 
-    /// Gives up a node that is lost with its replicas. It must never run again. `level` as for [`leave`](Self::leave).
+    /// Marks a node as permanently lost with its replicas. It must never run again. See
+    /// [`leave`](Self::leave) for `level`.
     pub fn forget(&self, level: u32) -> Result<Self, ChangeError> {
         check_level(level, CHANGES_LEVEL)?;
         Ok(Self { state: NodeState::Gone, ..self.clone() })

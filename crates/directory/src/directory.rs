@@ -1,4 +1,4 @@
-//! All records together, and questions to them.
+//! An in-memory snapshot of all records, with lookups.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,39 +12,40 @@ use crate::record::{
 };
 use crate::users::{Role, User, Users};
 
-/// What the cluster consists of, as the meta range had it after one of its entries.
+/// The nodes, keyspaces, ranges and users of the cluster, as of one log entry of the meta range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directory {
-    /// The index of that entry: the larger, the newer.
+    /// The log index of that entry.
     version: u64,
     nodes: BTreeMap<NodeId, NodeRecord>,
     keyspaces: BTreeMap<String, Arc<KeyspaceRecord>>,
     /// The ranges of active keyspaces and the meta range.
     ranges: BTreeMap<RangeId, Arc<RangeRecord>>,
     by_key: BTreeMap<KeyspaceId, BTreeMap<Vec<u8>, RangeId>>,
-    /// The span and epoch that the rows have, of ranges that have split since they were created.
+    /// The original span and epoch, as stored in the row, of each range that has split.
     created: BTreeMap<RangeId, (KeySpan, Epoch)>,
-    /// Whether the meta range's record is a row of the meta range: from its first change on.
+    /// Whether the meta range stores its own record. It does after its first change.
     has_meta_row: bool,
-    /// The rows that are no records, as they are.
+    /// All other rows, undecoded.
     notes: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Those of the notes that are about users.
+    /// The users and roles, decoded from those rows.
     users: Users,
 }
 
-/// The rows of the meta range make no directory.
+/// The rows of the meta range do not form a valid directory.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// A record cannot be read.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// A row is of no known kind.
+    /// A row has an unknown key prefix.
     #[error("the meta range holds a row {0} of unknown kind")]
     Unknown(String),
 }
 
 impl Directory {
-    /// A directory of nothing but the meta range: what a node knows before it has read it.
+    /// Builds a directory with only the meta range and these nodes. A node uses it until it has read the meta
+    /// range.
     pub fn of_meta(meta: RangeRecord, nodes: impl IntoIterator<Item = NodeRecord>) -> Self {
         let mut directory = Self::default();
         directory.add_range(meta);
@@ -52,8 +53,8 @@ impl Directory {
         directory
     }
 
-    /// The directory of the meta range's rows, keys and values, after entry `version`. `meta` is the meta range's
-    /// record, if the rows have none.
+    /// Builds the directory from the meta range's rows as of log index `version`. `meta` is used if the rows
+    /// do not include the meta range's own record.
     pub fn from_rows<'a>(
         version: u64,
         meta: RangeRecord,
@@ -73,7 +74,7 @@ impl Directory {
                 let range = RangeRecord::decode(value)?;
                 ranges.insert(range.id, range);
             } else if starts(key::NEXT) || row == key::SPLITS.as_bytes() {
-                // A record that a later version wrote allows nothing here.
+                // A user or role record from a later version grants nothing.
                 if starts(key::USER) {
                     if let Ok(user) = User::decode(value) {
                         directory.users.add(user);
@@ -90,8 +91,8 @@ impl Directory {
         let meta_row = ranges.remove(&RangeId::META);
         directory.has_meta_row = meta_row.is_some();
         directory.add_range(meta_row.unwrap_or(meta));
-        // A range that no active keyspace names is left over from a creation that did not finish, or from a
-        // keyspace that was dropped.
+        // A range that no active keyspace lists is left over from an unfinished creation or a dropped
+        // keyspace.
         let active: Vec<_> = directory
             .keyspaces
             .values()
@@ -130,7 +131,7 @@ impl Directory {
         }
     }
 
-    /// The row of a range's record. It keeps the span and epoch that the range was created with.
+    /// Encodes the row of a range. It keeps the span and epoch that the range was created with.
     pub fn row_of(&self, range: &RangeRecord) -> Vec<u8> {
         match self.created.get(&range.id).cloned() {
             Some((span, epoch)) => RangeRecord { span, epoch, ..range.clone() }.encode(),
@@ -138,7 +139,7 @@ impl Directory {
         }
     }
 
-    /// Whether the row that precedes the first split is written.
+    /// Whether the marker row that precedes the first split exists.
     pub fn has_splits(&self) -> bool {
         self.note(&key::splits()).is_some()
     }
@@ -149,12 +150,12 @@ impl Directory {
         self.ranges.insert(range.id, Arc::new(range));
     }
 
-    /// The index of the meta range's entry this stands for.
+    /// The log index of the meta range that this directory reflects.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Rows that make the same directory, for a node that has no replica of the meta range.
+    /// Encodes the directory as rows, for a node without a replica of the meta range.
     pub fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let row = |key: Key, value| (key.as_bytes().to_vec(), value);
         let nodes = self.nodes.values().map(|node| row(key::node(node.id), node.encode()));
@@ -166,32 +167,32 @@ impl Directory {
         nodes.chain(keyspaces).chain(ranges).chain(notes).collect()
     }
 
-    /// Every node that takes part, by number: those that have left for ever are not among them.
+    /// All nodes except those that are gone, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values().filter(|node| node.state != NodeState::Gone)
     }
 
-    /// The nodes that have left for ever.
+    /// The nodes that have left permanently.
     pub fn gone_nodes(&self) -> impl Iterator<Item = &NodeRecord> {
         self.nodes.values().filter(|node| node.state == NodeState::Gone)
     }
 
-    /// A node, also one that has left.
+    /// Looks up a node, even one that is gone.
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&id)
     }
 
-    /// Whether a node has left for ever.
+    /// Whether a node has left permanently.
     pub fn is_gone(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| node.state == NodeState::Gone)
     }
 
-    /// The highest number that a node has or had.
+    /// The highest node id, including those of nodes that are gone.
     pub fn last_node(&self) -> Option<NodeId> {
         self.nodes.keys().next_back().copied()
     }
 
-    /// The feature level that every node is known to have reached; 0: none is.
+    /// The feature level that every node is known to have reached, or 0 if it is unknown.
     pub fn level(&self) -> u32 {
         self.note(&key::level()).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
@@ -201,19 +202,19 @@ impl Directory {
         self.note(&key::paused()).is_some_and(|text| text == "true")
     }
 
-    /// Where an operator wants a keyspace's leaders: a region, or `follow-load`.
+    /// The leader preference of a keyspace: a region, or `follow-load`.
     pub fn prefer(&self, keyspace: KeyspaceId) -> Option<&str> {
         self.note(&key::prefer(keyspace))
     }
 
-    /// Whether a keyspace's ranges get learners where they are read much. The data of one that names its regions stays
-    /// in them, unless an operator has said otherwise.
+    /// Whether a keyspace's ranges get learners in regions with many reads. By default, a keyspace with an
+    /// explicit placement keeps its data in those regions.
     pub fn follows_readers(&self, keyspace: &KeyspaceRecord) -> bool {
         self.note(&key::readers(keyspace.id))
             .map_or(keyspace.place.is_empty(), |text| text == "true")
     }
 
-    /// Who may do what.
+    /// The users and roles.
     pub fn users(&self) -> &Users {
         &self.users
     }
@@ -222,14 +223,14 @@ impl Directory {
         self.notes.get(key.as_bytes()).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// What is noted of changes of replicas, by range, the oldest first. One that a later version wrote is left out.
+    /// The history of replica moves, by range and then oldest first. Skips records from a later version.
     pub fn moves(&self) -> impl Iterator<Item = Move> {
         let rows = self.notes.range(key::MOVE.as_bytes().to_vec()..);
         let rows = rows.take_while(|(key, _)| key.starts_with(key::MOVE.as_bytes()));
         rows.filter_map(|(_, value)| Move::decode(value).ok())
     }
 
-    /// A range's record as the meta range has it; `None`: it has none.
+    /// The stored row of a range. `None` for the meta range until it stores its own record.
     pub fn stored(&self, range: &RangeRecord) -> Option<Vec<u8>> {
         (range.id != RangeId::META || self.has_meta_row).then(|| self.row_of(range))
     }
@@ -239,12 +240,12 @@ impl Directory {
         self.nodes.values().find(|node| node.store == store)
     }
 
-    /// Every keyspace that can be used, by name.
+    /// All active keyspaces, ordered by name.
     pub fn keyspaces(&self) -> impl Iterator<Item = &Arc<KeyspaceRecord>> {
         self.keyspaces.values().filter(|keyspace| keyspace.state == KeyspaceState::Active)
     }
 
-    /// The usable keyspace of that name; if the asker knows its number, it must be that one.
+    /// Looks up an active keyspace by name. If `known` is set, the keyspace must have that id.
     ///
     /// # Errors
     /// [`Reason::KeyspaceUnknown`], [`Reason::KeyspaceChanged`].
@@ -272,12 +273,12 @@ impl Directory {
         }
     }
 
-    /// Every range, by number.
+    /// All ranges, ordered by id.
     pub fn ranges(&self) -> impl Iterator<Item = &Arc<RangeRecord>> {
         self.ranges.values()
     }
 
-    /// A range.
+    /// Looks up a range.
     pub fn range(&self, id: RangeId) -> Option<&Arc<RangeRecord>> {
         self.ranges.get(&id)
     }
@@ -287,7 +288,7 @@ impl Directory {
         self.range_at(keyspace, key.as_bytes())
     }
 
-    /// The range that holds the least key at or above `bound`, if `bound` is in one.
+    /// The range whose span contains `bound`. Unlike a key, a bound may be empty.
     pub fn range_at(&self, keyspace: KeyspaceId, bound: &[u8]) -> Option<&Arc<RangeRecord>> {
         let (_, id) = self.by_key.get(&keyspace)?.range(..=bound.to_vec()).next_back()?;
         self.ranges.get(id).filter(|range| range.span.end().is_none_or(|end| bound < end))
@@ -310,7 +311,8 @@ impl Directory {
             .filter(move |range| range.span.intersection(span).is_some())
     }
 
-    /// The replicas a node is to hold, with their ranges: also one that is being added, which serves nothing yet.
+    /// The replicas that a node should hold, with their ranges. Includes joining replicas, which do not serve
+    /// yet.
     pub fn replicas_on(
         &self,
         node: NodeId,
@@ -441,7 +443,7 @@ mod tests {
         assert_eq!(ids(KeySpan::new(b"m", None).unwrap()), [5]);
     }
 
-    /// A node without a replica of the meta range tells others what it knows by these.
+    /// A node without a replica of the meta range sends its directory to other nodes in this form.
     #[test]
     fn a_directory_makes_rows_that_make_it_again() {
         let mut records = vec![(key::level(), b"3".to_vec()), (key::paused(), b"true".to_vec())];
@@ -453,7 +455,7 @@ mod tests {
         };
         assert_eq!(again(&sample), sample);
         assert_eq!((sample.level(), sample.is_paused()), (0, false));
-        // Once the meta range's record is one of its rows, that one counts.
+        // The meta range's own row overrides the `meta` argument.
         let meta = range(1, 1, b"", None, &[4]);
         records.push((key::range(meta.id), meta.encode()));
         let moved = directory(&records);

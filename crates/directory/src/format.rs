@@ -1,13 +1,14 @@
-//! The bytes of records: a version, then the fields in order.
+//! The encoding of records: a version byte, then the fields in order.
 //!
-//! | version | says |
+//! | version | encodes |
 //! | --- | --- |
-//! | 3 | ranges at rest, nodes that take part, keyspaces |
-//! | 4 | besides: what is changing about a range's replicas, the state of a node |
+//! | 3 | ranges at rest, nodes that are up, keyspaces |
+//! | 4 | also the pending change of a range's replicas, and the state of a node |
 //!
-//! A record has the lowest version that can say it, so equal records have equal bytes, and a cluster in which nothing
-//! has moved yet can be read by nodes that know version 3 only. They read no directory that holds a record of version
-//! 4. So the change that makes the first such record asks for the cluster's feature level: see [`CHANGES_LEVEL`].
+//! A record uses the lowest version that can represent it. So equal records have equal bytes, and nodes that
+//! know only version 3 can read the directory until a replica moves. They cannot read a directory with any
+//! version 4 record, so the change that writes the first one checks the cluster's feature level: see
+//! [`CHANGES_LEVEL`].
 
 use latitude_types::{Generation, KEY_LEN_MAX};
 use serde::Serialize;
@@ -19,19 +20,19 @@ use crate::record::{KeyspaceRecord, NodeRecord, NodeState, RangeRecord, RecordEr
 const REST: u8 = 3;
 const CHANGES: u8 = 4;
 
-/// The feature level from which on nodes read records of version 4.
+/// The first feature level at which nodes read version 4 records.
 pub const CHANGES_LEVEL: u32 = 2;
 
-/// The feature level from which on nodes find the meta range by the record of it that the meta range has.
+/// The first feature level at which nodes locate the meta range through its own record.
 pub const META_LEVEL: u32 = 3;
 
-/// The feature level from which on nodes apply splits.
+/// The first feature level at which nodes apply splits.
 pub const SPLIT_LEVEL: u32 = 4;
 /// The highest feature level that this version knows.
 pub const LEVEL: u32 = SPLIT_LEVEL;
 
-/// A field that version 3 lacks, in a record without a version, as a node's own store has some: no byte, and an error
-/// if there is something to say.
+/// Serializes a field that version 3 lacks as zero bytes, and fails unless it has its default value. A node's
+/// own store holds some records without a version byte, which must keep the layout of version 3.
 pub(crate) mod bare {
     use serde::ser::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -56,7 +57,7 @@ pub(crate) mod bare {
     }
 }
 
-/// Version 3 of a record, or both halves of version 4.
+/// Encodes `at_rest` as version 3 if `more` is the default, and otherwise both as version 4.
 fn encode<T: Serialize, M: Serialize + Default + PartialEq>(at_rest: &T, more: &M) -> Vec<u8> {
     let bytes = match *more == M::default() {
         true => postcard::to_extend(at_rest, vec![REST]),
@@ -85,12 +86,12 @@ fn decode<T: DeserializeOwned, M: DeserializeOwned + Default>(
 }
 
 impl NodeRecord {
-    /// As a value of the meta range.
+    /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
         encode(&Self { state: NodeState::Up, ..self.clone() }, &self.state)
     }
 
-    /// From a value of the meta range.
+    /// Decodes a value of the meta range.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let (record, state): (Self, _) = decode("a node", bytes, CHANGES)?;
         Ok(Self { state, ..record })
@@ -98,12 +99,12 @@ impl NodeRecord {
 }
 
 impl KeyspaceRecord {
-    /// As a value of the meta range.
+    /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
         encode(self, &())
     }
 
-    /// From a value of the meta range.
+    /// Decodes a value of the meta range.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let (record, ()): (Self, _) = decode("a keyspace", bytes, REST)?;
         if record.name.len() > KEY_LEN_MAX - key::KEYSPACE.len() {
@@ -115,12 +116,12 @@ impl KeyspaceRecord {
 }
 
 impl RangeRecord {
-    /// As a value of the meta range.
+    /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
         encode(&Self { change: Change::default(), ..self.clone() }, &self.change)
     }
 
-    /// From a value of the meta range.
+    /// Decodes a value of the meta range.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let (record, change): (Self, _) = decode("a range", bytes, CHANGES)?;
         let record = Self { change, ..record };
@@ -187,7 +188,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// These bytes are in the clusters of released versions: they must stay readable, and the same.
+    /// Released versions have written these bytes, so the encoding must not change.
     #[test]
     fn a_range_at_rest_and_a_node_that_takes_part_are_written_as_version_3() {
         let range = range();
@@ -274,7 +275,7 @@ pub(crate) mod tests {
         assert_eq!(NodeRecord::decode(&node.encode()), Ok(node));
     }
 
-    /// A node's own store has records without a version, of before there was version 4.
+    /// A node's own store holds records without a version byte, in the layout of version 3.
     #[test]
     fn without_a_version_a_record_is_what_version_3_says_or_an_error() {
         let (range, node) = (range(), node());
@@ -293,7 +294,7 @@ pub(crate) mod tests {
         assert!(KeyspaceRecord::decode(&[CHANGES]).is_err(), "keyspaces have no version 4");
     }
 
-    /// The row of such a keyspace would have no key.
+    /// The key of such a keyspace's row would be too long.
     #[test]
     fn a_keyspace_with_a_name_longer_than_a_key_is_refused() {
         for (len, is_read) in [(64, true), (4087, true), (4088, false)] {

@@ -1,4 +1,4 @@
-//! Records of the meta range as another node may tell them, or a damaged store.
+//! Fuzzes the records of the meta range, which may come from another node or a damaged store.
 
 use latitude_kit::fuzz::fuzz;
 use latitude_types::{Generation, NodeId, RangeId};
@@ -39,7 +39,7 @@ fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The directory that a record is a row of, below this prefix, beside others.
+/// Builds a directory from fixed rows and one row with this prefix and value.
 fn directory(prefix: &str, value: &[u8]) -> Result<Directory, DirectoryError> {
     let mut rows = vec![
         (key::keyspace("things").as_bytes().to_vec(), keyspace().encode()),

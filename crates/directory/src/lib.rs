@@ -1,25 +1,25 @@
-//! What a cluster consists of: its nodes, keyspaces and ranges.
+//! The metadata of a cluster: its nodes, keyspaces, ranges and users.
 //!
 //! ```text
-//!   meta range, a register for each:          every node, in memory:
+//!   meta range, one register each:            every node, in memory:
 //!     node/‹id›        NodeRecord               Directory
 //!     keyspace/‹name›  KeyspaceRecord   ──▶       name ─▶ keyspace ─▶ its ranges in key order ─▶ replicas
 //!     range/‹id›       RangeRecord                node ─▶ address, region, zone
-//!     next/‹what›      the next free number
-//!     next/node-of/‹store›   the number that the store's node has been given, before its record is written
-//!     next/level, next/paused   what all nodes can read; whether the rebalancer is paused
-//!     next/prefer/‹keyspace›, next/readers/‹keyspace›   where its leaders go; whether learners follow its readers
-//!     next/user/‹name›, next/role/‹name›   who may do what
-//!     next/move/‹range›/‹generation›   what operators are told of a change of a range's replicas
+//!     next/‹kind›      the next free id
+//!     next/node-of/‹store›   the node id assigned to a store, before the node's record is written
+//!     next/level, next/paused   the feature level of all nodes; whether the rebalancer is paused
+//!     next/prefer/‹keyspace›, next/readers/‹keyspace›   the leader preference; whether learners follow readers
+//!     next/user/‹name›, next/role/‹name›   users and roles
+//!     next/move/‹range›/‹generation›   the history of replica moves, for operators
 //! ```
 //!
-//! The records are ordinary registers of the keyspace [`KeyspaceId::META`], written through the meta
-//! range's log by conditional writes, one record at a time. What must happen together is made so by the
-//! order of writes: a keyspace's ranges are written first, and do not exist for clients until the keyspace's own
-//! record, written last, names them by number.
+//! The records are ordinary registers of the keyspace [`KeyspaceId::META`]. They are written one at a time,
+//! by compare-and-set through the meta range's log. Changes that span records rely on the order of writes:
+//! the ranges of a new keyspace are written first, and stay invisible to clients until the keyspace's own
+//! record lists them.
 //!
-//! Pure: from rows to a [`Directory`], questions to it, and how records may change. How rows are read and
-//! written, and who leads, is not known here.
+//! This crate is pure. It builds a [`Directory`] from rows, provides lookups, and defines the allowed changes
+//! of records. It does not read or write rows, and does not know the leaders of ranges.
 
 mod change;
 mod directory;

@@ -1,7 +1,7 @@
-//! What operators are told of the changes of ranges' replicas: why, when, and with what result.
+//! The history of replica moves for operators: the reason, the time and the result of each.
 //!
-//! A row is written before the change begins, and says nothing that the change needs. How far it is follows from the
-//! range's record, so the row need not be kept up to date.
+//! The row is written before the move begins, and the move does not depend on it. Progress is derived from
+//! the range's record, so the row needs no updates while the move runs.
 
 use latitude_types::{Generation, Key, NodeId, RangeId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -15,26 +15,26 @@ const VERSION: u8 = 1;
 pub struct Move {
     /// The range.
     pub range: RangeId,
-    /// The generation that the change has taken, which is its name within the range.
+    /// The generation that the change consumed. It identifies the change within the range.
     pub generation: Generation,
-    /// Why it was made: `command`, or the planner's reason.
+    /// The cause: `command`, or the planner's reason.
     pub reason: String,
-    /// The node that loses its replica, if one does.
+    /// The node that loses its replica, if any.
     pub from: Option<NodeId>,
-    /// The node that gets one, if one does.
+    /// The node that gains a replica, if any.
     pub to: Option<NodeId>,
-    /// The size of the replica, about; 0: not known.
+    /// The approximate size of the replica, or 0 if it is unknown.
     pub bytes: u64,
-    /// When it began, in milliseconds of the Unix epoch.
+    /// The start time, in Unix milliseconds.
     pub began_ms: u64,
-    /// When it ended, and how; `None`: see [`Move::stage`].
+    /// The end time and the result. If `None`, use [`Move::stage`].
     pub ended: Option<(u64, Ending)>,
 }
 
 /// How a change of replicas ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Ending {
-    /// The range has the replicas wanted, and no others.
+    /// The range has exactly the desired replicas.
     Done,
     /// It was cancelled.
     Cancelled,
@@ -42,14 +42,14 @@ pub enum Ending {
     Dropped,
 }
 
-/// How far a change of replicas is.
+/// The progress of a change of replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// The range's record does not have it yet. If that lasts, it never began.
+    /// The range's record does not have the change yet. If this stage lasts, the change never began.
     Announced,
-    /// The new replica is made and becomes a member.
+    /// The new replica is being created and added to the Raft group.
     Joining,
-    /// The new replica serves, and the old one is on its way out.
+    /// The new replica serves, and the old one is being removed.
     Leaving,
     /// It has ended.
     Ended(Ending),
@@ -61,12 +61,12 @@ impl Move {
         key::of_move(self.range, self.generation)
     }
 
-    /// As a value of the meta range.
+    /// Encodes the record as a value of the meta range.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
     }
 
-    /// From a value of the meta range.
+    /// Decodes a value of the meta range.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let fail = |message: String| RecordError { what: "a move", message };
         match bytes {
@@ -77,7 +77,7 @@ impl Move {
         }
     }
 
-    /// How far the change is, by the range's present record; `None`: there is no such range any more.
+    /// Derives the progress from the range's current record. `record` is `None` if the range was dropped.
     pub fn stage(&self, record: Option<&RangeRecord>) -> Stage {
         if let Some((_, ending)) = self.ended {
             return Stage::Ended(ending);

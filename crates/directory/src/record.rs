@@ -1,4 +1,4 @@
-//! The records, their keys and their bytes.
+//! The records of nodes, keyspaces and ranges, and their keys.
 
 use latitude_crdt::ValueType;
 use latitude_types::{Epoch, KeySpan, KeyspaceId, Level, NodeId, RangeId, ReplicaId, StoreId};
@@ -21,57 +21,58 @@ pub mod key {
             .expect("the prefix is not empty and names are short")
     }
 
-    /// Of a node's record.
+    /// The key of a node's record.
     pub fn node(id: NodeId) -> Key {
         make(NODE, &format!("{:010}", id.0))
     }
 
-    /// Of a keyspace's record. The name has been checked to be at most 64 bytes.
+    /// The key of a keyspace's record. The caller has checked that the name has at most 64 bytes.
     pub fn keyspace(name: &str) -> Key {
         make(KEYSPACE, name)
     }
 
-    /// Of a range's record.
+    /// The key of a range's record.
     pub fn range(id: RangeId) -> Key {
         make(RANGE, &format!("{:020}", id.0))
     }
 
-    /// Of the next free number of a kind.
+    /// The key of an id counter.
     pub fn next(counter: super::Counter) -> Key {
         make(NEXT, counter.name())
     }
 
     pub(crate) const SPLITS: &str = "feature/splits";
 
-    /// Of the row that precedes a cluster's first split. An older version would delete the replicas of ranges that
-    /// their keyspace did not begin with. It reads no directory with this row.
+    /// The key of the marker row that precedes a cluster's first split. An older version would delete the
+    /// replicas of ranges created by a split. This row makes it reject the directory instead.
     pub fn splits() -> Key {
         make(SPLITS, "")
     }
 
-    // The keys below begin like the counters, because every version reads past those.
+    // The keys below share the prefix of the counters, because every version ignores unknown keys with that
+    // prefix.
 
-    /// Of the number that a store's node has been given.
+    /// The key of the node id that is assigned to a store.
     pub fn number_of(store: StoreId) -> Key {
         make(NEXT, &format!("node-of/{store}"))
     }
 
-    /// Of the feature level that every node of the cluster has reached.
+    /// The key of the feature level that every node has reached.
     pub fn level() -> Key {
         make(NEXT, "level")
     }
 
-    /// Of whether the rebalancer is paused.
+    /// The key of the flag that pauses the rebalancer.
     pub fn paused() -> Key {
         make(NEXT, "paused")
     }
 
-    /// Of where a keyspace's leaders should be.
+    /// The key of a keyspace's leader preference.
     pub fn prefer(keyspace: KeyspaceId) -> Key {
         make(NEXT, &format!("prefer/{:010}", keyspace.0))
     }
 
-    /// Of whether learners follow a keyspace's readers.
+    /// The key of the flag that makes learners follow a keyspace's readers.
     pub fn readers(keyspace: KeyspaceId) -> Key {
         make(NEXT, &format!("readers/{:010}", keyspace.0))
     }
@@ -79,25 +80,25 @@ pub mod key {
     pub(crate) const USER: &str = "next/user/";
     pub(crate) const ROLE: &str = "next/role/";
 
-    /// Of a user's record. The name has been checked to be at most 64 bytes.
+    /// The key of a user's record. The caller has checked that the name has at most 64 bytes.
     pub fn user(name: &str) -> Key {
         make(USER, name)
     }
 
-    /// Of a role's record. The name has been checked to be at most 64 bytes.
+    /// The key of a role's record. The caller has checked that the name has at most 64 bytes.
     pub fn role(name: &str) -> Key {
         make(ROLE, name)
     }
 
     pub(crate) const MOVE: &str = "next/move/";
 
-    /// Of what is noted of a change of a range's replicas.
+    /// The key of a replica move's history record.
     pub fn of_move(range: RangeId, generation: Generation) -> Key {
         make(MOVE, &format!("{:020}/{:010}", range.0, generation.0))
     }
 }
 
-/// What is numbered, once and for ever.
+/// A counter that assigns ids. Ids are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Counter {
     /// Nodes.
@@ -121,38 +122,38 @@ impl Counter {
 /// A node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Its number.
+    /// Its id.
     pub id: NodeId,
-    /// The store its number is bound to, for ever.
+    /// The store that its id is permanently bound to.
     pub store: StoreId,
-    /// Where it is, in the large: latency within a region is small.
+    /// Its region. Latency within a region is low.
     pub region: String,
-    /// Where it is, in the small: what fails together.
+    /// Its zone: a group of nodes that may fail together.
     pub zone: String,
-    /// Where it is reached.
+    /// Its advertised address.
     pub address: Address,
-    /// Whether it takes part.
+    /// Its membership state.
     #[serde(with = "format::bare")]
     pub state: NodeState,
 }
 
-/// Whether a node takes part in the cluster. Other states than `Up` come from the methods of [`NodeRecord`] alone,
-/// which ask first whether every node can read them.
+/// The membership state of a node. Only the methods of [`NodeRecord`] create states other than `Up`, after
+/// checking that every node can read them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum NodeState {
     /// It holds replicas and may get more.
     #[default]
     Up,
-    /// It is to leave: its replicas move to other nodes.
+    /// It is being decommissioned: its replicas move to other nodes.
     #[non_exhaustive]
     Leaving,
-    /// It has left, for ever: it must never run again.
+    /// It has left permanently and must never run again.
     #[non_exhaustive]
     Gone,
 }
 
 impl NodeState {
-    /// Whether the node is to leave, and has replicas still.
+    /// Whether the node is being decommissioned.
     pub fn is_leaving(self) -> bool {
         self == Self::Leaving
     }
@@ -163,17 +164,17 @@ impl NodeState {
     }
 }
 
-/// Where a node is reached: `host:port`, and other ones for those who see it from elsewhere.
+/// The advertised `host:port` of a node, with overrides for some regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Address {
-    /// From anywhere not named below.
+    /// The address for all regions without an override.
     pub default: String,
-    /// By the region of the client or node that asks.
+    /// The overrides, as (region of the caller, address).
     pub from_region: Vec<(String, String)>,
 }
 
 impl Address {
-    /// As seen from a region.
+    /// The address for callers in `region`.
     pub fn seen_from(&self, region: &str) -> &str {
         let special = self.from_region.iter().find(|(viewer, _)| viewer == region);
         special.map_or(&self.default, |(_, address)| address)
@@ -183,68 +184,68 @@ impl Address {
 /// A keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyspaceRecord {
-    /// Its number, never reused.
+    /// Its id, never reused.
     pub id: KeyspaceId,
     /// Its name.
     pub name: String,
     /// Whether it can be used.
     pub state: KeyspaceState,
-    /// The ranges it began with; later ones come from these.
+    /// Its initial ranges. Later ranges are split from these.
     pub ranges: Vec<RangeId>,
-    /// How many voters a range has in each region; empty: three, spread.
+    /// The number of voters of each range, by region. Empty: three voters, spread over regions and zones.
     pub place: Vec<RegionReplicas>,
-    /// How many learners a range has in each region.
+    /// The number of learners of each range, by region.
     pub learners: Vec<RegionReplicas>,
     /// The type of its values.
     pub value_type: ValueType,
-    /// The level of requests that name none.
+    /// The level of requests that do not set one.
     pub default_level: Level,
-    /// Whether local writes are ruled out for ever.
+    /// Whether local writes are permanently disabled.
     pub log_only: bool,
-    /// The longest value, in bytes.
+    /// The maximum length of a value, in bytes.
     pub value_len_max: u32,
 }
 
 /// Whether a keyspace can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum KeyspaceState {
-    /// Yes.
+    /// The keyspace is in use.
     Active,
-    /// No: it was dropped. Its record stays until its ranges are gone.
+    /// The keyspace was dropped. Its record stays until its ranges are gone.
     Dropped,
 }
 
-/// So many replicas of each range in a region.
+/// The number of replicas that each range has in a region.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegionReplicas {
     /// The region.
     pub region: String,
-    /// How many.
+    /// The number of replicas.
     pub replicas: u32,
 }
 
 /// A range.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RangeRecord {
-    /// Its number, never reused.
+    /// Its id, never reused.
     pub id: RangeId,
-    /// Rises with every change of its span.
+    /// Increases with every change of its span.
     pub epoch: Epoch,
     /// The keyspace its keys belong to.
     pub keyspace: KeyspaceId,
     /// Its keys.
     pub span: KeySpan,
-    /// Its voters at rest; the first is the preferred leader.
+    /// Its voters, without a pending change. The first is the preferred leader.
     pub voters: Vec<ReplicaId>,
-    /// Replicas at rest that follow without a vote.
+    /// Its learners, without a pending change.
     pub learners: Vec<ReplicaId>,
     /// The type of its values.
     pub value_type: ValueType,
-    /// The longest value, in bytes.
+    /// The maximum length of a value, in bytes.
     pub value_len_max: u32,
-    /// Whether local writes are ruled out for ever.
+    /// Whether local writes are permanently disabled.
     pub log_only: bool,
-    /// What is changing about its replicas.
+    /// The pending change of its replicas.
     #[serde(with = "format::bare")]
     pub change: Change,
 }
@@ -256,12 +257,12 @@ impl RangeRecord {
         self.voters.iter().chain(&self.learners).chain(self.leaving()).copied()
     }
 
-    /// The replica a node has of it, as a route: the newest, if an older one there is leaving.
+    /// The serving replica on a node. If an older one there is leaving, returns the newer one.
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         self.replicas().find(|replica| replica.node == node)
     }
 
-    /// Every replica that a node is asked to hold: those that may serve, and the one that is being added.
+    /// Every replica that should exist: those that may serve, and the one that is being added.
     pub fn held(&self) -> impl Iterator<Item = ReplicaId> {
         self.replicas().chain(self.joining())
     }
@@ -271,8 +272,8 @@ impl RangeRecord {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the record of {what} cannot be read: {message}")]
 pub struct RecordError {
-    /// Which.
+    /// The kind of record, such as `a node`.
     pub what: &'static str,
-    /// Why.
+    /// The cause.
     pub message: String,
 }

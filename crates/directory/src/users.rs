@@ -1,11 +1,11 @@
-//! Users and roles: who may do what.
+//! Users, roles and permission checks.
 //!
 //! ```text
-//!   user ─▶ roles ─▶ each: rights, within a keyspace, below a prefix, up to a level
+//!   user ─▶ roles ─▶ each: rights, limited to a keyspace, a key prefix and a maximum level
 //! ```
 //!
-//! A user may do what one of its roles allows, and nothing else. Names without a record may do nothing, except
-//! [`ROOT`], who may do everything: it makes the first user.
+//! A request is allowed only if one of the user's roles allows it. A user without a record has no rights. The
+//! exception is [`ROOT`], which has all rights and creates the first user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,24 +14,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::RecordError;
 
-/// The user that may do everything, and has no record.
+/// The superuser. It has no record.
 pub const ROOT: &str = "root";
 
-/// The user of clients that prove nothing. They are refused unless it has a record.
+/// The user of unauthenticated clients. They are rejected unless this user has a record.
 pub const ANONYMOUS: &str = "anonymous";
 
 const VERSION: u8 = 1;
 
-/// Something that a role allows.
+/// A permission that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Right {
-    /// To read keys.
+    /// Read keys.
     Read,
-    /// To write keys.
+    /// Write keys.
     Write,
-    /// To see how the cluster is: its status, nodes and ranges, and its metrics.
+    /// View the cluster's status, nodes, ranges and metrics.
     Monitor,
-    /// To change the cluster: keyspaces, nodes, ranges, users. Includes [`Right::Monitor`].
+    /// Change keyspaces, nodes, ranges and users. Includes [`Right::Monitor`].
     Admin,
 }
 
@@ -50,18 +50,18 @@ impl Right {
     }
 }
 
-/// A role: rights, and the data that they are for.
+/// A named set of rights, and the data that they apply to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Role {
     /// Its name.
     pub name: String,
-    /// What it allows.
+    /// The rights that it grants.
     pub rights: BTreeSet<Right>,
     /// The keyspace that it reads and writes. `None`: all.
     pub keyspace: Option<String>,
-    /// Only keys that begin like this.
+    /// It applies only to keys with this prefix.
     pub prefix: Vec<u8>,
-    /// The strongest level that its requests may ask for.
+    /// The strongest level that requests may use.
     pub level_max: Level,
 }
 
@@ -79,11 +79,11 @@ pub struct User {
     pub cert_subject: Option<String>,
     /// The Argon2id hash of its password, as a PHC string.
     pub password: Option<String>,
-    /// Its tokens.
+    /// The hashes of its tokens.
     pub tokens: Vec<TokenHash>,
-    /// The limit of its operations, over all nodes.
+    /// Its cluster-wide rate limit for operations.
     pub operations: Option<Rate>,
-    /// The limit of the bytes that it writes and reads, over all nodes.
+    /// Its cluster-wide rate limit for bytes read and written.
     pub bytes: Option<Rate>,
 }
 
@@ -94,15 +94,15 @@ impl User {
     }
 }
 
-/// What a request wants to do.
+/// The action that a request needs permission for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Intent<'a> {
-    /// To learn where the ranges of a keyspace are.
+    /// Locate the ranges of a keyspace.
     Locate {
         /// The keyspace.
         keyspace: &'a str,
     },
-    /// To read or write keys.
+    /// Read or write keys.
     Data {
         /// [`Right::Read`] or [`Right::Write`].
         right: Right,
@@ -113,14 +113,14 @@ pub enum Intent<'a> {
         /// The level.
         level: Level,
     },
-    /// To see how the cluster is.
+    /// View the state of the cluster.
     Monitor,
-    /// To change the cluster.
+    /// Change the cluster.
     Admin,
 }
 
 impl Role {
-    /// Whether it allows this.
+    /// Whether the role allows the action.
     pub fn allows(&self, intent: Intent<'_>) -> bool {
         let has = |right| self.rights.contains(&right);
         let is_for = |keyspace: &str| self.keyspace.as_deref().is_none_or(|own| own == keyspace);
@@ -129,7 +129,7 @@ impl Role {
                 (has(Right::Read) || has(Right::Write)) && is_for(keyspace)
             }
             Intent::Data { right, keyspace, span, level } => {
-                // Weaker levels are greater.
+                // Weaker levels compare greater.
                 has(right)
                     && is_for(keyspace)
                     && level >= self.level_max
@@ -152,7 +152,7 @@ fn is_below(span: &KeySpan, prefix: &[u8]) -> bool {
     span.start().starts_with(prefix) && ends
 }
 
-/// The least key above all that begin with `prefix`. `None`: there is none.
+/// The lowest key above all keys that start with `prefix`, if there is one.
 fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut next = prefix[..=last].to_vec();
@@ -182,14 +182,14 @@ impl Users {
         self.users.get(self.tokens.get(token)?)
     }
 
-    /// The user of a certificate with this common name. Concurrent changes can give two users one subject: the
-    /// certificate then proves neither.
+    /// The user of a certificate with this common name. Concurrent changes can give two users the same
+    /// subject. The certificate then authenticates neither.
     pub fn of_subject(&self, subject: &str) -> Option<&User> {
         let [name] = &self.subjects.get(subject)?[..] else { return None };
         self.users.get(name)
     }
 
-    /// Whether a user may do this. An unknown user may do nothing.
+    /// Whether a user may perform the action. An unknown user has no rights.
     pub fn allows(&self, user: &str, intent: Intent<'_>) -> bool {
         if user == ROOT {
             return true;
@@ -225,12 +225,12 @@ impl Users {
 macro_rules! record {
     ($name:ident, $what:literal) => {
         impl $name {
-            /// As a value of the meta range.
+            /// Encodes the record as a value of the meta range.
             pub fn encode(&self) -> Vec<u8> {
                 postcard::to_extend(self, vec![VERSION]).expect("our records serialize")
             }
 
-            /// From a value of the meta range.
+            /// Decodes a value of the meta range.
             ///
             /// # Errors
             /// If a later version wrote it, or it is damaged.

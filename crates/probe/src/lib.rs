@@ -1,13 +1,12 @@
-//! Hooks for tests in production code.
+//! Test hooks in production code.
 //!
-//! * A [`Mark`] counts how often a rare branch is taken. A simulation that never takes it shows nothing about
-//!   it, so its standard run must take them all; `docs/internals/testing.md` lists them.
-//! * A [`InjectedBug`] is a bug at its real place in the code. It is compiled only with the feature `planted`,
-//!   which only `latitude-sim` forwards, and there one is selected at run time. A simulation that does not
-//!   find it is not worth much.
+//! * A [`Mark`] counts how often a rare branch is taken. A simulation proves nothing about a branch that it
+//!   never takes, so its standard run must hit every mark.
+//! * An [`InjectedBug`] is a deliberate bug that the simulation must find. Injected bugs are compiled only
+//!   with the feature `planted`, which only `latitude-sim` forwards, and one is selected at run time.
 //!
-//! This crate knows nothing of the others, and only counts and compares. A mark changes no behaviour: only
-//! tests read the counts. Without the feature an injected bug is the constant `false`.
+//! This crate depends on no other. Marks do not change behaviour, and only tests read their counts. Without
+//! the feature, [`InjectedBug::is_on`] is the constant `false`.
 //!
 //! Sources: `cov_mark` of rust-analyzer; `src/testing/marks.zig` of TigerBeetle; mutation testing.
 
@@ -17,5 +16,5 @@ mod plant;
 pub use mark::{Mark, Marks};
 pub use plant::InjectedBug;
 
-/// Whether this build has injected bugs in it. No program with real data may have them.
+/// Whether this build contains injected bugs. Such a build must never hold real data.
 pub const PLANTED: bool = cfg!(feature = "planted");

@@ -1,4 +1,4 @@
-//! Rare branches, and how often each was taken.
+//! Coverage counters for rare branches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,17 +11,17 @@ macro_rules! marks {
         }
 
         impl Mark {
-            /// All of them.
+            /// All marks.
             pub const ALL: &[Self] = &[$(Self::$mark,)+];
 
-            /// Its name.
+            /// The name of the mark in reports.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$mark => $name,)+
                 }
             }
 
-            /// What a hit means, in a sentence.
+            /// A sentence that describes the branch.
             pub fn meaning(self) -> &'static str {
                 match self {
                     $(Self::$mark => concat!($($meaning,)+).trim(),)+
@@ -32,111 +32,113 @@ macro_rules! marks {
 }
 
 marks! {
-    /// A write whose id is in the table is answered as its first copy was, and not done again.
+    /// A retried write gets the stored result of its first attempt and is not applied again.
     DuplicateAnswered = "duplicate-answered",
-    /// A copy of a write comes after its client had the answer, and is refused.
+    /// A copy of a write arrives after its client has received the reply, and is rejected.
     IdRetired = "id-retired",
     /// Several entries are applied in one batch.
     BatchApplied = "batch-applied",
-    /// A leader joins two appends for a follower that its quorum does not need.
+    /// A leader merges two appends for a follower that its quorum does not need.
     AppendsGathered = "appends-gathered",
-    /// A leader tells a follower an older commit index, so that it applies larger batches.
+    /// A leader sends a follower an older commit index, so that it applies larger batches.
     CommitHeldBack = "commit-held-back",
     /// A former leader's uncommitted entries are truncated.
     LogTruncated = "log-truncated",
-    /// A leader that has not heard from a quorum lately takes no entry.
+    /// A leader without recent contact with a quorum rejects a proposal.
     ProposalWithoutQuorum = "proposal-without-quorum",
     /// Another leader takes over while an entry is in flight, so its outcome is unknown.
     ProposalLost = "proposal-lost",
-    /// A strict read finds that too few voters answer.
+    /// A strict read fails because too few voters respond.
     RoundWithoutQuorum = "round-without-quorum",
-    /// A lease is not relied on, because a quorum's acknowledgements are too old.
+    /// A leader cannot use its lease, because a quorum's acknowledgements are too old.
     LeaseTooOld = "lease-too-old",
     /// A node that has just started refuses to vote, because its previous incarnation may have granted a lease.
     SilentVoteRefused = "silent-vote-refused",
-    /// A replica may campaign from now on, a lease after its node's start.
+    /// A replica may campaign again, one lease duration after its node started.
     SilenceEnded = "silence-ended",
-    /// A log is cut less than it could be, because a follower still reads it.
+    /// Log compaction keeps entries that a follower still needs.
     LogCutWaits = "log-cut-waits",
     /// A replica applies a split.
     SplitApplied = "split-applied",
     /// A replica installs a snapshot from after a split that it has not applied.
     SplitSkipped = "split-skipped",
-    /// A request goes on from a range that has split to its child.
+    /// A request for a range that has split continues at the child.
     RequestFollowsSplit = "request-follows-split",
     /// A leader that closes a timestamp waits for its earlier entries.
     SectionWaits = "section-waits",
-    /// A session stands above what is applied, and the lease and its settled entries answer it all the same.
+    /// A session is ahead of the applied state, and the lease serves its read once earlier entries are
+    /// resolved.
     LeaseAfterSettling = "lease-after-settling",
     /// A strict read's session is ahead of the applied state, and the leader closes a timestamp for it.
     SessionClosesTime = "session-closes-time",
-    /// A read has its index before the replica has applied it.
+    /// A read has its read index and waits for the replica to apply it.
     ReadWaitsForApply = "read-waits-for-apply",
-    /// As many rounds of questions are under way as may be: a read waits to begin the next.
+    /// The maximum number of read rounds is in flight, so a read waits to start the next.
     RoundsFull = "rounds-full",
-    /// A round's answer comes before that of an earlier one, and answers the reads of both.
+    /// A round finishes before an earlier one, and completes the reads of both.
     RoundOvertaken = "round-overtaken",
-    /// A sequential read's session stands above what the replica knows, and the leader is asked.
+    /// A sequential read's session is ahead of the replica, which requests a closed timestamp from the
+    /// leader.
     ClosedOnDemand = "closed-on-demand",
-    /// A leader knows too little for a sequential read, and serves it as a strict one.
+    /// A leader's closed timestamp is too old for a sequential read, so it serves a strict read.
     LeaderReadsStrictly = "leader-reads-strictly",
-    /// A replica does not get to know enough for a session, and the read goes to another one.
+    /// A replica does not catch up with a session in time, and the read moves to another replica.
     ReadMovedOn = "read-moved-on",
-    /// A closed timestamp is known, and its place in the log is not applied here yet.
+    /// A replica has received a closed timestamp and has not applied its log entry yet.
     ClosedNotReached = "closed-not-reached",
     /// The clock has reached its durable bound, and a request for a timestamp waits for the disk.
     BoundRaisedOnDemand = "bound-raised-on-demand",
-    /// A client's time is further ahead than good clocks are, and is waited for.
+    /// A client's timestamp is slightly too far ahead, and the node waits for its clock to catch up.
     ClientTimeWaitedFor = "client-time-waited-for",
-    /// A client's time is so far ahead that no good clock gave it.
+    /// A client's timestamp exceeds the maximum clock offset, and is rejected.
     ClientTimeRefused = "client-time-refused",
-    /// A peer's message is refused, because its physical clock is too far ahead.
+    /// A peer's message is rejected, because its physical clock is too far ahead.
     PeerRefused = "peer-refused",
-    /// A node waits at its start until real time has come near its clock.
+    /// A starting node waits for physical time to catch up with its hybrid clock.
     ClockSettles = "clock-settles",
-    /// A node finds its clock at odds with those of most nodes, and gives up what it leads.
+    /// A node's clock disagrees with the majority, and the node gives up its leaderships.
     NodeFenced = "node-fenced",
-    /// A node's clock agrees with those of most nodes again.
+    /// A node's clock agrees with the majority again.
     NodeUnfenced = "node-unfenced",
-    /// Wall and monotonic clock have parted: no acknowledgement counts any more for a lease.
+    /// The wall clock and the monotonic clock diverge, which invalidates all acknowledgements for leases.
     ClocksParted = "clocks-parted",
     /// A voter has a new incarnation, so the promises of its previous one no longer count.
     VoterRestarted = "voter-restarted",
-    /// A leader that reads by its lease hands over.
+    /// A leader that serves lease reads transfers its leadership.
     TransferUnderLease = "transfer-under-lease",
-    /// A leadership is not handed over, because the other node has not caught up.
+    /// A leadership transfer is rejected, because the target has not caught up.
     TransferRefused = "transfer-refused",
     /// Most voters have lost their leader, and one of them campaigns before the lease ends.
     LeaderSucceeded = "leader-succeeded",
-    /// A write is refused by a node whose clock is at odds with those of most nodes.
+    /// A node whose clock disagrees with the majority rejects a write.
     FencedWriteRefused = "fenced-write-refused",
-    /// A node passes a command on to the one that leads.
+    /// A node forwards a command to the leader.
     PassedOn = "passed-on",
-    /// A node that a command is passed on to does not answer.
+    /// A forwarded command gets no reply.
     PassedOnInVain = "passed-on-in-vain",
-    /// A write is refused because the disk is nearly full.
+    /// A write is rejected because the disk is nearly full.
     DiskFull = "disk-full",
     /// A sync fails, and the node stops.
     SyncFailed = "sync-failed",
-    /// A connection owes an answer for too long, and is given up.
+    /// A peer connection is closed, because a response is overdue.
     ConnectionSilent = "connection-silent",
-    /// A client is told who leads, and asks there.
+    /// A client follows a leader hint.
     HintFollowed = "hint-followed",
-    /// A client is told of a leader that does not answer it, and asks to be passed on.
+    /// A client cannot reach the hinted leader, and lets another node forward its command.
     HintToDoubtful = "hint-to-doubtful",
-    /// A client sends a write again, with the same id, that may have happened.
+    /// A client retries a write of unknown outcome with the same id.
     RetriedUnknown = "retried-unknown",
     /// No replica has served a client, and the client refreshes its routes.
     ReplicasAllAsked = "replicas-all-asked",
-    /// A node is asked for a stream from where it does not keep it any more, or not yet.
+    /// A node receives a pull for a part of a stream that it does not hold.
     StreamRefused = "stream-refused",
-    /// A node sends what it holds of a third one's stream.
+    /// A node relays the stream of another origin.
     StreamRelayed = "stream-relayed",
     /// Local writes arrive that the base has already, and are stored to be relayed.
     StreamBehindLog = "stream-behind-log",
-    /// A follower restores an entry that names deltas.
+    /// A follower restores a thin entry from the deltas that it holds.
     FoldRestored = "fold-restored",
-    /// A follower lacks a delta that an entry names.
+    /// A follower lacks a delta that a thin entry refers to.
     FoldRefused = "fold-refused",
     /// A node drops a run of deltas without reading them.
     RunDropped = "run-dropped",
@@ -144,48 +146,48 @@ marks! {
     StreamGoesOnFurther = "stream-goes-on-further",
     /// Local writes have arrived, and stay invisible until their dependencies arrive.
     HeldAndNotShown = "held-and-not-shown",
-    /// An entry folds from below what is folded, and only the rest of it counts.
+    /// A fold overlaps an earlier one, and only its new part is applied.
     SegmentFoldedInPart = "segment-folded-in-part",
-    /// A local write is ended in the base before it has come.
+    /// The base records the removal of a local write before the write itself is folded.
     IdSpent = "id-spent",
-    /// A strict read has its session's local writes folded first.
+    /// A strict read first folds its session's local writes.
     FoldedForRead = "folded-for-read",
-    /// A log write has its session's local writes folded ahead of it.
+    /// A log write first folds its session's local writes.
     FoldedForWrite = "folded-for-write",
-    /// A causal request waits for local writes that its session follows.
+    /// A causal request waits for local writes that its session depends on.
     WaitsForStream = "waits-for-stream",
-    /// A causal request waits for log entries that its session follows.
+    /// A causal request waits for log entries that its session depends on.
     WaitsForLogs = "waits-for-logs",
-    /// A local write is refused by an origin that is sealed, or about to be.
+    /// An origin that is sealed or sealing rejects a local write.
     SealedOriginRefuses = "sealed-origin-refuses",
-    /// A local write waits because much of its range is not folded.
+    /// A local write is delayed, because its range is near the quota of unfolded writes.
     QuotaSlowed = "quota-slowed",
-    /// A local write is refused because as much of its range is not folded as may be.
+    /// A local write is rejected, because its range has reached the quota of unfolded writes.
     QuotaRefused = "quota-refused",
 }
 
-/// How often each was hit since the process started.
+/// The hits of each mark since the process started.
 static COUNTS: [AtomicU64; Mark::ALL.len()] = [const { AtomicU64::new(0) }; Mark::ALL.len()];
 
 impl Mark {
-    /// Counts one.
+    /// Counts one hit.
     #[inline]
     pub fn hit(self) {
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often it was hit since the process started.
+    /// The number of hits since the process started.
     pub fn count(self) -> u64 {
         COUNTS[self as usize].load(Ordering::Relaxed)
     }
 }
 
-/// The counts of all marks at some moment.
+/// A snapshot of the counts of all marks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Marks(Vec<u64>);
 
 impl Marks {
-    /// The current counts of the whole process, so of all clusters that are simulated in it.
+    /// The current counts. They cover the whole process, including all clusters that it simulates.
     pub fn now() -> Self {
         Self(Mark::ALL.iter().map(|mark| mark.count()).collect())
     }

@@ -1,4 +1,4 @@
-//! Bugs that can be injected, each at a place where it could really have been made.
+//! Deliberate bugs, each at a place where the mistake is plausible.
 
 macro_rules! plants {
     ($($(#[doc = $meaning:literal])+ $plant:ident = $name:literal,)+) => {
@@ -9,17 +9,17 @@ macro_rules! plants {
         }
 
         impl InjectedBug {
-            /// All of them.
+            /// All bugs.
             pub const ALL: &[Self] = &[$(Self::$plant,)+];
 
-            /// Its name, as the environment variable `PLANT` has it.
+            /// The name that selects the bug in the environment variable `PLANT`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$plant => $name,)+
                 }
             }
 
-            /// What the bug does wrong, in a sentence.
+            /// A sentence that describes the bug.
             pub fn meaning(self) -> &'static str {
                 match self {
                     $(Self::$plant => concat!($($meaning,)+).trim(),)+
@@ -30,43 +30,46 @@ macro_rules! plants {
 }
 
 plants! {
-    /// A follower answers a strict read from what it has applied.
+    /// A follower serves a strict read from its applied state.
     FollowerAnswersStrict = "follower-answers-strict",
-    /// A leader answers a strict read without asking a quorum whether it still leads.
+    /// A leader serves a strict read without confirming its leadership with a quorum.
     NoReadIndex = "no-read-index",
-    /// A strict read takes part in a round of questions that had begun before the read came.
+    /// A strict read joins a confirmation round that started before the read arrived.
     JoinsRoundUnderWay = "joins-round-under-way",
-    /// A write counts as durable before the sync that makes it so.
+    /// A write counts as durable before it is synced.
     AckBeforeSync = "ack-before-sync",
     /// A snapshot is sent without the ids of the writes in it.
     SnapshotWithoutIds = "snapshot-without-ids",
-    /// A write gets its commit timestamp on arrival, outside the section that orders entries and closed timestamps.
+    /// A write gets its commit timestamp on arrival, outside the barrier that orders entries and closed
+    /// timestamps.
     StampOutsideSection = "stamp-outside-section",
     /// A leader closes a timestamp before a quorum has confirmed its leadership.
     ClosedWithoutQuorum = "closed-without-quorum",
     /// A learner's acknowledgement counts for the quorum that confirms a leader.
     LearnerCounted = "learner-counted",
-    /// An answer that names a higher vote counts as an acknowledgement of the leader that is asking.
+    /// A response with a higher vote counts as an acknowledgement of the leader.
     AckWithoutVote = "acknowledged-without-vote",
     /// A peer's clock is checked but not merged.
     PeerNotMerged = "peer-not-merged",
-    /// The clock's bound is raised without being written.
+    /// The clock's upper bound is raised without being persisted.
     BoundNotPersisted = "bound-not-persisted",
-    /// A snapshot's installation first removes what there was, with no note of what it is about to do.
+    /// Installing a snapshot deletes the old data first, without recording the pending installation.
     SnapshotWipesFirst = "snapshot-wipes-first",
-    /// A replica answers a sequential read without looking at where the session stands.
+    /// A replica serves a sequential read without checking the session timestamp.
     SessionIgnored = "session-ignored",
-    /// A sequential read takes the value from one snapshot of the store and its place in the log from a later one.
+    /// A sequential read takes its value from one snapshot of the store and its log position from a later
+    /// one.
     TwoSnapshots = "two-snapshots",
-    /// A local write's origin timestamp counts as durable as soon as it is given.
+    /// A local write's origin timestamp counts as durable as soon as it is assigned.
     PublishedEarly = "position-published-early",
-    /// A subscription begins where the furthest range is, and a stretch behind a gap lifts the watermark all the same.
+    /// A subscription starts at its most advanced range, and a stretch after a gap still advances the
+    /// watermark.
     LiftOverGap = "lift-over-gap",
     /// Another node's delta becomes visible before its dependencies.
     CausesIgnored = "causes-ignored",
-    /// A causal read is answered without a look at what its session has seen.
+    /// A causal read ignores the dependencies of its session.
     SeenIgnored = "seen-ignored",
-    /// A strict or sequential operation does without its session's own local writes.
+    /// A strict or sequential operation ignores its session's own local writes.
     OwnIgnored = "own-ignored",
     /// A log write carries no dependencies.
     LogPastDropped = "log-past-dropped",
@@ -74,38 +77,38 @@ plants! {
     FoldGap = "fold-gap",
     /// A leader ignores folds in flight when it proposes the next, and replicas fold the overlap again.
     FoldTwice = "fold-twice",
-    /// An overlay drops what has been proposed for folding, before it is folded.
+    /// An overlay drops deltas when their fold is proposed, before it is applied.
     OverlayDropped = "overlay-dropped",
-    /// Folding an element into the base forgets the id under which others end it.
+    /// Folding an element into the base drops the id that later removes refer to.
     LiveIdsDropped = "live-ids-dropped",
-    /// A copy of a local write that is known is skipped, and what it alone names is not ended.
+    /// A retry of a known local write is skipped, so the ids that only the retry removes stay live.
     RemoveSkipped = "retried-remove-skipped",
     /// The record of a deleted key is dropped at once.
     TombstoneEarly = "tombstone-early",
-    /// A session's own writes count as in the base once they are shown.
+    /// A session's own writes count as folded as soon as they are visible.
     OwnCut = "own-cut",
-    /// A node that has dropped part of a stream sends the rest as if it were all.
+    /// A node that has dropped part of a stream relays the rest as if it were complete.
     RelayForgets = "relay-forgets",
-    /// A snapshot that is installed wipes local writes as well.
+    /// Installing a snapshot also deletes the local writes.
     InstallWipes = "install-wipes-overlay",
     /// A node accepts local writes of a range after it has reported its last one.
     SealIgnored = "seal-ignored",
-    /// A local write that was sent again to another node counts again.
+    /// A local write that is retried on another node is applied twice.
     CountedTwice = "retry-counted-twice",
 }
 
 impl InjectedBug {
-    /// Whether this bug is active: the constant `false` in every build without the feature `planted`.
+    /// Whether this bug is active. Always `false` without the feature `planted`.
     #[cfg(not(feature = "planted"))]
     #[inline(always)]
     pub const fn is_on(self) -> bool {
         false
     }
 
-    /// Whether this bug is active: the one named by the environment variable `PLANT`; without it, none.
+    /// Whether the environment variable `PLANT` selects this bug.
     ///
     /// # Panics
-    /// It names no bug.
+    /// If `PLANT` is set to an unknown name.
     #[cfg(feature = "planted")]
     pub fn is_on(self) -> bool {
         static PICKED: std::sync::OnceLock<Option<InjectedBug>> = std::sync::OnceLock::new();
@@ -121,7 +124,7 @@ impl InjectedBug {
         }) == Some(self)
     }
 
-    /// The bug of that name.
+    /// Looks up a bug by name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|plant| plant.name() == name)
     }

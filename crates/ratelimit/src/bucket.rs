@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use latitude_types::Rate;
 
-/// A token bucket that can go into debt. Times count from any fixed moment.
+/// A token bucket that can go into debt. Times are measured from an arbitrary fixed instant.
 ///
-/// The level is kept in fractions of a token such that each microsecond adds a whole number: nothing is lost by
-/// rounding, however often the bucket is asked.
+/// The level is stored in fractions of a token, scaled so that each microsecond adds a whole number of them.
+/// Frequent calls therefore lose nothing to rounding.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    /// Fractions that a microsecond adds.
+    /// The fractions added per microsecond.
     inflow: i128,
-    /// Fractions of one token.
+    /// The fractions in one token.
     token: i128,
     capacity: i128,
     /// The level at the time `at`.
@@ -34,16 +34,16 @@ impl Bucket {
         Self { inflow, token, capacity, level: capacity, at: Duration::ZERO }
     }
 
-    /// Takes tokens. A full bucket gives more than it holds, and goes into debt: else a request above the burst would
-    /// wait for ever.
+    /// Takes tokens. A full bucket grants any request and goes into debt, because a request above the burst
+    /// would otherwise wait forever.
     ///
     /// # Errors
-    /// The time until there are enough. Nothing was taken.
+    /// The time until enough tokens are available. Nothing was taken.
     pub fn take(&mut self, now: Duration, tokens: u64) -> Result<(), Duration> {
         self.check(now, tokens).map(|()| self.charge(now, tokens))
     }
 
-    /// What [`Bucket::take`] would answer.
+    /// Like [`Bucket::take`], but takes nothing.
     ///
     /// # Errors
     /// The time until there are enough tokens.
@@ -52,7 +52,7 @@ impl Bucket {
         if wait.is_zero() { Ok(()) } else { Err(wait) }
     }
 
-    /// Takes tokens, whether or not they are there.
+    /// Takes tokens unconditionally, going into debt if necessary.
     pub fn charge(&mut self, now: Duration, tokens: u64) {
         self.level = self.level(now).saturating_sub(i128::from(tokens) * self.token);
         self.at = self.at.max(now);
@@ -73,7 +73,7 @@ impl Bucket {
         self.capacity.min(self.level + passed * self.inflow)
     }
 
-    /// Rounded up to the milliseconds that clients are told.
+    /// The time until the bucket reaches `level`, rounded up to milliseconds as on the wire.
     fn time_to(&self, now: Duration, level: i128) -> Duration {
         let missing = level.saturating_sub(self.level(now)).max(0) as u128;
         let ms = missing.div_ceil(self.inflow as u128 * 1000);

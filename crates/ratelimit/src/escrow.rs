@@ -1,4 +1,4 @@
-//! One node's part of one limit: its share of the tokens, and the bucket if it is the home.
+//! One node's state for one limit: its share of the tokens, and the bucket if the node is the home.
 
 use std::mem::take;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use latitude_types::{Allowance, Rate};
 
 use crate::Bucket;
 
-/// A share is at most the tokens of this time. It is refilled when half is left, which lasts for a round trip between
-/// continents. Limits below 2 tokens a second have no shares, and are exact.
+/// A share holds at most the tokens that accrue in this time. It is refilled when half is left, which lasts
+/// for an intercontinental round trip. Limits below 2 tokens a second have no shares, and are exact.
 const SHARE_LASTS: Duration = Duration::from_millis(500);
 /// Demand is counted in windows of this length.
 const WINDOW: Duration = Duration::from_secs(1);
-/// A node repeats the home's refusal for at most this long without asking again.
+/// How long a node may cache a refusal from the home.
 const REFUSAL_LASTS: Duration = Duration::from_secs(1);
 /// A share that is not used for this long is dropped.
 const IDLE: Duration = Duration::from_secs(60);
@@ -22,50 +22,50 @@ const IDLE: Duration = Duration::from_secs(60);
 pub struct Fetch {
     /// Tokens that are spent already.
     pub owed: u64,
-    /// Tokens for a request that waits: all or none.
+    /// Tokens for a waiting request: all or none.
     pub need: u64,
     /// Tokens for the node's share: as many as the home can spare.
     pub want: u64,
 }
 
-/// The home's answer.
+/// The home's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// The answer to [`Fetch::need`].
+    /// The decision on [`Fetch::need`].
     pub allowance: Allowance,
-    /// The part of [`Fetch::want`] that is given.
+    /// The granted part of [`Fetch::want`].
     pub share: u64,
 }
 
-/// What a request for tokens leads to.
+/// The result of [`Escrow::take`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// This node knows the answer.
+    /// The request was decided locally.
     Done(Allowance),
-    /// Send this to the home, and pass its answer to [`Escrow::answered`].
+    /// Send this to the home, and pass its reply to [`Escrow::answered`].
     Ask(Fetch),
 }
 
-/// One node's part of one limit.
+/// One node's state for one limit.
 #[derive(Clone, Debug)]
 pub struct Escrow {
     rate: Rate,
     /// Used while this node is the home.
     bucket: Bucket,
-    /// Used while this node reaches no home.
+    /// Used while no home is reachable.
     alone: Option<Bucket>,
     share: u64,
     owed: u64,
     is_refilling: bool,
-    /// When the current window began, and the demand in it and in the one before.
+    /// The start of the current window. `demand` has the demand in this window and the previous one.
     window: Duration,
     demand: [u64; 2],
-    /// The last answer of the home: when it came, and for how many tokens.
+    /// The last reply from the home: its arrival time, the tokens requested, and the decision.
     heard: Option<(Duration, u64, Allowance)>,
 }
 
 impl Escrow {
-    /// The part of a node that has not used the limit yet.
+    /// Creates the state of a node that has not used the limit yet.
     pub fn new(rate: Rate) -> Self {
         Self {
             rate,
@@ -93,7 +93,7 @@ impl Escrow {
         }
     }
 
-    /// Takes in the answer to a [`Step::Ask`], and returns the answer to the request.
+    /// Records the home's reply to a [`Step::Ask`], and returns the decision on the request.
     pub fn answered(&mut self, now: Duration, fetch: Fetch, grant: Grant) -> Allowance {
         self.heard = Some((now, fetch.need, grant.allowance));
         Allowance { retry_after: grant.allowance.retry_after, ..self.estimate(now) }
@@ -106,8 +106,8 @@ impl Escrow {
         self.settle();
     }
 
-    /// What to send to the home in the background, if the share runs low or tokens are owed. Its answer must reach
-    /// [`Escrow::refilled`].
+    /// Returns a background request for the home, if the share is low or tokens are owed. The caller must
+    /// pass the reply to [`Escrow::refilled`].
     pub fn refill(&mut self, now: Duration) -> Option<Fetch> {
         let most = (self.rate.burst() / 2).min(self.rate.tokens_in(SHARE_LASTS));
         let target = most.min(self.demand[0].saturating_add(self.demand[1]));
@@ -119,7 +119,7 @@ impl Escrow {
         Some(Fetch { owed: take(&mut self.owed), need: 0, want: target.saturating_sub(self.share) })
     }
 
-    /// Takes in the answer to [`Escrow::refill`].
+    /// Records the home's reply to [`Escrow::refill`].
     pub fn refilled(&mut self, now: Duration, grant: Grant) {
         self.is_refilling = false;
         self.share = self.share.saturating_add(grant.share);
@@ -129,17 +129,17 @@ impl Escrow {
         }
     }
 
-    /// Whether tokens were spent that the home has not been told of.
+    /// Whether tokens were spent that are not reported to the home yet.
     pub fn owes(&self) -> bool {
         self.owed > 0
     }
 
-    /// Answers as the home.
+    /// Serves a request as the home.
     pub fn grant(&mut self, now: Duration, fetch: Fetch) -> Grant {
         grant(&mut self.bucket, now, fetch)
     }
 
-    /// Answers in the place of a home that is not reached, from this node's part of the rate.
+    /// Serves a request from this node's part of the rate, while the home is unreachable.
     pub fn grant_alone(&mut self, now: Duration, fetch: Fetch, nodes: usize) -> Grant {
         let parts = nodes.try_into().unwrap_or(u16::MAX);
         // The number of nodes may have changed since the last time.
@@ -148,7 +148,7 @@ impl Escrow {
         grant(bucket, now, Fetch { want: 0, ..fetch })
     }
 
-    /// What is left, as far as this node knows.
+    /// Estimates the remaining tokens from the last reply and the local share.
     pub fn estimate(&self, now: Duration) -> Allowance {
         let burst = self.rate.burst();
         let (remaining, reset_after) =
@@ -161,7 +161,7 @@ impl Escrow {
         Allowance { retry_after: None, remaining, reset_after }
     }
 
-    /// Whether it can be dropped: a new one would allow no more.
+    /// Whether this state can be dropped, because a new one would not allow more.
     pub fn is_idle(&self, now: Duration) -> bool {
         let mut buckets = self.alone.iter().chain([&self.bucket]);
         buckets.all(|bucket| bucket.full_after(now).is_zero())
@@ -175,7 +175,7 @@ impl Escrow {
         self.owed -= paid;
     }
 
-    /// The time to wait, if the home has just refused so many tokens or fewer.
+    /// The time to wait, if the home recently refused this many tokens or fewer.
     fn refused(&self, now: Duration, tokens: u64) -> Option<Duration> {
         let (at, need, told) = self.heard?;
         let (passed, wait) = (now.saturating_sub(at), told.retry_after?);
@@ -195,7 +195,7 @@ impl Escrow {
 fn grant(bucket: &mut Bucket, now: Duration, fetch: Fetch) -> Grant {
     bucket.charge(now, fetch.owed);
     let retry_after = bucket.take(now, fetch.need).err();
-    // The last tokens are for requests that wait, at any node.
+    // Shares get at most half of the rest, which keeps tokens for waiting requests on all nodes.
     let share = fetch.want.min(bucket.remaining(now) / 2);
     bucket.charge(now, share);
     let (remaining, reset_after) = (bucket.remaining(now), bucket.full_after(now));

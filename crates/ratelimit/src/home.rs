@@ -1,12 +1,12 @@
-//! Which node holds the bucket of a limit.
+//! Chooses the home of a limit: the node that holds its bucket.
 
 use latitude_types::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The home of a limit among the `live` ones of all `nodes`; `None` unless those are a majority, so that at most one
-/// side of a partition has a home.
+/// Chooses the home of a limit among the `live` nodes. Returns `None` unless they are a majority of all
+/// `nodes`, so that at most one side of a partition has a home.
 ///
-/// Rendezvous hashing: the loss of a node moves only the limits that it was the home of.
+/// It uses rendezvous hashing, so the loss of a node moves only that node's limits.
 pub fn home(name: &[u8], live: &[NodeId], nodes: usize) -> Option<NodeId> {
     let weight = |node: &NodeId| xxh3_64_with_seed(name, node.0.into());
     live.iter().copied().max_by_key(weight).filter(|_| live.len() * 2 > nodes)

@@ -1,15 +1,16 @@
-//! Rate limits that hold for a whole cluster.
+//! Cluster-wide rate limits.
 //!
 //! ```text
 //!   request ─▶ this node's share ── too small, or running low ──▶ the bucket, on the limit's home node
-//!                                                                  └─ not reached: 1/n of the rate, on this node
+//!                                                                  └─ unreachable: 1/n of the rate, on this node
 //! ```
 //!
-//! Each limit is one token bucket in the memory of its [`home`]. Other nodes hold some of its tokens in [`Escrow`], so
-//! that most requests need no message. Every token leaves the bucket once. So in any time T the nodes together allow
-//! at most `burst + rate × T`, and what they held when T began: at most half a burst each.
+//! Each limit is one token bucket in the memory of its [`home`] node. Other nodes hold some of its tokens in
+//! [`Escrow`], so that most requests need no message. Every token leaves the bucket once. So in any interval
+//! T, the nodes together allow at most `burst + rate × T` plus the shares that they held at its start. Each
+//! share is at most half a burst.
 //!
-//! Pure: time is an argument, and messages are values.
+//! This crate is pure: time is an argument, and messages are values.
 
 mod bucket;
 mod escrow;

@@ -1,4 +1,4 @@
-//! Nodes that share a limit over links with delay: what they allow together.
+//! Tests the total that several nodes allow when they share a limit over slow links.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 const NODES: usize = 3;
 
-/// A home, and nodes that hear its answers after `delay` milliseconds.
+/// A home, and nodes that receive its replies after `delay` milliseconds.
 struct Cluster {
     home: Escrow,
     nodes: Vec<Escrow>,

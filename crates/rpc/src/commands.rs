@@ -17,7 +17,8 @@ const TAG: u32 = 1;
 /// The messages `CommandFrame` and `BatchRequest`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Commands {
-    /// The first [`COMMANDS_MAX`] commands and one more, if there are more: the receiver then refuses all of them.
+    /// The commands. Decoding stops after [`COMMANDS_MAX`] + 1 of them, and the receiver then rejects the
+    /// whole message.
     pub commands: Vec<Command>,
 }
 

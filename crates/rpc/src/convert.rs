@@ -1,4 +1,4 @@
-//! Wire values to domain values and back.
+//! Conversions between wire values and domain values.
 
 use bytes::Bytes;
 use latitude_types::{
@@ -8,15 +8,15 @@ use latitude_types::{
 
 use crate::pb::v1;
 
-/// Parses a domain value from its wire form, or returns why that is impossible.
+/// Parses and validates a domain value from its wire form.
 pub trait FromWire<W>: Sized {
     /// Parses the wire form.
     fn from_wire(wire: W) -> Result<Self, Error>;
 }
 
-/// The wire form of a domain value.
+/// Converts a domain value to its wire form.
 pub trait ToWire<W> {
-    /// The wire form.
+    /// Returns the wire form.
     fn to_wire(&self) -> W;
 }
 
@@ -38,7 +38,7 @@ fn client_id(bytes: &Bytes) -> Result<ClientId, Error> {
     id.map(ClientId).map_err(|_| malformed("a client id has 16 bytes"))
 }
 
-/// `None` stands for the keyspace's default.
+/// `None` selects the keyspace's default.
 impl FromWire<i32> for Option<Level> {
     fn from_wire(wire: i32) -> Result<Self, Error> {
         match v1::Level::try_from(wire) {
@@ -74,7 +74,7 @@ impl FromWire<&Bytes> for Key {
     }
 }
 
-/// A span whose end is not above its start is refused: it is probably a mistake.
+/// Rejects an empty span, which is probably a mistake.
 impl FromWire<(&Bytes, Option<&Bytes>)> for KeySpan {
     fn from_wire((start, end): (&Bytes, Option<&Bytes>)) -> Result<Self, Error> {
         Self::new(start, end.map(AsRef::as_ref)).ok_or_else(|| {

@@ -5,22 +5,22 @@ use std::fmt;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// How a client without a certificate proves its user.
+/// The credentials of a client that does not authenticate with a certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
     /// A user's name and password.
     Password {
-        /// The name.
+        /// The user name.
         user: String,
         /// The password.
         password: String,
     },
-    /// A token that the cluster has made for a user.
+    /// A login token that the cluster has issued for a user. It is unrelated to session tokens.
     Token(String),
 }
 
 impl Credentials {
-    /// The value of the header.
+    /// Returns the value of the `authorization` header.
     pub fn to_header(&self) -> String {
         match self {
             Self::Password { user, password } => {
@@ -31,7 +31,7 @@ impl Credentials {
         }
     }
 
-    /// From the value of the header; `None` if it has another form.
+    /// Parses the value of an `authorization` header. Returns `None` unless it is valid `Basic` or `Bearer`.
     pub fn from_header(header: &[u8]) -> Option<Self> {
         let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
@@ -44,7 +44,7 @@ impl Credentials {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! Messages as any program may send them.
+//! Fuzzes the decoding of messages from untrusted programs.
 
 use bytes::Bytes;
 use latitude_kit::fuzz::fuzz;
@@ -40,7 +40,7 @@ fn commands() -> Commands {
     Commands { commands: operations.into_iter().map(command).collect() }
 }
 
-/// Reads what a command holds, as a node does.
+/// Parses the fields of a command, as a node does.
 fn convert(command: &v1::Command) -> Result<(), Error> {
     use v1::command::Operation;
     Option::<Level>::from_wire(command.level)?;

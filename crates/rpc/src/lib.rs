@@ -3,11 +3,11 @@
 //! ```text
 //!   /proto ──build.rs──▶ pb (generated) ◀── convert ──▶ latitude-types
 //!                                        ◀── status ───▶ tonic::Status
-//!   Net (port) ──▶ channel() for clients, incoming() for servers
+//!   Net (trait) ─▶ channel() for clients, Incoming for servers
 //! ```
 //!
-//! The rest of Latitude does not use protobuf: this crate converts each value once, at the edge. It does not
-//! know what a command does or how it is stored.
+//! This crate has the generated messages, their conversions to domain values, and the network abstraction. It
+//! does not know how a command is executed or stored.
 
 mod commands;
 mod convert;

@@ -1,12 +1,12 @@
-//! The network as a port: connecting and listening, with gRPC on top.
+//! The network abstraction that gRPC runs on.
 //!
 //! ```text
-//!   tonic client ── channel() ─┐                    ┌─ incoming() ── tonic server
+//!   tonic client ── channel() ─┐                    ┌── Incoming ─── tonic server
 //!                              ▼                    ▲
 //!                        Net::dial ══ byte stream ══ Net::listen
 //! ```
 //!
-//! The real adapter is TCP. A simulation uses its own network; everything above is the same code.
+//! Production uses TCP. A simulation substitutes its own network and runs the same code above it.
 
 use std::fmt;
 use std::io;
@@ -23,18 +23,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// A connection's bytes, both ways.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// Who opened a connection, as far as the network can prove it.
+/// The authenticated identity of the side that opened a connection.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Identity {
-    /// The network proves nothing: every request is accepted.
+    /// The network does not authenticate, and every request is accepted.
     #[default]
     Unproven,
-    /// The connection is encrypted, and its opener has shown no certificate.
+    /// The connection is encrypted, and the client presented no certificate.
     Anonymous,
     /// A client whose certificate has this name.
     Client(Arc<str>),
@@ -42,7 +42,7 @@ pub enum Identity {
     Node,
 }
 
-/// A connection.
+/// A byte stream with the identity and address of the side that opened it.
 pub struct Connection {
     io: Box<dyn Io>,
     opener: Identity,
@@ -51,29 +51,29 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection over these bytes.
+    /// Wraps a byte stream.
     pub fn new(io: impl Io) -> Self {
         Self { io: Box::new(io), opener: Identity::default(), from: "".into(), alive: Arc::new(()) }
     }
 
-    /// The same connection, opened by `opener`.
+    /// Sets the identity of the side that opened the connection.
     #[must_use]
     pub fn opened_by(self, opener: Identity) -> Self {
         Self { opener, ..self }
     }
 
-    /// The same connection, opened from this address.
+    /// Sets the remote address.
     #[must_use]
     pub fn opened_from(self, address: SocketAddr) -> Self {
         Self { from: address.to_string().into(), ..self }
     }
 
-    /// Who opened it.
+    /// The identity of the side that opened the connection.
     pub fn opener(&self) -> &Identity {
         &self.opener
     }
 
-    /// The address that it was opened from; empty if the network has none.
+    /// The remote address. Empty if the network has no addresses.
     pub fn from(&self) -> &Arc<str> {
         &self.from
     }
@@ -139,7 +139,7 @@ impl Connected for Connection {
 /// Incoming connections. Ends when the listener is closed.
 pub type Incoming = BoxStream<'static, io::Result<Connection>>;
 
-/// The network.
+/// A network that opens and accepts connections. Implemented by [`Tcp`], by TLS and by simulations.
 pub trait Net: Send + Sync + 'static {
     /// Opens a connection to `host:port`.
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<Connection>>;
@@ -152,7 +152,7 @@ pub trait Net: Send + Sync + 'static {
         false
     }
 
-    /// What an operator should know about the safety of a node that listens on `address`.
+    /// Security warnings for the operator of a node that listens on `address`.
     fn warnings(&self, _address: &str) -> Vec<String> {
         Vec::new()
     }
@@ -191,8 +191,8 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// earlier: up to 20 MiB on the slowest link that the cluster is planned for.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A gRPC channel to `host:port` over the port. It connects when first used, and again after the connection
-/// breaks or stops answering. An attempt to connect fails after `connect_timeout`.
+/// Creates a gRPC channel to `host:port` over `net`. It connects on first use, and again after the connection
+/// breaks or stops responding. An attempt to connect fails after `connect_timeout`.
 pub fn channel(
     net: Arc<dyn Net>,
     address: &str,
@@ -210,7 +210,7 @@ pub fn channel(
         // KiB would send only 64 KiB per round trip.
         .initial_stream_window_size(16 << 20)
         .initial_connection_window_size(32 << 20)
-        // A stretch or a frame of replies arrives in one frame, and so leaves with one system call.
+        // A stretch or a batch of replies fits into one HTTP/2 frame, so it is sent with one system call.
         .max_frame_size(256 << 10)
         // Also pings when no call is in flight, so that the next call finds a working connection or opens a new one.
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -220,7 +220,7 @@ pub fn channel(
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-/// The real network: TCP with `TCP_NODELAY`.
+/// Unencrypted TCP with `TCP_NODELAY`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tcp;
 
@@ -259,13 +259,13 @@ impl Net for Tcp {
     }
 }
 
-/// A dialled connection without TLS. It recognises a server that speaks something else.
+/// An outgoing connection without TLS. It detects a server that requires TLS.
 struct Plain {
     stream: tokio::net::TcpStream,
     is_first: bool,
 }
 
-/// The first byte of a TLS alert, the answer to a client that does not speak TLS.
+/// The first byte of a TLS alert, which a TLS server sends to a plaintext client.
 const TLS_ALERT: u8 = 0x15;
 
 impl AsyncRead for Plain {

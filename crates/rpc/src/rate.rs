@@ -1,4 +1,4 @@
-//! Rates and allowances as messages.
+//! Conversions between rate limit types and their messages.
 
 use std::time::Duration;
 

@@ -47,7 +47,7 @@ fn code(error: &Error) -> Code {
     }
 }
 
-/// Cuts a message that is too long. A message may quote what a client sent, which has any length.
+/// Truncates a long message. Messages may quote client input of any length.
 fn cut(sentence: &str) -> String {
     if sentence.len() <= SENTENCE_LEN_MAX {
         return sentence.to_string();
@@ -56,7 +56,7 @@ fn cut(sentence: &str) -> String {
     format!("{}…", &sentence[..end])
 }
 
-/// The error as a protobuf message. A very long sentence is cut.
+/// Converts an error to its protobuf form. A very long message is truncated.
 pub fn error_to_pb(error: &Error) -> v1::Error {
     v1::Error {
         code: code(error) as i32,
@@ -83,8 +83,7 @@ pub fn error_to_pb(error: &Error) -> v1::Error {
 
 impl From<v1::Error> for crate::convert::Wrapped<Error> {
     fn from(wire: v1::Error) -> Self {
-        // A reason that this version does not know (from a newer server) becomes internal. The outcome and
-        // the message still tell the caller what matters.
+        // An unknown reason from a newer server becomes `Internal`. The outcome and the message are kept.
         let reason = Reason::from_name(&wire.reason).unwrap_or(Reason::Internal);
         let outcome = match wire.outcome() {
             v1::Outcome::NotApplied => Outcome::NotApplied,
@@ -108,7 +107,7 @@ impl From<v1::Error> for crate::convert::Wrapped<Error> {
     }
 }
 
-/// The error as the status of a unary call.
+/// Converts an error to the status of a unary call.
 pub fn status_from_error(error: &Error) -> Status {
     let wire = error_to_pb(error);
     let message = format!("{}: {}", wire.reason, wire.message);
@@ -118,7 +117,8 @@ pub fn status_from_error(error: &Error) -> Status {
     Status::with_details(code(error), message, details.encode_to_vec().into())
 }
 
-/// The error in the status of a unary call. Without our details a write counts as [`Outcome::Unknown`].
+/// Extracts the error from the status of a unary call. Without our details, the outcome is
+/// [`Outcome::Unknown`], unless the connection could not be opened.
 pub fn error_from_status(status: &Status) -> Error {
     let detail = RpcStatus::decode(status.details()).ok().and_then(|details| {
         let any = details.details.into_iter().find(|any| any.type_url == ERROR_TYPE_URL)?;
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!((error.reason, error.outcome), (Reason::DeadlineExceeded, Outcome::Unknown));
     }
 
-    /// An error may quote megabytes that a client sent.
+    /// An error may quote megabytes of client input.
     #[test]
     fn an_error_fits_into_headers_however_long_its_sentence_is() {
         let quoted = "é\n".repeat(1 << 20);
@@ -226,7 +226,7 @@ mod tests {
         let told = error_from_status(&status_from_error(&error));
         assert_eq!((told.reason, told.outcome), (error.reason, error.outcome));
         assert!(told.message.starts_with("no keyspace is called é") && told.message.ends_with('…'));
-        // The longest message that is not cut.
+        // The longest message that is not truncated.
         let whole = Error::new(Reason::Internal, "x".repeat(SENTENCE_LEN_MAX));
         assert_eq!(error_from_status(&status_from_error(&whole)), whole);
     }

@@ -1,8 +1,7 @@
-//! The error of a request: what went wrong, what the caller should do next, and whether a write may still
-//! have taken effect.
+//! The error of a request: its cause, how the caller should react, and whether a write may have taken effect.
 //!
 //! ```text
-//!   Reason (one per cause, machine-readable) ──▶ Kind (one per thing the caller would do differently)
+//!   Reason (one per cause, machine-readable) ──▶ Kind (one per reaction of the caller)
 //!   Outcome: NOT_APPLIED, retry freely │ UNKNOWN, retry with the same id only
 //! ```
 
@@ -13,66 +12,66 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, RangeId};
 
-/// A request's result.
+/// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Whether a failed write may have taken effect, or may still do so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It had no effect and never will: retry freely.
+    /// The write had no effect and never will. It is safe to retry.
     NotApplied,
-    /// It may have taken effect, or may still do so: retry only with the same id.
+    /// The write may have taken effect, or may still do so. Only a retry with the same id is safe.
     Unknown,
 }
 
-/// What the caller should do next, with one kind for each different reaction.
+/// The category of an error. Each kind calls for a different reaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Kind {
-    /// Change the request: it can never succeed as it is.
+    /// The request can never succeed. Change it.
     Invalid,
-    /// Use a name that exists.
+    /// The keyspace does not exist. Create it or correct the name.
     NotFound,
-    /// The state of the target forbids it: change that state first.
+    /// The current state does not allow the request. Change that state first.
     Precondition,
-    /// This server does not support it: use another level or a newer server.
+    /// The server does not support the request. Use another level or a newer server.
     Unimplemented,
-    /// Prove who you are: with a certificate, a password or a token.
+    /// The client is not authenticated. Provide a certificate, a password or a token.
     Unauthenticated,
-    /// Ask an operator for the right to do it.
+    /// The user lacks a right. An operator must grant it.
     Forbidden,
-    /// Ask the node in the error, or look up the ranges again, at once.
+    /// The request went to the wrong node. Retry immediately at the hinted leader, or locate the range again.
     Redirect,
-    /// Wait a little and retry, here or elsewhere.
+    /// The failure is temporary. Back off and retry, on this node or another.
     Unavailable,
-    /// A limit is reached: wait as long as the error says and retry.
+    /// A limit was reached. Retry after the delay in the error's `retry_after` field.
     Exhausted,
-    /// The deadline passed: decide whether to try again.
+    /// The deadline passed. Retry if the result is still needed.
     Deadline,
-    /// An internal error: report it.
+    /// A bug in Latitude. Report it.
     Internal,
 }
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $wire:literal, $kind:ident;)*) => {
-        /// The cause of a failure: one per cause, stable and machine-readable.
+        /// The specific cause of a failure. Reasons are stable, so programs can match on them.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Reason { $($(#[$doc])* $name,)* }
 
         impl Reason {
-            /// Every reason there is.
+            /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// The reason's name on the wire.
+            /// Returns the name on the wire, such as `NOT_LEADER`.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => $wire,)* }
             }
 
-            /// What the caller should do.
+            /// Returns the category, which determines how the caller should react.
             pub fn kind(self) -> Kind {
                 match self { $(Self::$name => Kind::$kind,)* }
             }
 
-            /// The reason with this wire name.
+            /// Looks up a reason by its name on the wire.
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|reason| reason.name() == name)
             }
@@ -81,103 +80,109 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// The key has no bytes.
+    /// The key is empty.
     KeyEmpty = "KEY_EMPTY", Invalid;
-    /// The key has more than 4096 bytes.
+    /// The key is longer than 4096 bytes.
     KeyTooLong = "KEY_TOO_LONG", Invalid;
-    /// A value is larger than the keyspace allows, its key is full, or a command or an answer is larger than
-    /// a message may be.
+    /// A value exceeds the keyspace's limit, the key has reached its size limit, or a command or reply
+    /// exceeds the maximum message size.
     ValueTooLarge = "VALUE_TOO_LARGE", Invalid;
-    /// The level is none of the four.
+    /// The level is not one of the four consistency levels.
     LevelUnknown = "LEVEL_UNKNOWN", Invalid;
-    /// The level exists and this server does not serve it yet.
+    /// This server does not support the level.
     LevelUnimplemented = "LEVEL_UNIMPLEMENTED", Unimplemented;
-    /// A conditional write was asked for at a level that does not go through the log.
+    /// A conditional write used a level that does not go through the Raft log.
     LevelNotForCondition = "LEVEL_NOT_FOR_CONDITION", Invalid;
     /// The deadline had passed when the request arrived.
     DeadlinePast = "DEADLINE_PAST", Deadline;
     /// The deadline passed while the request was being served.
     DeadlineExceeded = "DEADLINE_EXCEEDED", Deadline;
-    /// The batch has too many operations or bytes, or the answer to this read does not fit beside the others.
+    /// The batch has too many operations or bytes, or the result of this read does not fit into the batch's
+    /// reply.
     BatchTooLarge = "BATCH_TOO_LARGE", Invalid;
-    /// A scan's end is not above its start.
+    /// The end of a scan is not greater than its start.
     ScanSpanEmpty = "SCAN_SPAN_EMPTY", Invalid;
-    /// A scan's continuation was not made by this cluster for this scan.
+    /// The continuation does not belong to this scan or this cluster.
     ContinuationInvalid = "CONTINUATION_INVALID", Invalid;
-    /// The message does not parse, or lacks a field that must be there.
+    /// The message cannot be parsed, or lacks a required field.
     Malformed = "MALFORMED", Invalid;
-    /// An argument is outside what it may be.
+    /// An argument is invalid or out of range.
     ArgumentInvalid = "ARGUMENT_INVALID", Invalid;
-    /// The node accepts only clients that prove who they are, and this one has not.
+    /// The node requires authentication, and the client provided no valid credentials.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated;
-    /// The client has proved who it is, and may not do this.
+    /// The authenticated user does not have the required right.
     PermissionDenied = "PERMISSION_DENIED", Forbidden;
-    /// No keyspace has that name.
+    /// No keyspace has this name.
     KeyspaceUnknown = "KEYSPACE_UNKNOWN", NotFound;
-    /// The keyspace of that name is not the one the client knows: it was dropped and created again.
+    /// The keyspace was dropped and created again, so the client's keyspace id is stale.
     KeyspaceChanged = "KEYSPACE_CHANGED", Precondition;
-    /// A keyspace of that name exists.
+    /// A keyspace with this name already exists.
     KeyspaceExists = "KEYSPACE_EXISTS", Precondition;
-    /// The keyspace's type has no such operation.
+    /// The keyspace's value type does not support the operation.
     TypeMismatch = "TYPE_MISMATCH", Precondition;
-    /// The placement cannot be met by the nodes there are.
+    /// The cluster does not have the nodes that the placement requires.
     PlacementUnsatisfiable = "PLACEMENT_UNSATISFIABLE", Precondition;
-    /// The node belongs to no cluster, and waits for `latitude init`.
+    /// The node has not joined a cluster, and waits for `latitude init`.
     NotInitialized = "NOT_INITIALIZED", Precondition;
-    /// The node belongs to a cluster already.
+    /// The node already belongs to a cluster.
     AlreadyInitialized = "ALREADY_INITIALIZED", Precondition;
-    /// The id's birth is more than ten minutes ago: the write can no longer be told from a repetition.
+    /// The operation id is more than ten minutes old, so the server cannot detect whether the write is a
+    /// retry.
     IdExpired = "ID_EXPIRED", Precondition;
-    /// The id's birth is further ahead of this cluster's clock than clocks may differ.
+    /// The birth of the operation id is ahead of the cluster's clock by more than the maximum clock offset.
     IdFromFuture = "ID_FROM_FUTURE", Invalid;
-    /// The id was answered before and its result is no longer kept.
+    /// The client has marked the operation id as finished, so its result is no longer stored.
     IdRetired = "ID_RETIRED", Precondition;
-    /// The session token is damaged, or of a version this server does not know.
+    /// The session token is corrupt, or has a version that this server does not know.
     TokenInvalid = "TOKEN_INVALID", Invalid;
-    /// The session token was made by another cluster, or in an earlier incarnation of this one.
+    /// The session token is from another cluster, or from an earlier incarnation of this one.
     TokenForeign = "TOKEN_FOREIGN", Invalid;
-    /// The session token is further ahead of this node's clock than clocks may differ: ask another node,
-    /// whose clock may be right.
+    /// The session token is ahead of this node's clock by more than the maximum clock offset. Try another
+    /// node, because this node's clock may be wrong.
     TokenFromFuture = "TOKEN_FROM_FUTURE", Invalid;
-    /// The node is not the leader of the range; the leader, if known, is named.
+    /// The node does not lead the range. [`Error::leader`] has the leader, if it is known.
     NotLeader = "NOT_LEADER", Redirect;
-    /// The key is not, or no longer, in the range the request was routed to.
+    /// The key is not in the range that the request was routed to.
     RangeMoved = "RANGE_MOVED", Redirect;
     /// The node holds no replica of the range.
     RangeNotHere = "RANGE_NOT_HERE", Redirect;
-    /// Too few replicas answer; the missing quorum is named.
+    /// Too few voters respond. [`Error::missing_quorum`] has the details.
     NoQuorum = "NO_QUORUM", Unavailable;
-    /// The replica does not know yet everything up to the session's time.
+    /// The replica has not caught up with the session.
     ReplicaBehind = "REPLICA_BEHIND", Unavailable;
-    /// The replica cannot prove that its answer is as fresh as asked for.
+    /// The replica cannot prove that it meets the staleness bound of the read.
     StalenessUnproved = "STALENESS_UNPROVED", Unavailable;
-    /// The range cannot split now, because another change of it is under way.
+    /// The range cannot split while another change of it is in progress.
     RangeFrozen = "RANGE_FROZEN", Unavailable;
-    /// Local writes of the session are not in the range's log yet, and the request needs them.
+    /// The request depends on local writes of its session that are not in the range's Raft log yet.
     NotFolded = "NOT_FOLDED", Unavailable;
-    /// The replica does not take local writes, or not yet.
+    /// The replica does not currently accept local writes.
     NotOrigin = "NOT_ORIGIN", Unavailable;
-    /// The node still accepts local writes, or some of them are not in the log yet; the operation continues.
+    /// Sealing has not finished: the node still accepts local writes, or some are not in the Raft log yet. It
+    /// continues in the background.
     SealPending = "SEAL_PENDING", Unavailable;
     /// The range has no leader at the moment, or the node has just started and does not serve yet.
     NoLeader = "NO_LEADER", Unavailable;
-    /// A leader was deposed while it held the request.
+    /// The leader lost its leadership while it was handling the request.
     LeaderChanged = "LEADER_CHANGED", Unavailable;
     /// The node is stopping.
     ShuttingDown = "SHUTTING_DOWN", Unavailable;
-    /// The node's clock differs from a majority's by more than clocks may differ, or is not known to be right yet.
+    /// The node's clock differs from the majority by more than the maximum clock offset, or is not verified
+    /// yet.
     ClockUnsynced = "CLOCK_UNSYNCED", Unavailable;
-    /// The replica lost entries it had acknowledged, and neither votes nor serves.
+    /// The replica is damaged or has lost acknowledged entries, so it neither votes nor serves.
     ReplicaQuarantined = "REPLICA_QUARANTINED", Unavailable;
     /// No node could be reached.
     Unreachable = "UNREACHABLE", Unavailable;
-    /// The node has reached its limit of requests, clients, or answers that are not read yet.
+    /// The node has reached its limit of requests, clients or unread replies.
     TooManyRequests = "TOO_MANY_REQUESTS", Exhausted;
-    /// The user has used up its rate of operations or bytes, or the address has sent too many wrong passwords.
+    /// The user has exceeded its rate limit for operations or bytes, or the address has sent too many wrong
+    /// passwords.
     RateLimited = "RATE_LIMITED", Exhausted;
-    /// The range has reached its limit of local writes that are not in its log yet. Reads and log writes still work.
+    /// The range or the node has reached its limit of local writes that are not in a Raft log yet. Reads and
+    /// log writes still work.
     UnfoldedQuota = "UNFOLDED_QUOTA", Exhausted;
-    /// The disk has less free space than the floor: until there is room, only reads and deletes are accepted.
+    /// Free disk space is below the minimum. The node accepts only reads and deletes until space is freed.
     DiskFull = "DISK_FULL", Exhausted;
     /// An internal error.
     Internal = "INTERNAL", Internal;
@@ -203,9 +208,9 @@ pub struct LeaderHint {
 pub struct MissingQuorum {
     /// The range.
     pub range: RangeId,
-    /// The number of voters that must answer.
+    /// The number of voters that must respond.
     pub needed: u32,
-    /// The nodes of the voters that did not answer.
+    /// The nodes of the voters that did not respond.
     pub silent: Vec<NodeId>,
 }
 
@@ -220,15 +225,18 @@ impl fmt::Display for MissingQuorum {
     }
 }
 
-/// The failure of a request, with what a caller needs to decide what to do.
+/// The error of a failed request.
+///
+/// Match on [`Error::kind`] or [`Error::reason`] to handle it. After a failed write, check
+/// [`Error::may_have_applied`] before you issue the write again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}: {message}")]
 pub struct Error {
     /// The cause.
     pub reason: Reason,
-    /// Whether a write may have taken effect; for a read always [`Outcome::NotApplied`].
+    /// Whether a write may have taken effect. Always [`Outcome::NotApplied`] for a read.
     pub outcome: Outcome,
-    /// A sentence for people: what happened and what to do.
+    /// A human-readable description. Programs should match on the reason instead.
     pub message: String,
     /// How long to wait before a retry, if the server knows.
     pub retry_after: Option<Duration>,
@@ -239,7 +247,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error of a request that had no effect.
+    /// Creates the error of a request that had no effect.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             reason,
@@ -251,18 +259,18 @@ impl Error {
         }
     }
 
-    /// An error of a write that may have taken effect, or may still do so.
+    /// Creates the error of a write that may have taken effect, or may still do so.
     pub fn unknown(reason: Reason, message: impl Into<String>) -> Self {
         Self { outcome: Outcome::Unknown, ..Self::new(reason, message) }
     }
 
-    /// Adds the time to wait before a retry.
+    /// Sets the time to wait before a retry.
     #[must_use]
     pub fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
     }
 
-    /// What the caller should do next.
+    /// Returns the category, which determines how the caller should react.
     pub fn kind(&self) -> Kind {
         self.reason.kind()
     }
@@ -272,7 +280,7 @@ impl Error {
         self.outcome == Outcome::Unknown
     }
 
-    /// Whether the same request may succeed later or on another node (a write: with the same id).
+    /// Whether the same request may succeed later or on another node. A retried write must keep its id.
     pub fn is_retryable(&self) -> bool {
         matches!(self.kind(), Kind::Redirect | Kind::Unavailable | Kind::Exhausted)
     }

@@ -24,7 +24,7 @@ impl Borrow<[u8]> for Key {
 }
 
 impl Key {
-    /// Checks the bytes and makes a key of them.
+    /// Validates the length and creates a key.
     pub fn new(bytes: &[u8]) -> Result<Self, Error> {
         if bytes.is_empty() {
             return Err(Error::new(
@@ -160,7 +160,7 @@ impl KeySpan {
         *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
-    /// The keys below `other` and those above it, as far as this span has them.
+    /// The parts of this span that are outside `other`.
     pub fn without(&self, other: &Self) -> impl Iterator<Item = Self> + use<> {
         let below = Self::new(&[], Some(other.start()));
         let above = other.end().and_then(|end| Self::new(end, None));

@@ -5,16 +5,23 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The consistency that a request asks for. Each request names its own level, on the same keys. Strongest first.
+/// The consistency level of a request. Requests at different levels can use the same keys.
+///
+/// The variants are ordered from strongest to weakest. Strict and sequential writes go through the Raft log.
+/// Causal and eventual writes are *local writes*: a nearby replica accepts them, and they enter the log
+/// later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Level {
-    /// Linearizable over log operations.
+    /// Linearizable: a read sees every strict and sequential write that was acknowledged before it began.
+    /// Needs a quorum.
     Strict,
-    /// One total order over all ranges that respects every session's order; may be stale.
+    /// Sequentially consistent: all sessions see one total order over all ranges, which preserves the order
+    /// of each session. Any replica can serve reads, which may be stale. Writes need a quorum.
     Sequential,
-    /// Causal convergence: no effect is visible without its causes.
+    /// Causally consistent: a write is never visible without the writes that it depends on. Needs no quorum.
     Causal,
-    /// The state of the nearest replica; replicas converge.
+    /// Eventually consistent: a read returns the current state of the nearest replica, and replicas converge.
+    /// Needs no quorum.
     Eventual,
 }
 
@@ -22,15 +29,15 @@ impl Level {
     /// All levels, strongest first.
     pub const ALL: [Self; 4] = [Self::Strict, Self::Sequential, Self::Causal, Self::Eventual];
 
-    /// The default level of keyspaces that are created without one, used for requests that name none.
+    /// The default level of a keyspace that was created without one.
     pub const DEFAULT: Self = Self::Strict;
 
-    /// Whether a write at this level goes through the range's log. Otherwise a nearby origin accepts it.
+    /// Whether a write at this level goes through the range's Raft log. Otherwise a nearby origin accepts it.
     pub fn writes_through_log(self) -> bool {
         matches!(self, Self::Strict | Self::Sequential)
     }
 
-    /// The level's name, as users write it.
+    /// Returns the lowercase name, such as `strict`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Strict => "strict",

@@ -1,9 +1,9 @@
 //! The types that all crates of Latitude share: ids, keys, spans of keys, timestamps, the error.
 //!
 //! ```text
-//!   Timestamp ── Stamp (of a log entry)          Key ∈ KeySpan ── of a range
-//!       └─────── OperationId (of a write)         NodeId, Generation ── ReplicaId
-//!   Reason ──▶ Kind (what the caller does next)   Outcome (may a write have happened?)
+//!   Timestamp ── CommitTimestamp (of a log entry)   Key ∈ KeySpan ── of a range
+//!       └─────── OperationId (of a write)           NodeId, Generation ── ReplicaId
+//!   Reason ──▶ Kind (how the caller reacts)         Outcome (may a write have taken effect?)
 //! ```
 //!
 //! Nothing here depends on a component's messages, configuration or implementation, does I/O, or reads a clock.

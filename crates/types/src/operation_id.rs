@@ -1,4 +1,4 @@
-//! The id of a write, and the time that decides between writes to a register.
+//! The id of a write, and the version that orders writes to a register.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientId, CommitTimestamp, NodeId, Timestamp};
 
-/// How long after its birth a write may be retried. Later copies are refused, so that ids need not be stored forever.
+/// How long after its birth a write may be retried. Later retries are rejected, so that ids need not be
+/// stored forever.
 pub const OPERATION_ID_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Whether a write goes through the log. A retry keeps its kind: ids of the two kinds are stored in different
@@ -29,14 +30,14 @@ pub struct OperationId {
     pub birth: Timestamp,
     /// The client's process.
     pub client: ClientId,
-    /// A counter of each client, from 1.
+    /// The client's sequence number, starting at 1.
     pub sequence: u64,
     /// Log or local.
     pub kind: OperationKind,
 }
 
 impl OperationId {
-    /// The time after which the id is refused.
+    /// The time after which the id is rejected.
     pub fn expires_at(&self) -> Timestamp {
         self.birth.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
     }
@@ -63,31 +64,32 @@ impl fmt::Debug for OperationId {
 pub enum Writer {
     /// A local write, by its client.
     Client(ClientId),
-    /// A log write, by the node that stamped it. Above every client: at equal times the log write wins.
+    /// A log write, by the leader that assigned its commit timestamp. Sorts above every client, so at equal
+    /// times the log write wins.
     Node(NodeId),
 }
 
-/// The time that decides between writes to a register: the largest wins. Also a value's *version*.
+/// The *version* of a value. Of two writes to a register, the one with the higher version wins.
 ///
-/// The order of fields is the order of comparison: time, log above local, node or client, sequence.
+/// Versions compare by `time`, then `writer`, then `sequence`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct WriteTime {
-    /// A log write's commit timestamp, a local write's birth.
+    /// The commit timestamp of a log write, or the birth (creation time) of a local write.
     pub time: Timestamp,
-    /// The writer.
+    /// The leader for a log write, or the client for a local write. At equal times the log write wins.
     pub writer: Writer,
-    /// A log write's index in its entry, a local write's sequence number in its client.
+    /// The index of a log write within its entry, or the client's sequence number of a local write.
     pub sequence: u64,
 }
 
 impl WriteTime {
-    /// The time of a log write: the commit timestamp of its entry and its index in it.
+    /// Returns the version of a log write, from the commit timestamp of its entry and its index in that
+    /// entry.
     pub fn of_log_write(stamp: CommitTimestamp, ordinal: u32) -> Self {
         Self { time: stamp.time, writer: Writer::Node(stamp.node), sequence: u64::from(ordinal) }
     }
 
-    /// The time of a local write: its birth, client and sequence number. It is the same for all copies,
-    /// at any node.
+    /// Returns the version of a local write, from its id. It is the same for all retries on all nodes.
     pub fn of_local_write(id: &OperationId) -> Self {
         Self { time: id.birth, writer: Writer::Client(id.client), sequence: id.sequence }
     }

@@ -2,22 +2,22 @@
 //! timestamps.
 //!
 //! ```text
-//!   Past ─┬─ seen: {node: position} + floor           local writes
-//!         └─ log:  (range, epoch, stamp) × 16 + floor  log entries: exact for some ranges, one bound for the rest
+//!   Dependencies ─┬─ seen: {node: origin_ts} + floor                local writes
+//!                 └─ log:  (range, epoch, commit_ts) × 16 + floor   log entries: exact, or one bound for the rest
 //! ```
 //!
-//! Both are lattices: [`Dependencies::join`] is commutative, associative and idempotent, and its result demands
-//! everything that either argument demands. A floor may demand more than was seen, but never less. This keeps
-//! a dependency set small however many ranges a session uses.
+//! Both are lattices: [`Dependencies::join`] is commutative, associative and idempotent, and its result
+//! includes every dependency of both arguments. A floor may overstate the dependencies, but never understates
+//! them. This keeps the set small however many ranges a session uses.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{CommitTimestamp, Epoch, NodeId, RangeId, Timestamp};
 
-/// The number of ranges that a dependency set names exactly.
+/// The maximum number of ranges that a dependency set tracks exactly.
 pub const PAST_RANGES_MAX: usize = 16;
 
-/// An origin timestamp in each origin's stream, and a floor for all origins that are not named.
+/// An origin timestamp for each listed origin, and a floor for all other origins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OriginTimestamps {
     /// By origin, ascending; each above the floor.
@@ -35,7 +35,7 @@ impl OriginTimestamps {
         }
     }
 
-    /// Raises the origin timestamp in this origin's stream to at least `position`.
+    /// Advances the origin timestamp in this origin's stream to at least `origin_ts`.
     pub fn raise(&mut self, node: NodeId, position: Timestamp) {
         if position <= self.floor {
             return;
@@ -46,7 +46,7 @@ impl OriginTimestamps {
         }
     }
 
-    /// Adds what `other` demands.
+    /// Takes the maximum with `other` for every origin.
     pub fn join(&mut self, other: &Self) {
         self.floor = self.floor.max(other.floor);
         for (node, position) in &other.by_node {
@@ -58,7 +58,8 @@ impl OriginTimestamps {
 
     /// Drops origin timestamps at or below `stable`, which every node has. Returns whether anything was dropped.
     ///
-    /// The floor is dropped only if every origin is stable up to it, including those that `stable` does not name.
+    /// The floor is dropped only if every origin is stable up to it, including those that `stable` does not
+    /// list.
     pub fn drop_up_to(&mut self, stable: &Self) -> bool {
         let before = (self.by_node.len(), self.floor);
         self.by_node.retain(|(node, position)| *position > stable.of(*node));
@@ -79,10 +80,10 @@ impl OriginTimestamps {
 pub struct Dependencies {
     /// Local writes.
     pub seen: OriginTimestamps,
-    /// Log entries named exactly: range, epoch and commit timestamp; sorted by range; each commit timestamp above the
+    /// The exact log dependencies as (range, epoch, commit timestamp), sorted by range. All are above the
     /// floor.
     pub log: Vec<(RangeId, Epoch, CommitTimestamp)>,
-    /// Log entries of every other range.
+    /// The commit timestamp for every other range.
     pub log_floor: CommitTimestamp,
 }
 
@@ -109,8 +110,8 @@ impl Dependencies {
         self.trim_log();
     }
 
-    /// Drops local writes at or below `stable`, and entries for which `is_applied` says that every replica of
-    /// the range, at that epoch, has them.
+    /// Drops local writes at or below `stable`, and entries for which `is_applied` returns true: every
+    /// replica of the range at that epoch has applied them.
     pub fn forget_stable(
         &mut self,
         stable: &OriginTimestamps,
@@ -139,8 +140,8 @@ impl Dependencies {
         }
     }
 
-    /// Replaces the lowest commit timestamps by the floor. With the highest ones, every reader would wait for the
-    /// present.
+    /// Replaces the lowest commit timestamps with the floor. Using the highest ones would make every reader
+    /// wait for the current time.
     fn trim_log(&mut self) {
         if self.log.len() > PAST_RANGES_MAX {
             let mut stamps: Vec<_> = self.log.iter().map(|(_, _, stamp)| *stamp).collect();
@@ -166,7 +167,7 @@ mod tests {
         })
     }
 
-    /// Stamps of a few ranges collide; commit timestamps of many ranges exceed the limit.
+    /// Generates sets in which some ranges repeat and the number of ranges can exceed the limit.
     fn pasts() -> impl Strategy<Value = Dependencies> {
         let entry = (1u64..24, 1u32..3, 1u64..200, 1u32..4);
         (positions(), prop::collection::vec(entry, 0..40)).prop_map(|(seen, entries)| {
@@ -185,7 +186,7 @@ mod tests {
         joined
     }
 
-    /// The commit timestamp that a dependency set demands of a range.
+    /// The commit timestamp that a dependency set requires of a range.
     fn demand(past: &Dependencies, range: RangeId) -> CommitTimestamp {
         let exact = past.log.iter().find(|(known, _, _)| *known == range);
         exact.map_or(past.log_floor, |(_, _, stamp)| *stamp)

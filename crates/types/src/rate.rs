@@ -1,4 +1,4 @@
-//! The rate of a limit, and what is left of it.
+//! The rate of a limit, and the result of a request for tokens.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Reason};
 
-/// `count` tokens in each `period`, of which at most `burst` are saved up.
+/// The rate of a token bucket: it gains `count` tokens in each `period`, and holds at most `burst`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "(u64, Duration, u64)", into = "(u64, Duration, u64)")]
 pub struct Rate {
@@ -17,15 +17,15 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// The largest count and the largest burst.
+    /// The maximum of the count and of the burst.
     pub const COUNT_MAX: u64 = 1 << 40;
-    /// The longest period.
+    /// The maximum period: one day.
     pub const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
-    /// A rate. The period is rounded down to milliseconds.
+    /// Creates a rate. The period is rounded down to milliseconds.
     ///
     /// # Errors
-    /// [`Reason::ArgumentInvalid`] if a part is zero or too large.
+    /// [`Reason::ArgumentInvalid`] if an argument is zero or above its maximum.
     pub fn new(count: u64, period: Duration, burst: u64) -> Result<Self, Error> {
         let counts = 1..=Self::COUNT_MAX;
         if !counts.contains(&count) || !counts.contains(&burst) {
@@ -39,7 +39,7 @@ impl Rate {
         Ok(Self { count, period: Duration::from_millis(period.as_millis() as u64), burst })
     }
 
-    /// A constant rate for each second.
+    /// Creates a rate with a period of one second.
     ///
     /// # Panics
     /// If `count` or `burst` is zero.
@@ -48,22 +48,22 @@ impl Rate {
         Self { count: count as u64, period: Duration::from_secs(1), burst: burst as u64 }
     }
 
-    /// The tokens of one period.
+    /// Returns the number of tokens added in each period.
     pub fn count(self) -> u64 {
         self.count
     }
 
-    /// The period.
+    /// Returns the period.
     pub fn period(self) -> Duration {
         self.period
     }
 
-    /// The most tokens that are saved up.
+    /// Returns the capacity of the bucket.
     pub fn burst(self) -> u64 {
         self.burst
     }
 
-    /// The whole tokens of a time.
+    /// Returns the number of tokens that accrue in `time`, rounded down.
     pub fn tokens_in(self, time: Duration) -> u64 {
         let tokens = time.as_millis() * u128::from(self.count) / self.period.as_millis();
         tokens.try_into().unwrap_or(u64::MAX)
@@ -84,7 +84,7 @@ impl From<Rate> for (u64, Duration, u64) {
     }
 }
 
-/// Without the burst: `100/s`, `5/15m`.
+/// Formats the rate without the burst, such as `100/s` or `5/15m`.
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.period.as_millis();
@@ -97,19 +97,19 @@ impl fmt::Display for Rate {
     }
 }
 
-/// A limit's answer to a request for tokens.
+/// The result of a request for tokens from a rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allowance {
-    /// When to ask again; `None` if the tokens were taken.
+    /// How long to wait before a retry. `None` if the tokens were granted.
     pub retry_after: Option<Duration>,
-    /// About so many tokens are left.
+    /// The approximate number of tokens left.
     pub remaining: u64,
-    /// The time until the whole burst is there again.
+    /// The time until the bucket is full again.
     pub reset_after: Duration,
 }
 
 impl Allowance {
-    /// Whether the tokens were taken.
+    /// Whether the tokens were granted.
     pub fn is_allowed(&self) -> bool {
         self.retry_after.is_none()
     }

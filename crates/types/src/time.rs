@@ -1,4 +1,4 @@
-//! Timestamps of the hybrid logical clock, and the place of a log entry in the total order.
+//! Timestamps of the hybrid logical clock, and the commit timestamps that order log entries.
 //!
 //! Source: Kulkarni, Demirbas, Madappa, Avva, Leone: *Logical Physical Clocks* (OPODIS 2014).
 
@@ -86,11 +86,11 @@ impl fmt::Debug for Timestamp {
     }
 }
 
-/// The place of a log entry in the total order over all ranges: its time, then the node that stamped it. A
-/// node uses a time only once over all its ranges, so no two entries have the same commit timestamp.
+/// The position of a log entry in the total order over all ranges: its time, then the leader's node. A node
+/// never uses a time twice, even across ranges, so commit timestamps are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct CommitTimestamp {
-    /// The leader's clock when it stamped the entry.
+    /// The leader's clock when it proposed the entry.
     pub time: Timestamp,
     /// The leader's node.
     pub node: NodeId,

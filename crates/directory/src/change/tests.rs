@@ -79,7 +79,7 @@ fn a_replica_moves_and_its_generation_never_returns() {
     assert_eq!((record.leaving().len(), record.next_generation()), (0, Generation(3)));
     assert_eq!(record.encode()[0], 3, "it says nothing that version 3 cannot say");
 
-    // The newest replica goes, and its generation stays taken.
+    // The newest replica is removed, and its generation is not reused.
     let record = begin(&record, &[(1, 1), (2, 1)]).unwrap();
     let voters = [set(&[(1, 1), (2, 1)])];
     let members = Members { voters: &voters, learners: &none };
@@ -178,7 +178,7 @@ fn a_node_that_was_not_heard_is_not_called_old() {
     assert_eq!(node(1).forget(0), Err(ChangeError::UnheardNode));
 }
 
-/// A node that looks for the meta range where it was founded would not find it any more.
+/// An older node looks for the meta range only on the founding nodes, and would lose it after a move.
 #[test]
 fn the_meta_range_changes_once_every_node_reads_its_record() {
     let meta = RangeRecord { id: RangeId::META, ..record(&[(1, 1), (2, 1)]) };
