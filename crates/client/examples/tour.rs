@@ -7,7 +7,7 @@ use latitude_client::{
 };
 
 #[tokio::main(flavor = "current_thread")]
-#[expect(clippy::print_stdout, reason = "an example speaks to a person")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 async fn main() -> Result<()> {
     let seed = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7400".to_string());
     let client =

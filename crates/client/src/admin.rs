@@ -408,7 +408,7 @@ impl Admin {
             }
             last = Some(error);
         }
-        Err(last.unwrap_or_else(|| Error::new(Reason::Unreachable, "there is no node to ask")))
+        Err(last.unwrap_or_else(|| Error::new(Reason::Unreachable, "no node is available")))
     }
 }
 

@@ -158,7 +158,8 @@ impl Outcome {
 
 /// The error for a reply that does not match its operation.
 pub(crate) fn unfitting(operation: &str, write: bool) -> Error {
-    let message = format!("the server's reply is not one to a {operation}: report it");
+    let message =
+        format!("the server's reply does not match the {operation} request: report this bug");
     if write {
         Error::unknown(Reason::Internal, message)
     } else {

@@ -124,7 +124,7 @@ impl Client {
             Ok(reply) => Cluster::from_hello(reply),
             Err(failures) => {
                 let last = failures.into_iter().next_back();
-                Err(last.expect("there is at least one node to ask").into_read())
+                Err(last.expect("at least one node was tried").into_read())
             }
         }
     }
@@ -134,7 +134,7 @@ impl Client {
     pub async fn hindered(&self) -> Error {
         let mut hindrance = self.inner.hindrance.subscribe();
         let found = hindrance.wait_for(Option::is_some).await.map(|found| found.clone());
-        found.ok().flatten().expect("the sender is the client's, and it waits for an error")
+        found.ok().flatten().expect("the client owns the sender, and the value is an error")
     }
 
     /// Refreshes the cached routes of a keyspace in the background, if they are old.
@@ -213,7 +213,10 @@ impl Cluster {
             }
             Err(_) if reply.cluster_id.is_empty() => None,
             Err(_) => {
-                return Err(Error::new(Reason::Internal, "a cluster's id has 16 bytes: report it"));
+                return Err(Error::new(
+                    Reason::Internal,
+                    "the cluster id is not 16 bytes: report this bug",
+                ));
             }
         };
         Ok(Self {
@@ -397,7 +400,7 @@ impl Inner {
     pub(crate) fn link_of(&self, node: NodeId) -> Result<Arc<Link>> {
         let address = lock(&self.routes).place(node).map(|place| place.address.clone());
         let address = address.ok_or_else(|| {
-            Error::new(Reason::RangeMoved, format!("no node has said where {node} is"))
+            Error::new(Reason::RangeMoved, format!("the address of {node} is unknown"))
         })?;
         self.link(&address)
     }
@@ -414,7 +417,10 @@ impl Inner {
             }
         }
         if links.is_empty() {
-            return Err(Error::new(Reason::ArgumentInvalid, "the client has no seeds: name one"));
+            return Err(Error::new(
+                Reason::ArgumentInvalid,
+                "the client has no seeds: add the address of a node",
+            ));
         }
         links.sort_by_key(|link| {
             (link.is_doubtful(), link.round_trip().unwrap_or(Duration::from_secs(1)))

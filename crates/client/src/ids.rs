@@ -163,14 +163,14 @@ impl Ids {
         let mut state = lock(&self.state);
         state.detect_fork();
         let Some(estimate) = state.estimate(Instant::now()) else {
-            let message = "no node has told its clock yet, which a write is named by";
+            let message = "cannot assign a write id: no node has reported its clock yet";
             return Err(Error::new(Reason::ClockUnsynced, message));
         };
         if above > leap(estimate) {
             let ahead = above.ms() - estimate.ms();
             let message = format!(
-                "the session is {ahead} ms ahead of the cluster's clock, and a write must be born above it: \
-                 its token is damaged, of another cluster, or of a node whose clock is wrong"
+                "the session is {ahead} ms ahead of the cluster's clock, so a write cannot get an id: \
+                 its token is corrupt, from another cluster, or from a node with a wrong clock"
             );
             return Err(Error::new(Reason::TokenFromFuture, message));
         }

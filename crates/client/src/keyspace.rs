@@ -63,7 +63,7 @@ impl Options {
         match self.accept.iter().find(|accepted| **accepted <= level) {
             Some(accepted) => {
                 let message = format!(
-                    "the level {accepted} is not weaker than {level} and cannot be taken instead of it: \
+                    "the level {accepted} is not weaker than {level} and cannot be its fallback: \
                      accept only weaker levels"
                 );
                 Err(Error::new(Reason::ArgumentInvalid, message))

@@ -44,7 +44,7 @@ impl Keyspace {
         let request = v1::TakeRequest { keyspace, key, rate: Some(rate.into()), tokens };
         let started = Instant::now();
         let deadline = self.deadline(started);
-        let mut last = Error::new(Reason::DeadlineExceeded, "no node answered in time");
+        let mut last = Error::new(Reason::DeadlineExceeded, "no node replied before the deadline");
         let mut failed = None;
         while let Ok(taken) = timeout_at(deadline, self.try_take(&request, &mut failed)).await {
             last = match taken {

@@ -202,7 +202,7 @@ impl Link {
         let weight = job.weight();
         if weight > COMMAND_WEIGHT_MAX {
             let message = format!(
-                "the command has about {weight} bytes, and a message carries up to {COMMAND_WEIGHT_MAX}: send less"
+                "the command has about {weight} bytes, and the limit is {COMMAND_WEIGHT_MAX}: send a smaller value"
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
         }
@@ -223,7 +223,7 @@ impl Link {
                 if silent && give_up < deadline {
                     self.shared.doubtful.store(true, Ordering::Relaxed);
                 }
-                let message = format!("{address} has not answered in time");
+                let message = format!("{address} did not reply in time");
                 let outcome = claim.withdraw();
                 Err(Error { outcome, ..Error::new(Reason::Unreachable, message) })
             }
@@ -411,7 +411,7 @@ impl Shared {
                 self.renew();
                 // Stop ranking this node as the nearest until it is measured again.
                 lock(&self.round_trips).clear();
-                let message = format!("{} has not answered in {patience:?}", self.address);
+                let message = format!("{} did not reply within {patience:?}", self.address);
                 Err(Error::unknown(Reason::Unreachable, message))
             }
         }
@@ -539,7 +539,7 @@ fn refusal(cause: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     // An unknown host has no error kind of its own. An unreachable name server gives another text, and may
     // recover.
     let is_unknown = error.to_string().contains("not known");
-    is_unknown.then_some(Refusal::Absent("no machine has the name in"))
+    is_unknown.then_some(Refusal::Absent("cannot resolve the host name of"))
 }
 
 struct Stream {
@@ -719,7 +719,8 @@ impl<'a> Pump<'a> {
             if let Some(meant) = job.for_node.filter(|meant| *meant != node) {
                 *lock(&self.shared.contact) = Contact::Node(node);
                 let address = &self.shared.address;
-                let message = format!("{meant} advertises {address}, but {node} answers there");
+                let message =
+                    format!("{meant} advertises {address}, but that address leads to {node}");
                 job.refuse(&Error::new(Reason::Unreachable, message));
                 continue;
             }

@@ -57,14 +57,14 @@ impl Inner {
                 Err(failures) => {
                     let told = failures.iter().find(|failure| !failure.is_retryable());
                     let told = told.or(failures.first()).cloned();
-                    Err(told.expect("there is at least one node to ask"))
+                    Err(told.expect("at least one node was tried"))
                 }
             }
         });
         located.await.unwrap_or_else(|_| {
             let links = self.links_to_ask()?;
             let asked: Vec<_> = links.iter().take(3).map(|link| link.address()).collect();
-            let message = format!("no answer in time from {}", asked.join(", "));
+            let message = format!("no reply in time from {}", asked.join(", "));
             Err(Error::new(Reason::Unreachable, message))
         })
     }
@@ -100,7 +100,7 @@ impl Inner {
                 (Some(reached), Target::At(key)) if *key >= reached && *key > start => key.clone(),
                 (Some(reached), Target::Below { .. }) if reached > start => reached,
                 _ => {
-                    let message = "the node asked knows no range that holds the key";
+                    let message = "the lookup found no range that holds the key";
                     return Err(Error::new(Reason::RangeNotHere, message));
                 }
             };

@@ -305,13 +305,13 @@ mod tests {
         routes.learn("k", at_version(7, vec![1, 2, 3], 2)).unwrap();
         assert!(!routes.is_due("k"));
         tokio::time::advance(REFRESH_EVERY).await;
-        assert!(routes.is_due("k") && !routes.is_due("k"), "one caller asks");
+        assert!(routes.is_due("k") && !routes.is_due("k"), "only one caller refreshes");
         routes.refresh("k", at_version(6, vec![9], 9)).unwrap();
         let known = |routes: &Routes| routes.find("k", &at("a")).unwrap();
         assert_eq!(known(&routes).replicas.len(), 3);
         routes.refresh("k", at_version(8, vec![1, 2, 4], 0)).unwrap();
         assert_eq!(known(&routes).replicas, [NodeId(1), NodeId(2), NodeId(4)]);
-        assert_eq!(known(&routes).leader, Some(NodeId(2)), "it is still one of them");
+        assert_eq!(known(&routes).leader, Some(NodeId(2)), "the leader is still a replica");
     }
 
     #[test]

@@ -173,7 +173,7 @@ enum Place {
 impl std::fmt::Display for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Seeds => f.write_str("the search for the range"),
+            Self::Seeds => f.write_str("the range lookup"),
             Self::Node { node, .. } => std::fmt::Display::fmt(node, f),
         }
     }
@@ -221,7 +221,7 @@ impl Inner {
             let may_give_way = matches!(error.kind(), Kind::Unavailable | Kind::Deadline)
                 && !error.may_have_applied();
             let Some(level) = next.filter(|_| may_give_way) else { return Err(error) };
-            debug!(operation = call.name, %error, %level, "gives way");
+            debug!(operation = call.name, %error, %level, "falling back to a weaker level");
             gave_way = gave_way.or(Some(error.reason));
             keyspace = keyspace.with_level(level);
             began = Instant::now();

@@ -214,7 +214,7 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
     let is_asked_for = !own_session || keyspace.options().receipt != ReceiptDetail::None;
     if KeySpan::new(&scan.start, scan.end.as_deref()).is_none() {
         let message = format!(
-            "the end \"{}\" is not above the start \"{}\": swap them",
+            "the end \"{}\" is not greater than the start \"{}\": swap them",
             scan.end.unwrap_or_default().escape_ascii(),
             scan.start.escape_ascii()
         );

@@ -169,13 +169,11 @@ impl Session {
     /// token.
     pub fn from_token(text: &str) -> Result<Self> {
         if text.trim().starts_with("lat_") {
-            let message = "this token logs a user in, and is no session: give it in LATITUDE_TOKEN";
+            let message = "this is a login token, not a session token: pass it in LATITUDE_TOKEN";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         let bytes = BASE64.decode(text.trim()).map_err(|error| {
-            let message = format!(
-                "the session token is not in base64: {error}. Give it as it was handed out"
-            );
+            let message = format!("the session token is not in base64: {error}. Pass it unchanged");
             Error::new(Reason::TokenInvalid, message)
         })?;
         let session = Self::new();
@@ -251,13 +249,13 @@ impl Session {
         let taken = decoded.clone().and_then(|token| state.follow(sent, token));
         if let Err(error) = taken {
             if state.renewal.is_some() {
-                warn!(%error, "the client's session begins again");
+                warn!(%error, "resetting the client's session");
                 state.begin_anew(decoded.ok());
                 return;
             }
             let message = format!(
-                "the session no longer knows all it has seen: the token of an earlier reply could not be \
-                 taken in ({}). Begin a new session",
+                "the session is broken: the token of an earlier reply could not be \
+                 merged ({}). Start a new session",
                 error.message
             );
             state.broken.get_or_insert(Error { message, ..error });
@@ -273,7 +271,7 @@ impl Session {
         };
         // Otherwise another operation has already reset it.
         if renewal.life == sent.life {
-            warn!(%error, "the client's session begins again");
+            warn!(%error, "resetting the client's session");
             state.begin_anew(None);
         }
         true
@@ -291,7 +289,7 @@ impl Session {
         let (of, since) = before.map_or((of, began), |before| (before.of, before.since));
         renewal.unserved = Some(Unserved { of, since, until: now });
         if now - since >= UNSERVED_MAX {
-            warn!(%error, "the client's session begins again, without what no replica has had for long");
+            warn!(%error, "resetting the client's session: no replica has had its dependencies for {UNSERVED_MAX:?}");
             state.begin_anew(None);
         }
     }
@@ -390,12 +388,12 @@ mod tests {
         let mut both = met(7, 950);
         replies.iter().for_each(|reply| both.join(reply).unwrap());
         assert_eq!(session.to_send().token, both.encode());
-        assert_eq!(both.own(), first.own(), "own writes are said until they are folded everywhere");
+        assert_eq!(both.own(), first.own(), "own writes are kept until they are folded everywhere");
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_clients_own_session_begins_anew_and_only_after_failing_for_long() {
-        let error = Error::new(Reason::NotFolded, "what a dead node took is missing");
+        let error = Error::new(Reason::NotFolded, "the writes of a dead node are missing");
         let asked = |range| (RangeId(range), Some(Level::Strict));
         let fails = async |session: &Session, range| {
             let began = Instant::now();
@@ -414,7 +412,7 @@ mod tests {
             session.meet(&session.to_send(), &met(5, 1002).encode(), Some(asked(5)));
         }
         tokio::time::sleep(UNSERVED_MAX).await;
-        assert!(!fails(&own, 4).await, "the failures before are of long ago");
+        assert!(!fails(&own, 4).await, "the earlier failures are too old");
         assert!(!fails(&own, 4).await && fails(&own, 4).await);
         assert!(!fails(&other, 4).await && !fails(&other, 4).await && !fails(&other, 4).await);
     }
@@ -430,11 +428,11 @@ mod tests {
         session.check().unwrap();
         assert_eq!(session.to_send().token, restored.encode());
         let error = Error::new(Reason::TokenForeign, "of another cluster");
-        assert!(session.refused(&sent, &error), "it has begun again since");
+        assert!(session.refused(&sent, &error), "it was already reset");
         assert_eq!(session.to_send().token, restored.encode());
         assert!(session.refused(&session.to_send(), &error));
         assert_eq!(session.token(), None);
-        assert!(!session.refused(&session.to_send(), &error), "there is nothing to forget");
+        assert!(!session.refused(&session.to_send(), &error), "the token is empty");
         assert!(!Session::new().refused(&sent, &error));
     }
 

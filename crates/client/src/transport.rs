@@ -51,7 +51,7 @@ impl Transport {
         }
         let header = AsciiMetadataValue::try_from(credentials.to_header());
         let mut header =
-            header.map_err(|_| invalid("the token has characters that no token has"))?;
+            header.map_err(|_| invalid("the login token contains invalid characters"))?;
         header.set_sensitive(true);
         Ok(Some(header))
     }

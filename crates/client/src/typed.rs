@@ -119,7 +119,7 @@ impl FromWire<v1::TypedValue> for TypedValue {
     fn from_wire(wire: v1::TypedValue) -> Result<Self> {
         use v1::typed_value::Value as Wire;
         let value = wire.value.ok_or_else(|| {
-            Error::new(Reason::Malformed, "the value is of a type that this client does not know")
+            Error::new(Reason::Malformed, "unknown value type: upgrade this client")
         })?;
         Ok(match value {
             Wire::Counter(sum) => Self::Counter(sum),
@@ -171,7 +171,7 @@ impl FromWire<v1::CounterAddResult> for AddOutcome {
 /// The error for a read that expects another value type than the keyspace has.
 pub(crate) fn wrong_type(wanted: &str, value: &TypedValue) -> Error {
     let message = format!(
-        "the keyspace's type is {}, not {wanted}: read it as what it is, or with `get_any`",
+        "the keyspace's type is {}, not {wanted}: use the read for that type, or `get_any`",
         value.type_name()
     );
     Error::new(Reason::TypeMismatch, message)

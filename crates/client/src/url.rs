@@ -77,14 +77,14 @@ impl Url {
         match or_env(&self.ca, "LATITUDE_CA") {
             Some(ca) => builder = builder.tls(Tls::client(ca, own).map_err(invalid)?),
             None if own.is_some() => {
-                return Err(invalid("`cert` needs `ca`, the authority of the nodes"));
+                return Err(invalid("`cert` needs `ca`, the CA certificate of the cluster"));
             }
             None => {}
         }
         if let Some(user) = self.user.clone() {
             let password = or_env(&self.password, "LATITUDE_PASSWORD");
             let password = password
-                .ok_or_else(|| invalid("its user has no password: set LATITUDE_PASSWORD"))?;
+                .ok_or_else(|| invalid("the user has no password: set LATITUDE_PASSWORD"))?;
             builder = builder.credentials(Credentials::Password { user, password });
         } else if let Some(token) = or_env(&None, "LATITUDE_TOKEN") {
             builder = builder.credentials(Credentials::Token(token));
@@ -131,7 +131,9 @@ impl FromStr for Url {
                 "ca" => &mut url.ca,
                 "cert" => &mut url.cert,
                 "key" => &mut url.key,
-                _ => return Err(invalid("its parameters are level, region, ca, cert and key")),
+                _ => {
+                    return Err(invalid("the valid parameters are level, region, ca, cert and key"));
+                }
             };
             if field.is_some() || value.is_empty() {
                 return Err(invalid(format!("`{name}` needs exactly one value")));
@@ -168,7 +170,7 @@ fn seed(text: &str) -> Result<String> {
         }
     };
     let seed = port.filter(|_| is_host).map(|port| format!("{host}:{port}"));
-    seed.ok_or_else(|| invalid("write its nodes as HOST or HOST:PORT, with commas between them"))
+    seed.ok_or_else(|| invalid("write the nodes as HOST or HOST:PORT, separated by commas"))
 }
 
 /// Percent-decodes a part. Returns `None` if it is empty.

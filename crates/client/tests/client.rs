@@ -109,7 +109,7 @@ async fn a_write_whose_stream_is_cut_is_retried_with_its_id_and_counts_once() {
     let zones = zones(&cluster);
     cluster.script(1, [Act::ApplyAndCut]);
     let put = zones.put_if_absent("a", "1").await.unwrap();
-    assert!(put.value.is_applied(), "the retry is told what the first attempt did");
+    assert!(put.value.is_applied(), "the retry gets the result of the first attempt");
     assert!(put.attempts > 1);
     assert_eq!(cluster.applied(), 1);
     let ids: BTreeSet<_> =

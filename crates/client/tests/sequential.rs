@@ -462,7 +462,7 @@ async fn a_reply_whose_token_cannot_be_read_is_a_success_and_the_next_operation_
         ];
         for error in errors {
             assert_eq!((error.reason, error.may_have_applied()), (reason, false));
-            assert!(error.message.contains("no longer knows"), "{error}");
+            assert!(error.message.contains("session is broken"), "{error}");
         }
         assert_eq!(cluster.seen().len(), sent);
         zones.with_session(Session::new()).get("a").await.unwrap();
@@ -482,7 +482,7 @@ async fn reads_say_how_stale_they_may_be_and_what_else_they_accept() {
     let stale: Vec<_> = seen.iter().map(|seen| seen.command.max_staleness_ms).collect();
     assert_eq!(stale, [Some(500), Some(500), None]);
     let accept: Vec<_> = seen.iter().map(|seen| &seen.command.accept[..]).collect();
-    assert_eq!(accept, [&[3, 4][..], &[3, 4], &[]], "a write gives way before it is sent");
+    assert_eq!(accept, [&[3, 4][..], &[3, 4], &[]], "a write falls back in the client");
 
     for level in [Level::Strict, Level::Sequential] {
         let error = zones.clone().with_accept([level]).get("a").await.unwrap_err();

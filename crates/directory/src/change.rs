@@ -74,31 +74,31 @@ pub enum ChangeError {
     )]
     OldNode(u32),
     /// The feature level of a node is not known.
-    #[error("a node of the cluster has not been heard yet: its version must be known")]
+    #[error("a node of the cluster has not reported its version yet: start it, or retry later")]
     UnheardNode,
     /// Only one change of the replicas can be in progress.
-    #[error("a change of the range's replicas is under way: let it end, or cancel it")]
+    #[error("a change of the range's replicas is in progress: wait for it, or cancel it")]
     UnderWay,
     /// There is no change to cancel or to finish.
-    #[error("no change of the range's replicas is under way")]
+    #[error("no change of the range's replicas is in progress")]
     AtRest,
     /// The requested placement is invalid.
-    #[error("the range cannot have these replicas next: {0}")]
+    #[error("invalid placement for the range: {0}")]
     Unfit(String),
     /// The node cannot receive a new replica.
-    #[error("{0} is no place for a new replica: it is leaving, has left, or is not known")]
+    #[error("{0} cannot receive a new replica: it is leaving, has left, or is unknown")]
     NotUp(NodeId),
     /// An older replica on that node must be removed first.
     #[error("an older replica, {0}, is still leaving")]
     StillLeaving(ReplicaId),
     /// The committed configuration does not allow it yet.
-    #[error("the range's committed configuration says otherwise")]
+    #[error("the range's committed configuration does not allow this step yet")]
     NotCommitted,
     /// The node has no suitable replica.
-    #[error("no replica of the range on {0} could do this")]
+    #[error("{0} has no suitable replica of the range")]
     NoReplica(NodeId),
     /// A node that has left never returns.
-    #[error("{0} has left for ever: start an empty node in its place")]
+    #[error("{0} has left permanently: start an empty node in its place")]
     Gone(NodeId),
     /// Ranges still have replicas on the node.
     #[error("{0} still has {1} replicas")]
@@ -176,22 +176,22 @@ impl RangeRecord {
     fn check_next(&self, next: &Placement, nodes: &Directory) -> Result<(), ChangeError> {
         let unfit = |why: &str| Err(ChangeError::Unfit(why.into()));
         if next.voters.is_empty() {
-            return unfit("none of them votes");
+            return unfit("it has no voter");
         }
         if *next == self.at_rest() {
-            return unfit("it has them");
+            return unfit("it is the current one");
         }
         let on: BTreeSet<_> = next.replicas().map(|replica| replica.node).collect();
         if on.len() < next.replicas().count() {
-            return unfit("two are on one node");
+            return unfit("two replicas are on one node");
         }
         let mut new = next.replicas().filter(|replica| !self.rests(*replica));
         let Some(replica) = new.next() else { return Ok(()) };
         if new.next().is_some() {
-            return unfit("more than one is new");
+            return unfit("more than one replica is new");
         }
         if replica.generation != self.next_generation() {
-            return unfit(&format!("{replica} is not of the next generation"));
+            return unfit(&format!("{replica} does not have the next generation"));
         }
         if let Some(old) = self.leaving().iter().find(|old| old.node == replica.node) {
             return Err(ChangeError::StillLeaving(*old));

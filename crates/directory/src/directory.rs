@@ -258,7 +258,7 @@ impl Directory {
             self.keyspaces.get(name).filter(|keyspace| keyspace.state == KeyspaceState::Active);
         let keyspace = keyspace.ok_or_else(|| {
             let message =
-                format!("there is no keyspace {name:?}: create it, or list those there are");
+                format!("there is no keyspace {name:?}: create it, or list the existing keyspaces");
             Error::new(Reason::KeyspaceUnknown, message)
         })?;
         match known {

@@ -78,9 +78,9 @@ fn decode<T: DeserializeOwned, M: DeserializeOwned + Default>(
             postcard::from_bytes(rest).map(|record| (record, M::default())).map_err(unreadable)
         }
         [CHANGES, rest @ ..] if newest == CHANGES => postcard::from_bytes(rest).map_err(unreadable),
-        [version, ..] => {
-            Err(fail(format!("it has version {version}; this Latitude knows up to {newest}")))
-        }
+        [version, ..] => Err(fail(format!(
+            "it has version {version}; this build of Latitude supports up to {newest}"
+        ))),
         [] => Err(fail("it is empty".into())),
     }
 }
@@ -289,7 +289,7 @@ pub(crate) mod tests {
         let mut bytes = range().encode();
         bytes[0] = 5;
         let error = RangeRecord::decode(&bytes).unwrap_err();
-        assert_eq!(error.message, "it has version 5; this Latitude knows up to 4");
+        assert_eq!(error.message, "it has version 5; this build of Latitude supports up to 4");
         assert!(RangeRecord::decode(&[]).is_err());
         assert!(KeyspaceRecord::decode(&[CHANGES]).is_err(), "keyspaces have no version 4");
     }

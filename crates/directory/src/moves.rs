@@ -73,7 +73,7 @@ impl Move {
             [VERSION, rest @ ..] => {
                 postcard::from_bytes(rest).map_err(|error| fail(error.to_string()))
             }
-            _ => Err(fail(format!("this Latitude knows version {VERSION}"))),
+            _ => Err(fail(format!("this build of Latitude supports only version {VERSION}"))),
         }
     }
 

@@ -240,7 +240,9 @@ macro_rules! record {
                     [VERSION, rest @ ..] => {
                         postcard::from_bytes(rest).map_err(|error| fail(error.to_string()))
                     }
-                    _ => Err(fail(format!("this Latitude knows version {VERSION}"))),
+                    _ => {
+                        Err(fail(format!("this build of Latitude supports only version {VERSION}")))
+                    }
                 }
             }
         }

@@ -119,7 +119,7 @@ impl InjectedBug {
             }
             let names: Vec<_> = Self::ALL.iter().map(|plant| plant.name()).collect();
             let named = Self::named(&name);
-            assert!(named.is_some(), "PLANT={name} is none of {}", names.join(", "));
+            assert!(named.is_some(), "PLANT={name} is not one of {}", names.join(", "));
             named
         }) == Some(self)
     }

@@ -35,7 +35,7 @@ fn malformed(message: &str) -> Error {
 
 fn client_id(bytes: &Bytes) -> Result<ClientId, Error> {
     let id = <[u8; 16]>::try_from(bytes.as_ref());
-    id.map(ClientId).map_err(|_| malformed("a client id has 16 bytes"))
+    id.map(ClientId).map_err(|_| malformed("a client id must have 16 bytes"))
 }
 
 /// `None` selects the keyspace's default.
@@ -80,7 +80,7 @@ impl FromWire<(&Bytes, Option<&Bytes>)> for KeySpan {
         Self::new(start, end.map(AsRef::as_ref)).ok_or_else(|| {
             let end = end.map(|end| end.escape_ascii().to_string()).unwrap_or_default();
             let message = format!(
-                "the end {end:?} is not above the start \"{}\": swap them",
+                "the end {end:?} is not greater than the start \"{}\": swap them",
                 start.escape_ascii()
             );
             Error::new(Reason::ScanSpanEmpty, message)
@@ -91,11 +91,11 @@ impl FromWire<(&Bytes, Option<&Bytes>)> for KeySpan {
 impl FromWire<(&v1::OperationId, OperationKind)> for OperationId {
     fn from_wire((wire, kind): (&v1::OperationId, OperationKind)) -> Result<Self, Error> {
         if wire.sequence == 0 {
-            return Err(malformed("an operation's sequence counts up from 1"));
+            return Err(malformed("the sequence of an operation id must be at least 1"));
         }
         if wire.answered_below > wire.sequence {
             return Err(malformed(
-                "an operation cannot be answered before it is asked: answered_below > sequence",
+                "answered_below must not exceed the sequence of the operation id",
             ));
         }
         Ok(Self {
@@ -112,7 +112,7 @@ impl FromWire<&v1::Version> for WriteTime {
         let writer = match &wire.writer {
             Some(v1::version::Writer::Node(node)) => Writer::Node(NodeId(*node)),
             Some(v1::version::Writer::Client(client)) => Writer::Client(client_id(client)?),
-            None => return Err(malformed("a version names its writer")),
+            None => return Err(malformed("a version must have a writer")),
         };
         Ok(Self { time: Timestamp(wire.time), writer, sequence: wire.sequence })
     }

@@ -133,7 +133,10 @@ pub fn error_from_status(status: &Status) -> Error {
     }
     let reason = match status.code() {
         Code::Cancelled if is_late(status) => {
-            return Error::unknown(Reason::DeadlineExceeded, "no answer came before the deadline");
+            return Error::unknown(
+                Reason::DeadlineExceeded,
+                "no reply arrived before the deadline",
+            );
         }
         Code::Unavailable | Code::Unknown | Code::Cancelled => Reason::Unreachable,
         Code::DeadlineExceeded => Reason::DeadlineExceeded,

@@ -217,11 +217,7 @@ pub struct MissingQuorum {
 impl fmt::Display for MissingQuorum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let silent = self.silent.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        write!(
-            f,
-            "range {} needs {} voters and does not hear from {silent}",
-            self.range, self.needed
-        )
+        write!(f, "range {} needs {} voters and cannot reach {silent}", self.range, self.needed)
     }
 }
 
@@ -306,6 +302,6 @@ mod tests {
     fn a_missing_quorum_names_the_silent_nodes() {
         let missing =
             MissingQuorum { range: RangeId(4), needed: 2, silent: vec![NodeId(2), NodeId(3)] };
-        assert_eq!(missing.to_string(), "range r4 needs 2 voters and does not hear from n2, n3");
+        assert_eq!(missing.to_string(), "range r4 needs 2 voters and cannot reach n2, n3");
     }
 }

@@ -29,11 +29,11 @@ impl Rate {
     pub fn new(count: u64, period: Duration, burst: u64) -> Result<Self, Error> {
         let counts = 1..=Self::COUNT_MAX;
         if !counts.contains(&count) || !counts.contains(&burst) {
-            let message = format!("a rate and its burst are between 1 and {}", Self::COUNT_MAX);
+            let message = format!("a rate and its burst must be between 1 and {}", Self::COUNT_MAX);
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         if !(Duration::from_millis(1)..=Self::PERIOD_MAX).contains(&period) {
-            let message = "the period of a rate is between a millisecond and a day";
+            let message = "the period of a rate must be between a millisecond and a day";
             return Err(Error::new(Reason::ArgumentInvalid, message));
         }
         Ok(Self { count, period: Duration::from_millis(period.as_millis() as u64), burst })

@@ -16,21 +16,19 @@ impl Run<'_> {
     pub(super) fn timed_out(&self) -> Error {
         let Call { name, keyspace, .. } = self.call;
         let waited = self.deadline.saturating_duration_since(self.started);
-        let mut message = format!(
-            "the {name} in keyspace {:?} was not answered within {waited:?}",
-            keyspace.name()
-        );
+        let mut message =
+            format!("the {name} in keyspace {:?} timed out after {waited:?}", keyspace.name());
         let mut error = Error::new(Reason::DeadlineExceeded, "");
         if let (Some((last, place)), Some((cause, told_at))) = (&self.last, self.cause()) {
             message = match self.attempts {
                 // No node was found, so no command was sent.
                 0 => format!("{message}: {last}"),
                 attempts => {
-                    format!("{message} in {attempts} attempts; the last one, at {place}: {last}")
+                    format!("{message} and {attempts} attempts; last error, at {place}: {last}")
                 }
             };
             if cause != last {
-                message = format!("{message}; before, at {told_at}: {cause}");
+                message = format!("{message}; earlier error, at {told_at}: {cause}");
             }
             // More time would not have helped, so report the cause instead of the deadline.
             if says_why(cause.reason) || cause.reason == Reason::Unreachable {

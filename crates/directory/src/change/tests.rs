@@ -77,7 +77,7 @@ fn a_replica_moves_and_its_generation_never_returns() {
     let members = Members { voters: &voters, learners: &none };
     let record = record.drop_leaving(gone, members).unwrap();
     assert_eq!((record.leaving().len(), record.next_generation()), (0, Generation(3)));
-    assert_eq!(record.encode()[0], 3, "it says nothing that version 3 cannot say");
+    assert_eq!(record.encode()[0], 3, "version 3 can represent it");
 
     // The newest replica is removed, and its generation is not reused.
     let record = begin(&record, &[(1, 1), (2, 1)]).unwrap();
@@ -107,7 +107,7 @@ fn a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns() {
     assert_ne!(
         begin(&returned, &[(1, 1)]).unwrap(),
         fewer,
-        "a late write would take it for the first"
+        "a delayed compare-and-set would match it"
     );
 }
 
@@ -115,11 +115,11 @@ fn a_cancelled_change_leaves_its_new_replica_to_be_removed_and_never_returns() {
 fn a_change_adds_one_replica_of_the_next_generation_on_a_node_that_is_up() {
     let record = record(&[(1, 1), (2, 1), (3, 1)]);
     for (next, why) in [
-        (&[][..], "none of them votes"),
-        (&[(1, 1), (2, 1), (3, 1)], "it has them"),
-        (&[(1, 1), (1, 2)], "two are on one node"),
-        (&[(1, 1), (4, 2), (5, 2)], "more than one is new"),
-        (&[(1, 1), (4, 3)], "n4g3 is not of the next generation"),
+        (&[][..], "it has no voter"),
+        (&[(1, 1), (2, 1), (3, 1)], "it is the current one"),
+        (&[(1, 1), (1, 2)], "two replicas are on one node"),
+        (&[(1, 1), (4, 2), (5, 2)], "more than one replica is new"),
+        (&[(1, 1), (4, 3)], "n4g3 does not have the next generation"),
     ] {
         let Err(ChangeError::Unfit(message)) = begin(&record, next) else { panic!("{next:?}") };
         assert_eq!(message, why);
@@ -158,7 +158,11 @@ fn a_leaving_replica_is_dropped_once_it_is_no_member() {
     };
     let (old, new) = ([set(&[(1, 1)])], set(&[(1, 1), (4, 2)]));
     assert_eq!(drop(&old, &[(4, 2)]), Err(ChangeError::NotCommitted), "a learner");
-    assert_eq!(drop(&[old[0].clone(), new], &[]), Err(ChangeError::NotCommitted), "half a voter");
+    assert_eq!(
+        drop(&[old[0].clone(), new], &[]),
+        Err(ChangeError::NotCommitted),
+        "a voter in the joint configuration"
+    );
     assert!(drop(&old, &[]).unwrap().leaving().is_empty());
 }
 
