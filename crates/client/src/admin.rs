@@ -9,11 +9,11 @@ use latitude_types::{Error, KeyspaceId, Kind, NodeId, RangeId, Reason, Result};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
-use crate::answer::unfitting;
+use crate::answer::unexpected_reply;
 use crate::client::{Client, IntoRead};
 use crate::lock;
 use crate::race::race;
-use crate::run::patience;
+use crate::run::attempt_timeout;
 use crate::transport::Channel;
 
 /// The default time that `init` waits for the other nodes and `audit` waits for the replicas.
@@ -21,8 +21,8 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 /// Added to a server-side wait, for the network round trip.
 const WAIT_MARGIN: Duration = Duration::from_secs(5);
 /// How long a call is retried while no node is available. The nodes may have just started.
-const STARTS_WITHIN: Duration = Duration::from_secs(1);
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const STARTUP_GRACE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A client of the admin API. Get one from [`Client::admin`].
 ///
@@ -52,7 +52,7 @@ impl Admin {
     pub async fn init(&self, wait: Option<Duration>) -> Result<v1::InitReply> {
         let wait = wait.unwrap_or(WAIT_DEFAULT);
         let request = v1::InitRequest { timeout_ms: to_ms(wait) };
-        self.ask(Repeat::Safe, wait + WAIT_MARGIN, request, |mut admin, request| {
+        self.send(Repeat::Safe, wait + WAIT_MARGIN, request, |mut admin, request| {
             Box::pin(async move { admin.init(request).await })
         })
         .await
@@ -91,7 +91,7 @@ impl Admin {
         let reply = self.change(Repeat::Unsafe, request, |mut admin, request| {
             Box::pin(async move { admin.create_keyspace(request).await })
         });
-        reply.await?.keyspace.ok_or_else(|| unfitting("create_keyspace", true))
+        reply.await?.keyspace.ok_or_else(|| unexpected_reply("create_keyspace", true))
     }
 
     /// Lists all keyspaces.
@@ -137,7 +137,7 @@ impl Admin {
             to_node: to.0,
             timeout_ms: to_ms(within),
         };
-        let reply = self.ask(Repeat::Safe, within + WAIT_MARGIN, request, |mut admin, request| {
+        let reply = self.send(Repeat::Safe, within + WAIT_MARGIN, request, |mut admin, request| {
             Box::pin(async move { admin.move_replica(request).await })
         });
         reply.await
@@ -216,7 +216,7 @@ impl Admin {
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.set_node(request).await })
         });
-        reply.await?.node.ok_or_else(|| unfitting("set_node", true))
+        reply.await?.node.ok_or_else(|| unexpected_reply("set_node", true))
     }
 
     /// Creates, changes or removes a user. Returns the updated user, or `None` if it was removed.
@@ -277,7 +277,8 @@ impl Admin {
         let reply = self.change(Repeat::Safe, request, |mut admin, request| {
             Box::pin(async move { admin.alter_keyspace(request).await })
         });
-        let altered = reply.await?.keyspace.ok_or_else(|| unfitting("alter_keyspace", true))?;
+        let altered =
+            reply.await?.keyspace.ok_or_else(|| unexpected_reply("alter_keyspace", true))?;
         lock(&self.client.inner.routes).forget_keyspace(&name);
         Ok(altered)
     }
@@ -287,7 +288,7 @@ impl Admin {
     pub async fn audit(&self, range: RangeId, wait: Option<Duration>) -> Result<v1::AuditReply> {
         let wait = wait.unwrap_or(WAIT_DEFAULT);
         let request = v1::AuditRequest { range_id: range.0, timeout_ms: to_ms(wait) };
-        let reply = self.ask(Repeat::Safe, wait + WAIT_MARGIN, request, |mut admin, request| {
+        let reply = self.send(Repeat::Safe, wait + WAIT_MARGIN, request, |mut admin, request| {
             Box::pin(async move { admin.audit(request).await })
         });
         reply.await.map_err(IntoRead::into_read)
@@ -326,15 +327,15 @@ impl Admin {
         let timeout_ms = within.as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         let wanted = wanted as i32;
         let request = v1::SetOriginRequest { range_id: range.0, node: node.0, wanted, timeout_ms };
-        let patience = within + WAIT_MARGIN;
-        let reply = self.ask(Repeat::Once, patience, request, |mut admin, request| {
+        let timeout = within + WAIT_MARGIN;
+        let reply = self.send(Repeat::Once, timeout, request, |mut admin, request| {
             Box::pin(async move { admin.set_origin(request).await })
         });
-        reply.await?.origin.ok_or_else(|| unfitting("set_origin", true))
+        reply.await?.origin.ok_or_else(|| unexpected_reply("set_origin", true))
     }
 
-    async fn read<R: Clone, T>(&self, request: R, call: impl Ask<R, T>) -> Result<T> {
-        let reply = self.ask(Repeat::Safe, self.client.inner.timeout, request, call).await;
+    async fn read<R: Clone, T>(&self, request: R, call: impl Method<R, T>) -> Result<T> {
+        let reply = self.send(Repeat::Safe, self.client.inner.timeout, request, call).await;
         reply.map_err(IntoRead::into_read)
     }
 
@@ -342,52 +343,52 @@ impl Admin {
         &self,
         repeat: Repeat,
         request: R,
-        call: impl Ask<R, T>,
+        call: impl Method<R, T>,
     ) -> Result<T> {
-        self.ask(repeat, self.client.inner.timeout, request, call).await
+        self.send(repeat, self.client.inner.timeout, request, call).await
     }
 
     /// Sends a call, and retries briefly while no node is available: a node that has just started may not
     /// listen yet.
-    async fn ask<R: Clone, T>(
+    async fn send<R: Clone, T>(
         &self,
         repeat: Repeat,
         timeout: Duration,
         request: R,
-        call: impl Ask<R, T>,
+        call: impl Method<R, T>,
     ) -> Result<T> {
         let began = Instant::now();
         loop {
-            let asked = self.ask_each(repeat, timeout, request.clone(), &call).await;
-            match asked {
+            let result = self.send_to_each(repeat, timeout, request.clone(), &call).await;
+            match result {
                 Err(error)
                     if error.kind() == Kind::Unavailable
                         && !error.may_have_applied()
-                        && began.elapsed() < STARTS_WITHIN =>
+                        && began.elapsed() < STARTUP_GRACE =>
                 {
-                    sleep(ASK_EVERY).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
-                asked => return asked,
+                result => return result,
             }
         }
     }
 
     /// Tries each node once, always choosing the first that replies to `Hello`. The outcome of the call is
     /// then unknown only if the connection broke during the call.
-    async fn ask_each<R: Clone, T>(
+    async fn send_to_each<R: Clone, T>(
         &self,
         repeat: Repeat,
         timeout: Duration,
         request: R,
-        call: &impl Ask<R, T>,
+        call: &impl Method<R, T>,
     ) -> Result<T> {
         let mut last: Option<Error> = None;
-        let mut links = self.client.inner.links_to_ask()?;
+        let mut links = self.client.inner.candidate_links()?;
         while !links.is_empty() {
-            let greetings = links.iter().enumerate().map(|(number, link)| async move {
-                link.hello(patience(link, 0)).await.map(|_| number)
+            let hellos = links.iter().enumerate().map(|(number, link)| async move {
+                link.hello(attempt_timeout(link, 0)).await.map(|_| number)
             });
-            let link = match race(greetings.collect()).await {
+            let link = match race(hellos.collect()).await {
                 Ok(number) => links.remove(number),
                 Err(failures) => {
                     last = last.or(failures.into_iter().next().map(IntoRead::into_read));
@@ -418,12 +419,12 @@ fn to_ms(wait: Duration) -> u32 {
 }
 
 /// One method of the admin API.
-trait Ask<R, T>:
+trait Method<R, T>:
     Fn(AdminClient<Channel>, R) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync
 {
 }
 
-impl<R, T, F> Ask<R, T> for F where
+impl<R, T, F> Method<R, T> for F where
     F: Fn(AdminClient<Channel>, R) -> BoxFuture<'static, Result<Response<T>, Status>> + Send + Sync
 {
 }

@@ -134,7 +134,7 @@ impl Outcome {
                 _ => None,
             },
         };
-        parsed.ok_or_else(|| unfitting(operation.name(), operation.is_write()))
+        parsed.ok_or_else(|| unexpected_reply(operation.name(), operation.is_write()))
     }
 
     fn of_get(result: v1::GetResult) -> Option<Self> {
@@ -157,7 +157,7 @@ impl Outcome {
 }
 
 /// The error for a reply that does not match its operation.
-pub(crate) fn unfitting(operation: &str, write: bool) -> Error {
+pub(crate) fn unexpected_reply(operation: &str, write: bool) -> Error {
     let message =
         format!("the server's reply does not match the {operation} request: report this bug");
     if write {

@@ -23,7 +23,7 @@ use crate::link::Link;
 use crate::lock;
 use crate::race::race;
 use crate::routes::Routes;
-use crate::run::patience;
+use crate::run::attempt_timeout;
 use crate::session::Session;
 use crate::transport::{Transport, may_hold_password};
 
@@ -118,8 +118,9 @@ impl Client {
 
     /// Returns the identity of the cluster, from the first node that replies.
     pub async fn cluster(&self) -> Result<Cluster> {
-        let links = self.inner.links_to_ask()?;
-        let greeted = race(links.iter().map(|link| link.hello(patience(link, 0))).collect()).await;
+        let links = self.inner.candidate_links()?;
+        let greeted =
+            race(links.iter().map(|link| link.hello(attempt_timeout(link, 0))).collect()).await;
         match greeted {
             Ok(reply) => Cluster::from_hello(reply),
             Err(failures) => {
@@ -132,8 +133,8 @@ impl Client {
     /// Waits until an operation of this client backs off before a retry, and returns the error that caused
     /// it. Use it to show the user why an operation is slow.
     pub async fn hindered(&self) -> Error {
-        let mut hindrance = self.inner.hindrance.subscribe();
-        let found = hindrance.wait_for(Option::is_some).await.map(|found| found.clone());
+        let mut backoff_cause = self.inner.backoff_cause.subscribe();
+        let found = backoff_cause.wait_for(Option::is_some).await.map(|found| found.clone());
         found.ok().flatten().expect("the client owns the sender, and the value is an error")
     }
 
@@ -145,7 +146,8 @@ impl Client {
         let (client, keyspace) = (Arc::downgrade(&self.inner), keyspace.to_string());
         tokio::spawn(async move {
             let Some(client) = client.upgrade() else { return };
-            let Some(link) = client.links_to_ask().ok().and_then(|links| links.into_iter().next())
+            let Some(link) =
+                client.candidate_links().ok().and_then(|links| links.into_iter().next())
             else {
                 return;
             };
@@ -155,7 +157,7 @@ impl Client {
                 ..v1::LocateRequest::default()
             };
             // On failure, the cached routes stay in use until an error invalidates them.
-            if let Ok(reply) = link.locate(request, patience(&link, 0)).await {
+            if let Ok(reply) = link.locate(request, attempt_timeout(&link, 0)).await {
                 let _ = lock(&client.routes).refresh(&keyspace, reply);
             }
         });
@@ -164,7 +166,7 @@ impl Client {
     /// Returns the status of the node at `address` (`host:port`).
     pub async fn status_of(&self, address: &str) -> Result<v1::StatusReply> {
         let link = self.inner.link(address)?;
-        link.status(patience(&link, 0)).await.map_err(IntoRead::into_read)
+        link.status(attempt_timeout(&link, 0)).await.map_err(IntoRead::into_read)
     }
 
     /// Lists the local writes that the node at `address` holds and that are not in its Raft logs yet. An
@@ -173,7 +175,7 @@ impl Client {
         let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
         let request = v1::ListDeltasRequest { keyspace: keyspace.to_string() };
-        let reply = link.unary(patience(&link, 0), admin.list_deltas(request)).await;
+        let reply = link.unary(attempt_timeout(&link, 0), admin.list_deltas(request)).await;
         reply.map_err(IntoRead::into_read)
     }
 
@@ -183,7 +185,7 @@ impl Client {
         let link = self.inner.checked_link(address).await?;
         let mut admin = link.admin();
         let request = v1::ListOriginsRequest { keyspace: keyspace.to_string() };
-        let reply = link.unary(patience(&link, 0), admin.list_origins(request)).await;
+        let reply = link.unary(attempt_timeout(&link, 0), admin.list_origins(request)).await;
         reply.map_err(IntoRead::into_read)
     }
 }
@@ -324,10 +326,10 @@ impl Builder {
             routes: Mutex::default(),
             links: Mutex::default(),
             locating: tokio::sync::Mutex::default(),
-            learnt: tokio::sync::Notify::new(),
-            hindrance: tokio::sync::watch::Sender::new(None),
+            routes_updated: tokio::sync::Notify::new(),
+            backoff_cause: tokio::sync::watch::Sender::new(None),
         };
-        Client { inner: Arc::new(inner), session: Some(Session::of_client()) }
+        Client { inner: Arc::new(inner), session: Some(Session::client_default()) }
     }
 }
 
@@ -355,9 +357,9 @@ pub(crate) struct Inner {
     /// Held during a `Locate` request, so that only one runs at a time.
     pub(crate) locating: tokio::sync::Mutex<()>,
     /// Wakes the operations that wait for `locating` when the route cache has new routes.
-    pub(crate) learnt: tokio::sync::Notify,
+    pub(crate) routes_updated: tokio::sync::Notify,
     /// The error that caused the latest backoff.
-    pub(crate) hindrance: tokio::sync::watch::Sender<Option<Error>>,
+    pub(crate) backoff_cause: tokio::sync::watch::Sender<Option<Error>>,
 }
 
 impl fmt::Debug for Inner {
@@ -406,7 +408,7 @@ impl Inner {
     }
 
     /// Returns the links to all known nodes and seeds: nearest first, suspect ones last. Never empty.
-    pub(crate) fn links_to_ask(&self) -> Result<Vec<Arc<Link>>> {
+    pub(crate) fn candidate_links(&self) -> Result<Vec<Arc<Link>>> {
         let known: Vec<String> =
             lock(&self.routes).places().map(|place| place.address.clone()).collect();
         let mut seen = BTreeSet::new();
@@ -423,7 +425,7 @@ impl Inner {
             ));
         }
         links.sort_by_key(|link| {
-            (link.is_doubtful(), link.round_trip().unwrap_or(Duration::from_secs(1)))
+            (link.is_suspect(), link.round_trip().unwrap_or(Duration::from_secs(1)))
         });
         Ok(links)
     }

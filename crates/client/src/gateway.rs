@@ -12,7 +12,7 @@ use crate::client::{Inner, IntoRead};
 use crate::link::{Link, Reach};
 use crate::lock;
 use crate::routes::Route;
-use crate::run::patience;
+use crate::run::attempt_timeout;
 
 impl Inner {
     /// The seed to use for a range, if the advertised addresses of its replicas fail. `turn` counts the attempts that
@@ -32,7 +32,7 @@ impl Inner {
             // If a node replies here but not at its own address, the untried addresses will most likely fail
             // too.
             Some(node) if self.is_alias(seed, node) => all_fail || self.reach(node) == Reach::Fails,
-            Some(_) => all_fail && !seed.is_doubtful(),
+            Some(_) => all_fail && !seed.is_suspect(),
         });
         if seeds.is_empty() {
             return None;
@@ -40,7 +40,7 @@ impl Inner {
         for link in route.replicas.iter().filter_map(|node| self.link_of(*node).ok()) {
             link.check_soon();
         }
-        seeds.sort_by_key(|seed| (seed.is_doubtful(), seed.round_trip()));
+        seeds.sort_by_key(|seed| (seed.is_suspect(), seed.round_trip()));
         let chosen = turn % seeds.len();
         Some(seeds.swap_remove(chosen))
     }
@@ -60,14 +60,14 @@ impl Inner {
     /// A checked link to the node that advertises `address`: to that address, or else to a seed that leads to the node.
     pub(crate) async fn checked_link(&self, address: &str) -> Result<Arc<Link>> {
         let link = self.link(address)?;
-        let Err(error) = link.hello(patience(&link, 0)).await else { return Ok(link) };
+        let Err(error) = link.hello(attempt_timeout(&link, 0)).await else { return Ok(link) };
         let mut seeds = self.seed_links();
         seeds.retain(|seed| seed.node().is_some() && error.reason == Reason::Unreachable);
         for seed in seeds {
-            let Ok(status) = seed.status(patience(&seed, 0)).await else { continue };
+            let Ok(status) = seed.status(attempt_timeout(&seed, 0)).await else { continue };
             let own = status.nodes.iter().find(|node| node.node == status.node);
             if own.is_some_and(|own| own.address == address)
-                && seed.hello(patience(&seed, 0)).await.is_ok()
+                && seed.hello(attempt_timeout(&seed, 0)).await.is_ok()
             {
                 return Ok(seed);
             }

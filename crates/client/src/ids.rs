@@ -36,7 +36,7 @@ const ANCHOR_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// How far a session, or the clock of a single node, may be ahead of the estimate: twice the default maximum
 /// clock offset.
-const LEAP_MAX: Duration = Duration::from_secs(1);
+const JUMP_MAX: Duration = Duration::from_secs(1);
 
 /// After this time without a reply, the client reads the cluster's clock before it assigns an id. In this
 /// time a drift of 200 ppm adds up to 60 ms, far less than the cluster tolerates.
@@ -59,7 +59,7 @@ struct State {
     agreed: Option<Instant>,
     /// The node that reported a clock far above the estimate since the anchor was set. The jump needs a
     /// second node.
-    leapt: Option<Arc<str>>,
+    jumped: Option<Arc<str>>,
     last_birth: Timestamp,
     next_sequence: u64,
     /// Sequence numbers that are assigned and not finished.
@@ -92,7 +92,7 @@ impl Ids {
             process: std::process::id(),
             anchor: None,
             agreed: None,
-            leapt: None,
+            jumped: None,
             last_birth: Timestamp::ZERO,
             next_sequence: 1,
             outstanding: BTreeSet::new(),
@@ -115,27 +115,29 @@ impl Ids {
         }
         let now = Instant::now();
         let mut state = lock(&self.state);
-        let lately = |seen: Option<Instant>| {
+        let is_recent = |seen: Option<Instant>| {
             seen.is_some_and(|seen| now.saturating_duration_since(seen) <= ANCHOR_AGE_MAX)
         };
         let estimate = state.estimate(now);
-        if estimate.is_none_or(|estimate| clock <= leap(estimate)) {
+        if estimate.is_none_or(|estimate| clock <= jump_limit(estimate)) {
             state.agreed = Some(now);
-        } else if state.leapt.as_deref().is_none_or(|other| other == node) && lately(state.agreed) {
+        } else if state.jumped.as_deref().is_none_or(|other| other == node)
+            && is_recent(state.agreed)
+        {
             // Not accepted yet, but a second node may confirm the jump.
-            state.leapt = Some(node.into());
+            state.jumped = Some(node.into());
             return;
         }
-        let old = !lately(state.anchor.map(|(_, seen)| seen));
+        let old = !is_recent(state.anchor.map(|(_, seen)| seen));
         if old || estimate.is_none_or(|estimate| estimate < clock) {
             state.anchor = Some((clock, now));
-            state.leapt = None;
+            state.jumped = None;
         }
     }
 
     /// Discards the estimate, so that the next clock is accepted however far it jumps. Called when the
     /// cluster rejects a birth as expired, which means that this process was suspended.
-    pub(crate) fn stood_still(&self) {
+    pub(crate) fn reset_clock(&self) {
         let mut state = lock(&self.state);
         state.anchor = None;
         state.agreed = None;
@@ -144,7 +146,7 @@ impl Ids {
     /// Whether the client must read the cluster's clock before it can assign a birth above `above`.
     pub(crate) fn needs_clock_for(&self, above: Timestamp) -> bool {
         let reached =
-            lock(&self.state).estimate(Instant::now()).is_some_and(|now| above <= leap(now));
+            lock(&self.state).estimate(Instant::now()).is_some_and(|now| above <= jump_limit(now));
         !reached || self.needs_clock()
     }
 
@@ -166,7 +168,7 @@ impl Ids {
             let message = "cannot assign a write id: no node has reported its clock yet";
             return Err(Error::new(Reason::ClockUnsynced, message));
         };
-        if above > leap(estimate) {
+        if above > jump_limit(estimate) {
             let ahead = above.ms() - estimate.ms();
             let message = format!(
                 "the session is {ahead} ms ahead of the cluster's clock, so a write cannot get an id: \
@@ -189,8 +191,8 @@ pub(crate) fn system_rng() -> SmallRng {
 }
 
 /// The highest clock that is accepted from a single node.
-fn leap(estimate: Timestamp) -> Timestamp {
-    estimate.plus_ms(LEAP_MAX.as_millis() as u64)
+fn jump_limit(estimate: Timestamp) -> Timestamp {
+    estimate.plus_ms(JUMP_MAX.as_millis() as u64)
 }
 
 /// The id of one write, held from its first attempt until its last.
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_birth_is_the_largest_clock_seen_moved_on_by_own_time() {
+    async fn a_birth_is_the_largest_clock_plus_the_elapsed_time() {
         let ids = ids();
         ids.observe("a", Timestamp::from_ms(1000));
         ids.observe("a", Timestamp::from_ms(400));
@@ -311,7 +313,7 @@ mod tests {
 
     /// Pitfall B5, second half: a write must not lose to a value that its session has read.
     #[tokio::test(start_paused = true)]
-    async fn a_birth_is_above_what_its_session_has_seen() {
+    async fn a_birth_is_above_the_session_timestamp() {
         let ids = ids();
         ids.observe("a", Timestamp::from_ms(1000));
         let seen = Timestamp::from_ms(1400);
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_session_of_the_future_gets_no_birth_and_spoils_no_other() {
+    async fn a_session_from_the_future_gets_no_id_and_affects_no_other() {
         let ids = ids();
         ids.observe("a", Timestamp::from_ms(1000));
         let seen = Timestamp::from_ms(60_000);
@@ -347,7 +349,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leap_counts_if_two_nodes_tell_it_or_nobody_tells_otherwise() {
+    async fn a_clock_jump_is_accepted_if_confirmed_or_uncontested() {
         let ids = ids();
         ids.observe("a", Timestamp::from_ms(1000));
         ids.observe("a", Timestamp::from_ms(50_000));
@@ -363,11 +365,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_stood_still_believes_the_next_clock() {
+    async fn after_a_reset_the_next_clock_is_accepted() {
         let ids = ids();
         ids.observe("a", Timestamp::from_ms(1000));
         ids.observe("a", Timestamp::from_ms(3_600_000));
-        ids.stood_still();
+        ids.reset_clock();
         assert!(ids.needs_clock());
         ids.observe("a", Timestamp::from_ms(3_600_001));
         assert_eq!(begin(&ids).unwrap().birth, Timestamp::from_ms(3_600_001));

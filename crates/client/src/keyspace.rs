@@ -9,7 +9,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
-use crate::answer::{Answer, CasOutcome, Outcome, Value, unfitting};
+use crate::answer::{Answer, CasOutcome, Outcome, Value, unexpected_reply};
 use crate::client::Client;
 use crate::operation::{Expected, Operation};
 use crate::receipt::{Receipt, ReceiptDetail};
@@ -213,7 +213,7 @@ impl Keyspace {
         self.operate(&Operation::get(key)).await?.try_map(|outcome| match outcome {
             Outcome::Got(value) => Ok(value),
             Outcome::GotTyped(held) => Err(wrong_type("register", &held.value)),
-            _ => Err(unfitting("get", false)),
+            _ => Err(unexpected_reply("get", false)),
         })
     }
 
@@ -244,7 +244,7 @@ impl Keyspace {
         let operation = Operation::compare_and_set(key, expected, new_value);
         self.operate(&operation).await?.try_map(|outcome| match outcome {
             Outcome::Compared(compared) => Ok(compared),
-            _ => Err(unfitting("compare_and_set", true)),
+            _ => Err(unexpected_reply("compare_and_set", true)),
         })
     }
 
@@ -307,7 +307,7 @@ impl Keyspace {
 pub(crate) fn written(outcome: Outcome) -> Result<WriteTime> {
     match outcome {
         Outcome::Written(version) => Ok(version),
-        _ => Err(unfitting("write", true)),
+        _ => Err(unexpected_reply("write", true)),
     }
 }
 

@@ -12,9 +12,9 @@ use crate::client::IntoRead;
 use crate::keyspace::Keyspace;
 use crate::link::Link;
 use crate::race::race;
-use crate::run::{START_PATIENCE, patience};
+use crate::run::{STARTUP_GRACE, attempt_timeout};
 
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Keyspace {
     /// Takes tokens from a cluster-wide rate limit. Calls with the same keyspace, key and rate share one
@@ -51,10 +51,10 @@ impl Keyspace {
                 Ok(reply) => return Ok(reply.into()),
                 Err(error) => error,
             };
-            let is_hopeless =
-                started.elapsed() >= START_PATIENCE && self.client().inner.nothing_listens();
-            let wait = last.retry_after.unwrap_or(ASK_EVERY);
-            if !last.is_retryable() || is_hopeless || Instant::now() + wait >= deadline {
+            let is_down =
+                started.elapsed() >= STARTUP_GRACE && self.client().inner.nothing_listens();
+            let wait = last.retry_after.unwrap_or(RETRY_INTERVAL);
+            if !last.is_retryable() || is_down || Instant::now() + wait >= deadline {
                 break;
             }
             sleep(wait).await;
@@ -67,20 +67,23 @@ impl Keyspace {
     async fn try_take(
         &self,
         request: &v1::TakeRequest,
-        asked: &mut Option<Arc<Link>>,
+        previous: &mut Option<Arc<Link>>,
     ) -> Result<v1::TakeReply> {
-        let mut links = self.client().inner.links_to_ask()?;
-        links.sort_by_key(|link| asked.as_ref().is_some_and(|asked| Arc::ptr_eq(asked, link)));
+        let mut links = self.client().inner.candidate_links()?;
+        links.sort_by_key(|link| {
+            previous.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, link))
+        });
         let mut link = &links[0];
         if link.round_trip().is_none() {
-            let mut greetings = Vec::new();
+            let mut hellos = Vec::new();
             for link in &links {
-                greetings.push(async move { link.hello(patience(link, 0)).await.map(|_| link) });
+                hellos
+                    .push(async move { link.hello(attempt_timeout(link, 0)).await.map(|_| link) });
             }
-            link = race(greetings).await.map_err(|mut failures| failures.remove(0))?;
+            link = race(hellos).await.map_err(|mut failures| failures.remove(0))?;
         }
-        *asked = Some(Arc::clone(link));
+        *previous = Some(Arc::clone(link));
         // The node may have to wait for the limit's home node.
-        link.take(request.clone(), patience(link, 1)).await
+        link.take(request.clone(), attempt_timeout(link, 1)).await
     }
 }

@@ -32,7 +32,7 @@ use latitude_types::{Error, Kind, NodeId, Outcome, Reason, Result, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Streaming;
 use tracing::debug;
 
@@ -48,7 +48,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The estimated size of a command's fixed fields: ids, tag and numbers.
 const COMMAND_OVERHEAD: usize = 128;
 /// The maximum size of a command. It leaves room for the enclosing message.
-const COMMAND_WEIGHT_MAX: usize = MESSAGE_LEN_MAX - 1024;
+const COMMAND_SIZE_MAX: usize = MESSAGE_LEN_MAX - 1024;
 /// The maximum number of commands in flight.
 const IN_FLIGHT_MAX: usize = 8192;
 /// The capacity of the queue. When it is full, callers wait.
@@ -115,8 +115,8 @@ impl Link {
             region: region.to_string(),
             ids,
             round_trips: Mutex::default(),
-            frames_heard: AtomicU64::new(0),
-            doubtful: AtomicBool::new(false),
+            frames_received: AtomicU64::new(0),
+            suspect: AtomicBool::new(false),
             refused: AtomicBool::new(false),
             untrusted: Mutex::default(),
         });
@@ -146,7 +146,7 @@ impl Link {
     /// Whether the address leads to `node`.
     pub(crate) fn reach(&self, node: NodeId) -> Reach {
         match *lock(&self.shared.contact) {
-            _ if self.is_doubtful() => Reach::Fails,
+            _ if self.is_suspect() => Reach::Fails,
             Contact::Untried => Reach::Untried,
             Contact::Node(found) if found == node => Reach::Works,
             Contact::Node(_) | Contact::Failed => Reach::Fails,
@@ -160,9 +160,9 @@ impl Link {
             return;
         }
         *checked_at = Some(Instant::now());
-        let (shared, patience) = (Arc::clone(&self.shared), crate::run::patience(self, 0));
+        let (shared, timeout) = (Arc::clone(&self.shared), crate::run::attempt_timeout(self, 0));
         tokio::spawn(async move {
-            let _ = shared.hello(&shared.connection(), patience).await;
+            let _ = shared.hello(&shared.connection(), timeout).await;
         });
     }
 
@@ -172,8 +172,8 @@ impl Link {
     }
 
     /// Whether the node was recently unresponsive or unreachable. Callers should try other nodes first.
-    pub(crate) fn is_doubtful(&self) -> bool {
-        self.shared.doubtful.load(Ordering::Relaxed)
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.shared.suspect.load(Ordering::Relaxed)
     }
 
     /// Whether the last attempt to connect was refused, found no such host, or failed the certificate check.
@@ -191,18 +191,18 @@ impl Link {
         &self,
         command: v1::Command,
         for_node: Option<NodeId>,
-        patience: Duration,
+        timeout: Duration,
         deadline: Instant,
     ) -> Result<v1::Reply> {
-        let heard = self.shared.frames_heard.load(Ordering::Relaxed);
-        let give_up = (Instant::now() + patience).min(deadline);
+        let received = self.shared.frames_received.load(Ordering::Relaxed);
+        let give_up = (Instant::now() + timeout).min(deadline);
         let claim = Claim::default();
         let (reply, answer) = oneshot::channel();
         let job = Job { command, for_node, claim: claim.clone(), reply };
-        let weight = job.weight();
-        if weight > COMMAND_WEIGHT_MAX {
+        let size = job.size();
+        if size > COMMAND_SIZE_MAX {
             let message = format!(
-                "the command has about {weight} bytes, and the limit is {COMMAND_WEIGHT_MAX}: send a smaller value"
+                "the command has about {size} bytes, and the limit is {COMMAND_SIZE_MAX}: send a smaller value"
             );
             return Err(Error::new(Reason::ValueTooLarge, message));
         }
@@ -211,7 +211,7 @@ impl Link {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(self.ended(&claim)),
             Err(_) => {
-                let message = format!("the queue to {address} has been full for {patience:?}");
+                let message = format!("the queue to {address} has been full for {timeout:?}");
                 return Err(Error::new(Reason::Unreachable, message));
             }
         }
@@ -219,9 +219,9 @@ impl Link {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(self.ended(&claim)),
             Err(_) => {
-                let silent = self.shared.frames_heard.load(Ordering::Relaxed) == heard;
+                let silent = self.shared.frames_received.load(Ordering::Relaxed) == received;
                 if silent && give_up < deadline {
-                    self.shared.doubtful.store(true, Ordering::Relaxed);
+                    self.shared.suspect.store(true, Ordering::Relaxed);
                 }
                 let message = format!("{address} did not reply in time");
                 let outcome = claim.withdraw();
@@ -237,15 +237,15 @@ impl Link {
     }
 
     /// Sends `Hello`, and records the node's identity, its clock and the round-trip time.
-    pub(crate) async fn hello(&self, patience: Duration) -> Result<v1::HelloReply> {
-        self.shared.hello(&self.shared.connection(), patience).await
+    pub(crate) async fn hello(&self, timeout: Duration) -> Result<v1::HelloReply> {
+        self.shared.hello(&self.shared.connection(), timeout).await
     }
 
     /// Requests the node's status. The reply identifies its cluster, so no `Hello` precedes it: a node that
     /// is full or has left the cluster rejects `Hello` but still reports its status.
-    pub(crate) async fn status(&self, patience: Duration) -> Result<v1::StatusReply> {
+    pub(crate) async fn status(&self, timeout: Duration) -> Result<v1::StatusReply> {
         let mut admin = admin_client(self.shared.connection().channel());
-        let reply = self.shared.unary(patience, admin.status(v1::StatusRequest {})).await?;
+        let reply = self.shared.unary(timeout, admin.status(v1::StatusRequest {})).await?;
         if !reply.cluster_id.is_empty() {
             self.shared.transport.cluster.check(self.address(), &reply.cluster_id)?;
         }
@@ -256,13 +256,13 @@ impl Link {
     pub(crate) async fn locate(
         &self,
         request: v1::LocateRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<v1::LocateReply> {
         let connection = self.shared.connection();
-        self.shared.check(&connection, patience).await?;
-        let reply = self.shared.unary(patience, client(&connection).locate(request)).await?;
+        self.shared.check(&connection, timeout).await?;
+        let reply = self.shared.unary(timeout, client(&connection).locate(request)).await?;
         // If the node had no cluster at the first check, it has joined one since.
-        self.shared.check(&connection, patience).await?;
+        self.shared.check(&connection, timeout).await?;
         Ok(reply)
     }
 
@@ -270,12 +270,12 @@ impl Link {
     pub(crate) async fn take(
         &self,
         request: v1::TakeRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<v1::TakeReply> {
         let connection = self.shared.connection();
         let mut client = LimiterClient::new(connection.channel());
-        let reply = match self.shared.check(&connection, patience).await {
-            Ok(()) => self.shared.unary(patience, client.take(request)).await,
+        let reply = match self.shared.check(&connection, timeout).await {
+            Ok(()) => self.shared.unary(timeout, client.take(request)).await,
             Err(error) => Err(error),
         };
         if reply.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable) {
@@ -293,10 +293,10 @@ impl Link {
     /// Runs a unary call. After a timeout, the next call opens a new connection.
     pub(crate) async fn unary<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T> {
-        self.shared.unary(patience, call).await
+        self.shared.unary(timeout, call).await
     }
 }
 
@@ -327,7 +327,7 @@ struct Job {
 }
 
 impl Job {
-    fn weight(&self) -> usize {
+    fn size(&self) -> usize {
         let data = self.command.operation.as_ref().map_or(0, |op| op.traits().data_len);
         let v1::Command { keyspace, token, request_id, .. } = &self.command;
         data + keyspace.len() + token.len() + request_id.len() + COMMAND_OVERHEAD
@@ -357,8 +357,8 @@ struct Shared {
     checked_at: Mutex<Option<Instant>>,
     round_trips: Mutex<VecDeque<Duration>>,
     /// Counts received frames and successful probes.
-    frames_heard: AtomicU64,
-    doubtful: AtomicBool,
+    frames_received: AtomicU64,
+    suspect: AtomicBool,
     /// Whether the last attempt to connect was refused, found no such host, or failed the certificate check.
     refused: AtomicBool,
     /// The last certificate error, kept until a call succeeds.
@@ -390,17 +390,17 @@ impl Shared {
         }
     }
 
-    fn heard(&self) {
-        self.frames_heard.fetch_add(1, Ordering::Relaxed);
-        self.doubtful.store(false, Ordering::Relaxed);
+    fn record_activity(&self) {
+        self.frames_received.fetch_add(1, Ordering::Relaxed);
+        self.suspect.store(false, Ordering::Relaxed);
     }
 
     async fn unary<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T> {
-        match timeout(patience, call).await {
+        match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => {
                 self.refused.store(false, Ordering::Relaxed);
                 *lock(&self.untrusted) = None;
@@ -411,7 +411,7 @@ impl Shared {
                 self.renew();
                 // Stop ranking this node as the nearest until it is measured again.
                 lock(&self.round_trips).clear();
-                let message = format!("{} did not reply within {patience:?}", self.address);
+                let message = format!("{} did not reply within {timeout:?}", self.address);
                 Err(Error::unknown(Reason::Unreachable, message))
             }
         }
@@ -442,17 +442,17 @@ impl Shared {
     }
 
     /// Sends `Hello`, and fails if the node belongs to another cluster.
-    async fn hello(&self, connection: &Connection, patience: Duration) -> Result<v1::HelloReply> {
-        let asked = Instant::now();
+    async fn hello(&self, connection: &Connection, timeout: Duration) -> Result<v1::HelloReply> {
+        let sent_at = Instant::now();
         let request = v1::HelloRequest { region: self.region.clone() };
-        let reply = self.unary(patience, client(connection).hello(request)).await;
+        let reply = self.unary(timeout, client(connection).hello(request)).await;
         let reply = reply.and_then(|reply| self.identify(connection, &reply).map(|()| reply));
         let node = connection.node().filter(|_| reply.is_ok());
         *lock(&self.contact) = node.map_or(Contact::Failed, Contact::Node);
         let reply = reply?;
         *lock(&self.greeted) = connection.channel();
         let mut round_trips = lock(&self.round_trips);
-        round_trips.push_back(asked.elapsed());
+        round_trips.push_back(sent_at.elapsed());
         if round_trips.len() > ROUND_TRIPS_KEPT {
             round_trips.pop_front();
         }
@@ -482,10 +482,10 @@ impl Shared {
     }
 
     /// Sends `Hello` unless the connection is checked already.
-    async fn check(&self, connection: &Connection, patience: Duration) -> Result<()> {
+    async fn check(&self, connection: &Connection, timeout: Duration) -> Result<()> {
         match connection.node() {
             Some(_) => Ok(()),
-            None => self.hello(connection, patience).await.map(drop),
+            None => self.hello(connection, timeout).await.map(drop),
         }
     }
 
@@ -570,7 +570,7 @@ async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>, mut rng: SmallR
         let mut failed = 0;
         while failed < RECONNECTS_MAX {
             debug!(address = shared.address, %failure, "connection lost");
-            shared.doubtful.store(true, Ordering::Relaxed);
+            shared.suspect.store(true, Ordering::Relaxed);
             shared.renew();
             let wait = (RECONNECT_WAIT_MIN * 2u32.pow(failed.min(8))).min(RECONNECT_WAIT_MAX);
             let wait = wait.mul_f64(rng.random_range(0.5..1.0));
@@ -604,7 +604,7 @@ async fn run(shared: Arc<Shared>, mut jobs: mpsc::Receiver<Job>, mut rng: SmallR
             };
         }
         // Stop reconnecting. The next command for this node tries again.
-        shared.doubtful.store(false, Ordering::Relaxed);
+        shared.suspect.store(false, Ordering::Relaxed);
     }
 }
 
@@ -626,10 +626,10 @@ impl<'a> Pump<'a> {
     /// Runs until the stream breaks, and returns the cause. Returns `None` if the link was dropped.
     async fn run(&mut self, stream: Stream, jobs: &mut mpsc::Receiver<Job>) -> Option<Error> {
         let Stream { connection, node, outgoing, mut incoming } = stream;
-        self.shared.heard();
+        self.shared.record_activity();
         let mut probe: Option<BoxFuture<'static, Result<()>>> = None;
         let mut probed_at = Instant::now();
-        let mut heard = self.shared.frames_heard.load(Ordering::Relaxed);
+        let mut received = self.shared.frames_received.load(Ordering::Relaxed);
         let mut used = false;
         let mut check_at = Instant::now() + CHECK_INTERVAL;
         loop {
@@ -647,7 +647,7 @@ impl<'a> Pump<'a> {
                 probed = async { probe.as_mut().expect("guarded").await }, if probe.is_some() => {
                     probe = None;
                     match probed {
-                        Ok(()) => self.shared.heard(),
+                        Ok(()) => self.shared.record_activity(),
                         Err(failure) => return Some(failure),
                     }
                 }
@@ -663,7 +663,7 @@ impl<'a> Pump<'a> {
                     if !used && self.pending.is_empty() {
                         // The link was idle, so measure its silence from here.
                         check_at = Instant::now() + CHECK_INTERVAL;
-                        heard = self.shared.frames_heard.load(Ordering::Relaxed);
+                        received = self.shared.frames_received.load(Ordering::Relaxed);
                     }
                     let frame = self.frame(node);
                     if !frame.commands.is_empty() {
@@ -680,10 +680,10 @@ impl<'a> Pump<'a> {
                 }
                 () = sleep_until(check_at), if used || !self.pending.is_empty() => {
                     check_at = Instant::now() + CHECK_INTERVAL;
-                    let heard_now = self.shared.frames_heard.load(Ordering::Relaxed);
-                    let silent = heard == heard_now && !self.pending.is_empty()
-                        || self.shared.doubtful.load(Ordering::Relaxed);
-                    heard = heard_now;
+                    let received_now = self.shared.frames_received.load(Ordering::Relaxed);
+                    let silent = received == received_now && !self.pending.is_empty()
+                        || self.shared.suspect.load(Ordering::Relaxed);
+                    received = received_now;
                     // Drop commands whose callers are gone. They would otherwise count as in flight until the
                     // stream ends.
                     self.pending.retain(|_, reply| !reply.is_closed());
@@ -708,7 +708,7 @@ impl<'a> Pump<'a> {
         let mut bytes = 0;
         let mut fits = 0;
         for job in self.backlog.iter().take(FRAME_COMMANDS_MAX) {
-            bytes += job.weight();
+            bytes += job.size();
             if fits > 0 && bytes > FRAME_BYTES_MAX {
                 break;
             }
@@ -716,11 +716,11 @@ impl<'a> Pump<'a> {
         }
         let mut commands = Vec::with_capacity(fits);
         for job in self.backlog.drain(..fits) {
-            if let Some(meant) = job.for_node.filter(|meant| *meant != node) {
+            if let Some(expected) = job.for_node.filter(|expected| *expected != node) {
                 *lock(&self.shared.contact) = Contact::Node(node);
                 let address = &self.shared.address;
                 let message =
-                    format!("{meant} advertises {address}, but that address leads to {node}");
+                    format!("{expected} advertises {address}, but that address leads to {node}");
                 job.refuse(&Error::new(Reason::Unreachable, message));
                 continue;
             }
@@ -736,7 +736,7 @@ impl<'a> Pump<'a> {
     }
 
     fn take(&mut self, frame: v1::ReplyFrame) {
-        self.shared.heard();
+        self.shared.record_activity();
         if let Some(clock) = frame.replies.iter().map(|reply| reply.clock).max() {
             self.shared.ids.observe(&self.shared.address, Timestamp(clock));
         }
@@ -751,7 +751,7 @@ impl<'a> Pump<'a> {
     /// Fails all commands of a broken stream: sent ones with an unknown outcome, the others as not applied.
     fn fail(&mut self, why: &Error) {
         // Mark the link first, so that the failed commands are not retried on it.
-        self.shared.doubtful.store(true, Ordering::Relaxed);
+        self.shared.suspect.store(true, Ordering::Relaxed);
         *lock(&self.shared.contact) = Contact::Failed;
         for (_, waiting) in std::mem::take(&mut self.pending) {
             let error = Error::unknown(Reason::Unreachable, why.message.clone());

@@ -13,7 +13,7 @@ use crate::lock;
 use crate::race::race;
 use crate::routes::{Route, Target};
 
-use crate::run::patience;
+use crate::run::attempt_timeout;
 
 impl Inner {
     /// Requests the target's range from the known nodes and seeds, nearest first, and concurrently if they
@@ -29,50 +29,50 @@ impl Inner {
         let located = timeout_at(deadline, async {
             // Only one lookup runs at a time. Waiting operations continue as soon as it has cached their
             // routes.
-            let _alone = loop {
-                let learnt = self.learnt.notified();
+            let _guard = loop {
+                let routes_updated = self.routes_updated.notified();
                 if let Some(route) = lock(&self.routes).find(keyspace, target) {
                     return Ok(route);
                 }
                 tokio::select! {
                     biased;
-                    () = learnt => {}
-                    alone = self.locating.lock() => break alone,
+                    () = routes_updated => {}
+                    guard = self.locating.lock() => break guard,
                 }
             };
             if let Some(route) = lock(&self.routes).find(keyspace, target) {
                 return Ok(route);
             }
-            let mut links = self.links_to_ask()?;
+            let mut links = self.candidate_links()?;
             let first = turn % links.len();
             links.rotate_left(first);
-            let asked = links.iter().map(|link| self.locate_at(link, keyspace, target));
-            match race(asked.collect()).await {
+            let tried = links.iter().map(|link| self.locate_at(link, keyspace, target));
+            match race(tried.collect()).await {
                 Ok(route) => {
-                    self.learnt.notify_waiters();
+                    self.routes_updated.notify_waiters();
                     Ok(route)
                 }
                 // A node's own error is more useful than "unreachable". All nodes were tried, because one may
                 // not know a new keyspace yet.
                 Err(failures) => {
-                    let told = failures.iter().find(|failure| !failure.is_retryable());
-                    let told = told.or(failures.first()).cloned();
-                    Err(told.expect("at least one node was tried"))
+                    let error = failures.iter().find(|failure| !failure.is_retryable());
+                    let error = error.or(failures.first()).cloned();
+                    Err(error.expect("at least one node was tried"))
                 }
             }
         });
         located.await.unwrap_or_else(|_| {
-            let links = self.links_to_ask()?;
-            let asked: Vec<_> = links.iter().take(3).map(|link| link.address()).collect();
-            let message = format!("no reply in time from {}", asked.join(", "));
+            let links = self.candidate_links()?;
+            let tried: Vec<_> = links.iter().take(3).map(|link| link.address()).collect();
+            let message = format!("no reply in time from {}", tried.join(", "));
             Err(Error::new(Reason::Unreachable, message))
         })
     }
 
     async fn locate_at(&self, link: &Link, keyspace: &str, target: &Target) -> Result<Arc<Route>> {
-        let patience = patience(link, 0);
+        let timeout = attempt_timeout(link, 0);
         if self.ids.needs_clock() {
-            link.hello(patience).await?;
+            link.hello(timeout).await?;
         }
         // For a keyspace without cached routes, fetch as many ranges as one reply holds.
         let (mut start, end, limit) = match target {
@@ -88,7 +88,7 @@ impl Inner {
                 region: self.region.clone(),
                 limit,
             };
-            let reply = link.locate(request, patience).await?;
+            let reply = link.locate(request, timeout).await?;
             let reached = reply.ranges.last().and_then(|range| range.end.clone());
             lock(&self.routes).learn(keyspace, reply)?;
             self.check_alias(link);

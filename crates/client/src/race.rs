@@ -28,18 +28,18 @@ pub(crate) async fn race<T>(
     attempts: Vec<impl Future<Output = Result<T>>>,
 ) -> Result<T, Vec<Error>> {
     let mut attempts = attempts.into_iter();
-    let mut under_way: FuturesUnordered<_> = attempts.next().into_iter().collect();
+    let mut in_flight: FuturesUnordered<_> = attempts.next().into_iter().collect();
     let mut failures = Vec::new();
-    while !under_way.is_empty() {
+    while !in_flight.is_empty() {
         tokio::select! {
             biased;
-            Some(ended) = under_way.next() => match ended {
+            Some(ended) = in_flight.next() => match ended {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failures.push(failure),
             },
             () = sleep(HEAD_START), if attempts.len() > 0 => {}
         }
-        under_way.extend(attempts.next());
+        in_flight.extend(attempts.next());
     }
     Err(failures)
 }
@@ -77,18 +77,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_first_one_that_answers_is_the_only_one_asked() {
+    async fn a_fast_first_attempt_is_the_only_one() {
         assert_eq!(run(&[(150, true), (1, true)]).await, (Ok(0), ms(150), vec![0]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_one_costs_its_head_start_and_no_timeout() {
+    async fn a_silent_node_costs_a_head_start_and_no_timeout() {
         let raced = run(&[(3_000, false), (3_000, false), (5, true), (5, true)]).await;
         assert_eq!(raced, (Ok(2), ms(405), vec![0, 200, 400]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_one_that_was_first_may_still_win() {
+    async fn a_slow_first_attempt_may_still_win() {
         assert_eq!(run(&[(250, true), (100, true)]).await, (Ok(0), ms(250), vec![0, 200]));
     }
 
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn when_all_have_failed_each_says_why() {
+    async fn if_all_attempts_fail_all_errors_are_returned() {
         assert_eq!(run(&[(900, false), (10, false)]).await, (Err(2), ms(900), vec![0, 200]));
         let none = Vec::<BoxFuture<'static, Result<()>>>::new();
         assert_eq!(race(none).await, Err(vec![]));

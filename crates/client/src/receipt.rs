@@ -274,7 +274,7 @@ mod tests {
 
     /// A faulty server may send such counts, and the client must not panic.
     #[test]
-    fn counts_that_cannot_be_are_added_up_all_the_same() {
+    fn huge_counts_saturate() {
         let unfolded = |node| v1::Unfolded { node, count: u64::MAX, highest: 9 };
         let wire = v1::Receipt { unfolded: vec![unfolded(1), unfolded(2)], ..Default::default() };
         let receipt = Receipt::from_wire(wire).unwrap();

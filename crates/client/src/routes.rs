@@ -83,7 +83,7 @@ struct Ranges {
     /// The directory version of the newest reply.
     version: u64,
     /// The time of the last reply or background refresh.
-    asked: Option<Instant>,
+    refreshed_at: Option<Instant>,
     /// Disjoint ranges by start key. The cache may have gaps.
     by_start: BTreeMap<Bytes, Arc<Route>>,
 }
@@ -131,10 +131,10 @@ impl Routes {
     pub(crate) fn is_due(&mut self, keyspace: &str) -> bool {
         let Some(ranges) = self.keyspaces.get_mut(keyspace) else { return false };
         let now = Instant::now();
-        let is_old = |asked: Instant| now.duration_since(asked) >= REFRESH_EVERY;
-        let is_due = !ranges.by_start.is_empty() && ranges.asked.is_some_and(is_old);
+        let is_old = |refreshed_at: Instant| now.duration_since(refreshed_at) >= REFRESH_EVERY;
+        let is_due = !ranges.by_start.is_empty() && ranges.refreshed_at.is_some_and(is_old);
         if is_due {
-            ranges.asked = Some(now);
+            ranges.refreshed_at = Some(now);
         }
         is_due
     }
@@ -162,7 +162,7 @@ impl Routes {
             *ranges = Ranges { id, ..Ranges::default() };
         }
         ranges.version = ranges.version.max(reply.version);
-        ranges.asked = Some(Instant::now());
+        ranges.refreshed_at = Some(Instant::now());
         for range in reply.ranges.into_iter().filter(|range| !range.nodes.is_empty()) {
             let mut route = Route {
                 keyspace: id,
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_old_is_asked_for_again_and_an_older_answer_changes_nothing() {
+    async fn old_routes_are_refreshed_and_an_older_reply_is_ignored() {
         let mut routes = Routes::default();
         let at_version = |version, nodes: Vec<u32>, leader| {
             let range = v1::RangeLocation { nodes, leader, ..range(1, 1, "", None) };
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_made_anew_keeps_nothing_of_the_old_one() {
+    fn a_recreated_keyspace_keeps_no_old_routes() {
         let mut routes = Routes::default();
         let ranges = vec![range(1, 9, "", Some("m")), range(2, 9, "m", None)];
         routes.learn("k", reply(16, ranges)).unwrap();

@@ -41,17 +41,17 @@ use crate::ids::Ticket;
 use crate::keyspace::Keyspace;
 use crate::link::Link;
 use crate::routes::{Route, Target};
-use crate::session::{Asked, Sent};
+use crate::session::{Scope, Sent};
 
 /// The minimum timeout of an attempt.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The time allowed for the server's work, added to four round trips. A write needs two: to the leader, and
 /// from there to its quorum.
-const PATIENCE_WORK: Duration = Duration::from_millis(500);
+const SERVER_TIME: Duration = Duration::from_millis(500);
 /// How often the timeout of an attempt can double.
-const PATIENCE_DOUBLINGS_MAX: u32 = 4;
+const TIMEOUT_DOUBLINGS_MAX: u32 = 4;
 /// How long to retry while all seeds refuse connections. The nodes may have just started.
-pub(crate) const START_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const STARTUP_GRACE: Duration = Duration::from_secs(1);
 const WAIT_MIN: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -72,13 +72,13 @@ impl Call<'_> {
     /// The levels that a write may fall back to. A conditional write has none, because it needs the log. If
     /// the requested level uses the log, other such levels are skipped, because they would fail for the same
     /// reason.
-    fn accepted_for_a_write(&self) -> Vec<Level> {
+    fn write_fallback_levels(&self) -> Vec<Level> {
         let options = self.keyspace.options();
         if !self.write || self.conditional {
             return Vec::new();
         }
-        let asked_the_log = options.level.is_some_and(Level::writes_through_log);
-        let goes_elsewhere = |level: &Level| !(asked_the_log && level.writes_through_log());
+        let uses_log = options.level.is_some_and(Level::writes_through_log);
+        let goes_elsewhere = |level: &Level| !(uses_log && level.writes_through_log());
         options.accept.iter().copied().filter(goes_elsewhere).collect()
     }
 }
@@ -94,9 +94,10 @@ pub(crate) struct Served {
 /// either become the leader or knows the new one. So a paused or partitioned node costs one timeout instead
 /// of the whole deadline. The timeout doubles after each of the earlier `timeouts`, so that retries do not
 /// flood a slow cluster.
-pub(crate) fn patience(link: &Link, given_up: u32) -> Duration {
+pub(crate) fn attempt_timeout(link: &Link, timeouts: u32) -> Duration {
     let round_trips = link.round_trip().unwrap_or_default() * 4;
-    (round_trips + PATIENCE_WORK).max(PATIENCE_MIN) * 2u32.pow(given_up.min(PATIENCE_DOUBLINGS_MAX))
+    (round_trips + SERVER_TIME).max(ATTEMPT_TIMEOUT_MIN)
+        * 2u32.pow(timeouts.min(TIMEOUT_DOUBLINGS_MAX))
 }
 
 /// The state of an operation across its attempts.
@@ -115,34 +116,34 @@ struct Run<'a> {
     /// The error of the last attempt, and where it occurred.
     last: Option<(Error, String)>,
     /// The last error that a node returned, and that node. It is more useful than a later "unreachable".
-    told: Option<(Error, String)>,
+    reported: Option<(Error, String)>,
     /// Redirects since the last backoff.
     redirects: u32,
     waits: u32,
-    given_up: u32,
+    timeouts: u32,
     keyspace_changes: u32,
     /// The keyspace in which an attempt of a write may have taken effect.
     written_to: Option<KeyspaceId>,
     /// How many attempts went through a gateway.
     detours: usize,
     /// Whether the write was given a second id.
-    renamed: bool,
+    has_new_id: bool,
     /// The number of range lookups.
     located: usize,
     /// The node for the next attempt, from a leader hint.
     next: Option<Next>,
     /// The replicas that were tried in this round.
-    asked: BTreeSet<NodeId>,
+    tried: BTreeSet<NodeId>,
     /// Whether the last attempt got only a share of the remaining time.
     shared: bool,
     /// Whether any node accepted the session token.
-    token_taken: bool,
+    token_accepted: bool,
     /// The session state that the last attempt was sent with.
     sent: Sent,
     /// The range and level of the last attempt.
-    asks: Option<Asked>,
+    scope: Option<Scope>,
     /// How often this operation has reset the client's default session.
-    sessions: u32,
+    session_resets: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -190,7 +191,7 @@ impl Inner {
         started: Instant,
         deadline: Instant,
     ) -> Result<Served> {
-        let accept = call.accepted_for_a_write();
+        let accept = call.write_fallback_levels();
         if accept.is_empty() {
             let may_fall_back = !call.write && !call.keyspace.options().accept.is_empty();
             return self.run_at_level(call, started, deadline, may_fall_back).await;
@@ -199,7 +200,7 @@ impl Inner {
         call.keyspace.check()?;
         let mut keyspace = call.keyspace.clone().with_accept([]);
         let mut accept = accept.into_iter();
-        let mut gave_way: Option<Reason> = None;
+        let mut fallback_reason: Option<Reason> = None;
         let mut began = started;
         loop {
             let next = accept.next();
@@ -209,20 +210,23 @@ impl Inner {
             let at = Call { keyspace: &keyspace, target: call.target.clone(), ..*call };
             let error = match self.run_at_level(&at, began, until, next.is_some()).await {
                 Ok(mut served) => {
-                    if let (Some(why), Some(receipt)) = (gave_way, &mut served.reply.receipt) {
-                        let asked = call.keyspace.options().level.or(served.route.default_level);
-                        receipt.level_asked = asked.map_or(receipt.level_asked, |l| l.to_wire());
+                    if let (Some(why), Some(receipt)) = (fallback_reason, &mut served.reply.receipt)
+                    {
+                        let requested =
+                            call.keyspace.options().level.or(served.route.default_level);
+                        receipt.level_asked =
+                            requested.map_or(receipt.level_asked, |l| l.to_wire());
                         receipt.fallback_reason = why.name().into();
                     }
                     return Ok(served);
                 }
                 Err(error) => error,
             };
-            let may_give_way = matches!(error.kind(), Kind::Unavailable | Kind::Deadline)
+            let can_fall_back = matches!(error.kind(), Kind::Unavailable | Kind::Deadline)
                 && !error.may_have_applied();
-            let Some(level) = next.filter(|_| may_give_way) else { return Err(error) };
+            let Some(level) = next.filter(|_| can_fall_back) else { return Err(error) };
             debug!(operation = call.name, %error, %level, "falling back to a weaker level");
-            gave_way = gave_way.or(Some(error.reason));
+            fallback_reason = fallback_reason.or(Some(error.reason));
             keyspace = keyspace.with_level(level);
             began = Instant::now();
         }
@@ -245,37 +249,37 @@ impl Inner {
             attempts: 0,
             unknown: false,
             last: None,
-            told: None,
+            reported: None,
             redirects: 0,
             waits: 0,
-            given_up: 0,
+            timeouts: 0,
             keyspace_changes: 0,
             written_to: None,
             detours: 0,
-            renamed: false,
+            has_new_id: false,
             located: 0,
             next: None,
-            asked: BTreeSet::new(),
+            tried: BTreeSet::new(),
             shared: false,
-            token_taken: false,
+            token_accepted: false,
             sent: Sent::default(),
-            asks: None,
-            sessions: 0,
+            scope: None,
+            session_resets: 0,
         };
         // No attempt has been made yet.
         call.keyspace.check()?;
         let served = run.run().await;
         if run.waits > 0 {
-            self.hindrance.send_replace(None);
+            self.backoff_cause.send_replace(None);
         }
         served.map_err(|error| {
-            if let (Reason::NotFolded | Reason::ReplicaBehind, Some(asks)) =
-                (error.reason, run.asks)
+            if let (Reason::NotFolded | Reason::ReplicaBehind, Some(scope)) =
+                (error.reason, run.scope)
                 && let Some(session) = &call.keyspace.options().session
             {
-                session.unserved(asks, started, &error);
+                session.unserved(scope, started, &error);
             }
-            run.seal(error)
+            run.final_error(error)
         })
     }
 }
@@ -288,19 +292,19 @@ impl Run<'_> {
             }
             let step = match self.attempt().await {
                 Ok(served) => return Ok(served),
-                Err((error, place)) => self.judge(error, place),
+                Err((error, place)) => self.on_failure(error, place),
             };
             match step {
                 Step::Fail(error) => return Err(error),
                 Step::AtOnce => {}
-                Step::Wait(told) => {
+                Step::Wait(retry_after) => {
                     let wait =
                         self.client.jittered(WAIT_MIN * 2u32.pow(self.waits.min(8)), WAIT_MAX);
-                    let wait = told.map_or(wait, |told| told.max(wait));
+                    let wait = retry_after.map_or(wait, |least| least.max(wait));
                     self.waits += 1;
                     self.redirects = 0;
                     let why = self.cause().map(|(error, _)| error.clone());
-                    self.client.hindrance.send_replace(why);
+                    self.client.backoff_cause.send_replace(why);
                     sleep(wait.min(self.deadline.saturating_duration_since(Instant::now()))).await;
                 }
             }

@@ -6,7 +6,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, KeyspaceId, Level, Reason, Result, WriteTime};
 use tokio::time::Instant;
 
-use crate::answer::{Answer, unfitting};
+use crate::answer::{Answer, unexpected_reply};
 use crate::client::Inner;
 use crate::keyspace::{Keyspace, receipt};
 use crate::receipt::{Receipt, ReceiptDetail};
@@ -137,20 +137,20 @@ impl Scan {
             part.start <= *resume && part.end.as_ref().is_none_or(|end| resume <= end)
         };
         if !resume.as_ref().is_none_or(is_in_part) {
-            return Err(unfitting("scan", false));
+            return Err(unexpected_reply("scan", false));
         }
         let mut rest = self.clone();
         if self.reverse {
             let reached = resume.unwrap_or_else(|| part.start.clone());
             // Nothing is left once the scan reaches its lower bound.
-            let goes_on = reached > self.start;
+            let has_more = reached > self.start;
             rest.end = Some(reached);
-            return Ok(goes_on.then_some(rest));
+            return Ok(has_more.then_some(rest));
         }
         let Some(reached) = resume.or_else(|| part.end.clone()) else { return Ok(None) };
-        let goes_on = self.end.as_ref().is_none_or(|end| reached < *end);
+        let has_more = self.end.as_ref().is_none_or(|end| reached < *end);
         rest.start = reached;
-        Ok(goes_on.then_some(rest))
+        Ok(has_more.then_some(rest))
     }
 }
 
@@ -178,7 +178,7 @@ pub struct Row {
 
 impl FromWire<v1::Row> for Row {
     fn from_wire(wire: v1::Row) -> Result<Self> {
-        let version = wire.version.as_ref().ok_or_else(|| unfitting("scan", false))?;
+        let version = wire.version.as_ref().ok_or_else(|| unexpected_reply("scan", false))?;
         let version = WriteTime::from_wire(version)?;
         let typed = wire.typed.map(TypedValue::from_wire).transpose()?;
         Ok(Self { key: wire.key, value: wire.value, typed, version })
@@ -211,7 +211,7 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         true => keyspace.clone().with_session(Session::new()),
         false => keyspace.clone(),
     };
-    let is_asked_for = !own_session || keyspace.options().receipt != ReceiptDetail::None;
+    let is_requested = !own_session || keyspace.options().receipt != ReceiptDetail::None;
     if KeySpan::new(&scan.start, scan.end.as_deref()).is_none() {
         let message = format!(
             "the end \"{}\" is not greater than the start \"{}\": swap them",
@@ -243,10 +243,10 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
             of_parts = keyspace.clone();
         }
         let Some(v1::reply::Result::Scan(result)) = served.reply.result else {
-            return Err(unfitting("scan", false));
+            return Err(unexpected_reply("scan", false));
         };
         if result.rows.len() > wanted {
-            return Err(unfitting("scan", false));
+            return Err(unexpected_reply("scan", false));
         }
         so_far = match (so_far, receipt(served.reply.receipt)) {
             (Some(so_far), Some(part)) => Some(so_far.with_part(part)),
@@ -265,8 +265,8 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
             let next = next.map(|next| Scan { origin, ..next });
             return Ok(Answer {
                 value: Page { rows, next },
-                receipt: so_far.filter(|_| is_asked_for),
-                token: if is_asked_for { served.reply.token } else { Bytes::new() },
+                receipt: so_far.filter(|_| is_requested),
+                token: if is_requested { served.reply.token } else { Bytes::new() },
                 attempts,
                 latency: started.elapsed(),
             });
@@ -274,7 +274,7 @@ pub(crate) async fn run(client: &Inner, keyspace: &Keyspace, scan: Scan) -> Resu
         let next = next.expect("the page has not ended");
         if next == rest && rows.len() == had {
             // Without progress, the loop would never end.
-            return Err(unfitting("scan", false));
+            return Err(unexpected_reply("scan", false));
         }
         rest = next;
     }
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scan_goes_on_within_what_was_asked_or_fails() {
+    fn a_scan_resumes_within_its_span_or_fails() {
         let part = v1::Scan { start: "d".into(), end: Some("m".into()), ..v1::Scan::default() };
         let next = |scan: Scan, resume: &'static str| scan.after(&part, Some(resume.into()));
         let (forward, reverse) = (Scan::span("d", "z"), Scan::span("a", "m").reverse());

@@ -80,14 +80,14 @@ struct State {
 #[derive(Debug, Default)]
 struct Renewal {
     /// The number of resets.
-    life: u64,
+    resets: u64,
     unserved: Option<Unserved>,
 }
 
 /// A run of operations that failed because no replica had the session's dependencies.
 #[derive(Debug)]
 struct Unserved {
-    of: Asked,
+    of: Scope,
     /// When the first one began.
     since: Instant,
     /// When the last one ended.
@@ -95,15 +95,15 @@ struct Unserved {
 }
 
 /// The range and level of an operation. A dependency may be missing for one pair and available for another.
-pub(crate) type Asked = (RangeId, Option<Level>);
+pub(crate) type Scope = (RangeId, Option<Level>);
 
 /// The session state that a command was sent with.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     /// The encoded token. Empty for a new session.
     pub(crate) token: Bytes,
-    said: Option<Arc<Token>>,
-    life: u64,
+    deps: Option<Arc<Token>>,
+    resets: u64,
 }
 
 impl State {
@@ -123,12 +123,12 @@ impl State {
     /// become stable, so it replaces that token. If another reply arrived in between, a dependency is dropped
     /// only if both the sent and the current token have it and the reply does not.
     fn follow(&mut self, sent: &Sent, token: Token) -> Result<()> {
-        match (&mut self.known, &sent.said) {
-            (Some(known), Some(said)) if known.cluster == token.cluster => {
-                if Arc::ptr_eq(known, said) {
+        match (&mut self.known, &sent.deps) {
+            (Some(known), Some(deps)) if known.cluster == token.cluster => {
+                if Arc::ptr_eq(known, deps) {
                     *known = Arc::new(token);
                 } else {
-                    Arc::make_mut(known).follow(said, &token)?;
+                    Arc::make_mut(known).follow(deps, &token)?;
                 }
                 self.encoded = None;
                 Ok(())
@@ -146,11 +146,11 @@ impl State {
         Ok(())
     }
 
-    fn begin_anew(&mut self, with: Option<Token>) {
+    fn reset(&mut self, with: Option<Token>) {
         self.known = with.map(Arc::new);
         self.encoded = None;
         if let Some(renewal) = &mut self.renewal {
-            *renewal = Renewal { life: renewal.life + 1, unserved: None };
+            *renewal = Renewal { resets: renewal.resets + 1, unserved: None };
         }
     }
 }
@@ -217,7 +217,7 @@ impl Session {
     }
 
     /// Creates the default session of a client.
-    pub(crate) fn of_client() -> Self {
+    pub(crate) fn client_default() -> Self {
         let session = Self::new();
         lock(&session.state).renewal = Some(Renewal::default());
         session
@@ -226,8 +226,8 @@ impl Session {
     /// Returns the session state for the next command.
     pub(crate) fn to_send(&self) -> Sent {
         let mut state = lock(&self.state);
-        let life = state.renewal.as_ref().map_or(0, |renewal| renewal.life);
-        Sent { token: state.encoded(), said: state.known.clone(), life }
+        let resets = state.renewal.as_ref().map_or(0, |renewal| renewal.resets);
+        Sent { token: state.encoded(), deps: state.known.clone(), resets }
     }
 
     /// Returns an upper bound on all timestamps that the session has seen. Its future writes get higher
@@ -238,7 +238,7 @@ impl Session {
 
     /// Merges the token of the reply to a command that was sent with `sent`. `served` is the command's range
     /// and level, if it succeeded.
-    pub(crate) fn meet(&self, sent: &Sent, token: &[u8], served: Option<Asked>) {
+    pub(crate) fn observe(&self, sent: &Sent, token: &[u8], served: Option<Scope>) {
         let decoded = Token::decode(token);
         let mut state = lock(&self.state);
         if let (Some(served), Some(renewal)) = (served, &mut state.renewal)
@@ -250,7 +250,7 @@ impl Session {
         if let Err(error) = taken {
             if state.renewal.is_some() {
                 warn!(%error, "resetting the client's session");
-                state.begin_anew(decoded.ok());
+                state.reset(decoded.ok());
                 return;
             }
             let message = format!(
@@ -270,9 +270,9 @@ impl Session {
             return false;
         };
         // Otherwise another operation has already reset it.
-        if renewal.life == sent.life {
+        if renewal.resets == sent.resets {
             warn!(%error, "resetting the client's session");
-            state.begin_anew(None);
+            state.reset(None);
         }
         true
     }
@@ -280,7 +280,7 @@ impl Session {
     /// Records that an operation failed because no replica had the session's dependencies. If such failures
     /// last for `UNSERVED_MAX`, the dependency was probably lost with a node, and a client's default session
     /// is reset.
-    pub(crate) fn unserved(&self, of: Asked, began: Instant, error: &Error) {
+    pub(crate) fn unserved(&self, of: Scope, began: Instant, error: &Error) {
         let now = Instant::now();
         let mut state = lock(&self.state);
         let Some(renewal) = &mut state.renewal else { return };
@@ -290,7 +290,7 @@ impl Session {
         renewal.unserved = Some(Unserved { of, since, until: now });
         if now - since >= UNSERVED_MAX {
             warn!(%error, "resetting the client's session: no replica has had its dependencies for {UNSERVED_MAX:?}");
-            state.begin_anew(None);
+            state.reset(None);
         }
     }
 }
@@ -312,13 +312,13 @@ mod tests {
     const CLUSTER: ClusterIdentity = ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 };
 
     /// Delivers `token` as the reply to a command that was sent with `sent`.
-    fn meet(session: &Session, sent: &Sent, token: &Token) {
-        session.meet(sent, &token.encode(), None);
+    fn observe(session: &Session, sent: &Sent, token: &Token) {
+        session.observe(sent, &token.encode(), None);
     }
 
     /// Delivers a first reply.
     fn begin(session: &Session, token: &Token) {
-        meet(session, &Sent::default(), token);
+        observe(session, &Sent::default(), token);
     }
 
     fn met(range: u64, ms: u64) -> Token {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_knows_what_any_of_its_replies_knew_in_whatever_order_they_came() {
+    fn a_session_joins_its_replies_in_any_order() {
         let (a, b) = (met(4, 1000), met(5, 900));
         let mut both = a.clone();
         both.join(&b).unwrap();
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_reply_no_longer_says_is_forgotten_unless_something_came_between() {
+    fn stable_dependencies_are_dropped_unless_a_concurrent_reply_adds_them() {
         let mut long = met(4, 1000);
         long.meet_own_write(NodeId(1), Timestamp::from_ms(900));
         let mut short = long.clone();
@@ -354,14 +354,14 @@ mod tests {
         begin(&session, &long);
         let sent = session.to_send();
         let other = session.clone();
-        meet(&session, &sent, &short);
+        observe(&session, &sent, &short);
         assert_eq!(session.to_send().token, short.encode());
         // With two concurrent commands, the dependencies of the other reply are kept.
         let sent = session.to_send();
-        meet(&other, &sent, &long);
+        observe(&other, &sent, &long);
         let mut reply = short.clone();
         reply.join(&met(5, 950)).unwrap();
-        meet(&session, &sent, &reply);
+        observe(&session, &sent, &reply);
         let mut both = long.clone();
         both.join(&reply).unwrap();
         assert_eq!(session.to_send().token, both.encode());
@@ -369,7 +369,7 @@ mod tests {
 
     /// Tasks that share a client always have concurrent replies. The token must not grow because of that.
     #[test]
-    fn what_two_replies_at_once_no_longer_say_is_forgotten_and_what_came_between_is_not() {
+    fn concurrent_replies_drop_stable_dependencies_and_keep_new_ones() {
         let mut first = met(4, 1000);
         first.meet_own_write(NodeId(1), Timestamp::from_ms(900));
         let session = Session::new();
@@ -384,7 +384,7 @@ mod tests {
             reply.meet_entry(RangeId(range), Epoch(1), stamp);
         }
         begin(&session, &met(7, 950));
-        sent.iter().zip(&replies).for_each(|(sent, reply)| meet(&session, sent, reply));
+        sent.iter().zip(&replies).for_each(|(sent, reply)| observe(&session, sent, reply));
         let mut both = met(7, 950);
         replies.iter().for_each(|reply| both.join(reply).unwrap());
         assert_eq!(session.to_send().token, both.encode());
@@ -392,24 +392,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_clients_own_session_begins_anew_and_only_after_failing_for_long() {
+    async fn only_the_default_session_is_reset_and_only_after_lasting_failures() {
         let error = Error::new(Reason::NotFolded, "the writes of a dead node are missing");
-        let asked = |range| (RangeId(range), Some(Level::Strict));
+        let scope = |range| (RangeId(range), Some(Level::Strict));
         let fails = async |session: &Session, range| {
             let began = Instant::now();
             tokio::time::sleep(Duration::from_secs(10)).await;
-            session.unserved(asked(range), began, &error);
+            session.unserved(scope(range), began, &error);
             session.token().is_none()
         };
-        let (own, other) = (Session::of_client(), Session::new());
+        let (own, other) = (Session::client_default(), Session::new());
         for session in [&own, &other] {
             begin(session, &met(4, 1000));
             assert!(!fails(session, 4).await && !fails(session, 4).await);
             // A success in between shows that the dependency has arrived.
-            session.meet(&session.to_send(), &met(4, 1001).encode(), Some(asked(4)));
+            session.observe(&session.to_send(), &met(4, 1001).encode(), Some(scope(4)));
             assert!(!fails(session, 4).await && !fails(session, 4).await);
             // A success in another range proves nothing about this one.
-            session.meet(&session.to_send(), &met(5, 1002).encode(), Some(asked(5)));
+            session.observe(&session.to_send(), &met(5, 1002).encode(), Some(scope(5)));
         }
         tokio::time::sleep(UNSERVED_MAX).await;
         assert!(!fails(&own, 4).await, "the earlier failures are too old");
@@ -418,13 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_own_session_goes_on_with_what_it_can_take_in() {
-        let session = Session::of_client();
+    fn the_default_session_adopts_a_token_that_it_cannot_merge() {
+        let session = Session::client_default();
         begin(&session, &met(4, 1000));
         let sent = session.to_send();
         // The cluster was restored from a backup.
         let restored = Token::new(ClusterIdentity { incarnation: 2, ..CLUSTER });
-        meet(&session, &sent, &restored);
+        observe(&session, &sent, &restored);
         session.check().unwrap();
         assert_eq!(session.to_send().token, restored.encode());
         let error = Error::new(Reason::TokenForeign, "of another cluster");
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_handed_over_is_another_session_that_knows_the_same() {
+    fn a_token_creates_an_independent_copy_of_its_session() {
         let first = Session::new();
         begin(&first, &met(4, 1000));
         let text = first.token().unwrap();
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused_with_what_is_wrong() {
+    fn an_invalid_token_is_rejected_with_the_cause() {
         let whole = BASE64.encode(met(4, 1000).encode());
         let mut damaged = met(4, 1000).encode();
         damaged[20] ^= 1;
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_cannot_be_taken_in_breaks_the_session_and_loses_nothing_else() {
+    fn an_invalid_reply_token_breaks_the_session_but_keeps_its_state() {
         let foreign = Token::new(ClusterIdentity { incarnation: 2, ..CLUSTER }).encode();
         for (token, reason) in
             [(&b""[..], Reason::TokenInvalid), (&foreign[..], Reason::TokenForeign)]
@@ -475,7 +475,7 @@ mod tests {
             let session = Session::new();
             begin(&session, &met(4, 1000));
             session.check().unwrap();
-            session.meet(&Sent::default(), token, None);
+            session.observe(&Sent::default(), token, None);
             begin(&session, &met(5, 2000));
             assert_eq!(session.check().unwrap_err().reason, reason);
             assert_eq!(session.clock(), Timestamp::from_ms(2000));

@@ -8,7 +8,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason, Result, WriteTime};
 
-use crate::answer::{Answer, Outcome, unfitting};
+use crate::answer::{Answer, Outcome, unexpected_reply};
 use crate::keyspace::{Keyspace, written};
 use crate::operation::Operation;
 
@@ -134,7 +134,7 @@ impl FromWire<v1::TypedValue> for TypedValue {
                     .into_iter()
                     .map(|sibling| {
                         let version = sibling.version.as_ref();
-                        let version = version.ok_or_else(|| unfitting("get", false))?;
+                        let version = version.ok_or_else(|| unexpected_reply("get", false))?;
                         let version = WriteTime::from_wire(version)?;
                         Ok(Sibling { value: sibling.value, version })
                     })
@@ -163,7 +163,7 @@ impl FromWire<v1::CounterAddResult> for AddOutcome {
                 Ok(Self::Applied(Added { version: WriteTime::from_wire(&version)?, sum }))
             }
             (false, _, Some(found)) => Ok(Self::OutOfBounds { found }),
-            _ => Err(unfitting("add", true)),
+            _ => Err(unexpected_reply("add", true)),
         }
     }
 }
@@ -201,7 +201,7 @@ impl Keyspace {
                 Ok(Held { value: TypedValue::Register(Some(value.bytes)), version })
             }
             Outcome::GotTyped(held) => Ok(held),
-            _ => Err(unfitting("get", false)),
+            _ => Err(unexpected_reply("get", false)),
         })
     }
 
@@ -242,7 +242,7 @@ impl Keyspace {
     pub async fn add(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<Answer<Added>> {
         self.operate(&Operation::add(key, amount)).await?.try_map(|outcome| match outcome {
             Outcome::Added(AddOutcome::Applied(added)) => Ok(added),
-            _ => Err(unfitting("add", true)),
+            _ => Err(unexpected_reply("add", true)),
         })
     }
 
@@ -270,7 +270,7 @@ impl Keyspace {
         let operation = Operation::add_within(key, amount, least, most);
         self.operate(&operation).await?.try_map(|outcome| match outcome {
             Outcome::Added(outcome) => Ok(outcome),
-            _ => Err(unfitting("add_within", true)),
+            _ => Err(unexpected_reply("add_within", true)),
         })
     }
 

@@ -132,7 +132,9 @@ impl FromStr for Url {
                 "cert" => &mut url.cert,
                 "key" => &mut url.key,
                 _ => {
-                    return Err(invalid("the valid parameters are level, region, ca, cert and key"));
+                    return Err(invalid(
+                        "the valid parameters are level, region, ca, cert and key",
+                    ));
                 }
             };
             if field.is_some() || value.is_empty() {

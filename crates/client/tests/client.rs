@@ -35,7 +35,7 @@ async fn get(keyspace: &Keyspace, key: &str) -> Option<Bytes> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_put_is_read_and_what_is_deleted_is_gone() {
+async fn a_get_sees_puts_and_deletes() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     let put = zones.put("a", "1").await.unwrap();
@@ -48,7 +48,7 @@ async fn what_is_put_is_read_and_what_is_deleted_is_gone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_condition_is_judged_and_a_mismatch_is_no_error() {
+async fn a_condition_is_checked_and_a_mismatch_is_not_an_error() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     let first = zones.put_if_absent("a", "1").await.unwrap().value;
@@ -77,12 +77,12 @@ async fn a_redirection_is_followed_at_once_and_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_hint_the_other_replicas_are_asked() {
+async fn without_a_hint_the_other_replicas_are_tried() {
     let cluster = Cluster::start().await;
     cluster.set_leader(3);
     cluster.script(3, [Act::Fail(not_leader(7, None))]);
-    cluster.habit(1, Act::Fail(not_leader(7, None)));
-    cluster.habit(2, Act::Fail(not_leader(7, None)));
+    cluster.set_default(1, Act::Fail(not_leader(7, None)));
+    cluster.set_default(2, Act::Fail(not_leader(7, None)));
     let put = zones(&cluster).put("a", "1").await.unwrap();
     let nodes: Vec<_> = cluster.seen().iter().map(|seen| seen.node).collect();
     assert_eq!(nodes[..3].iter().collect::<BTreeSet<_>>().len(), 3, "{nodes:?}");
@@ -92,10 +92,10 @@ async fn without_a_hint_the_other_replicas_are_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_redirect_in_circles_are_not_asked_without_pause() {
+async fn a_redirect_loop_causes_backoff() {
     let cluster = Cluster::start().await;
-    cluster.habit(1, Act::Fail(not_leader(7, Some(2))));
-    cluster.habit(2, Act::Fail(not_leader(7, Some(1))));
+    cluster.set_default(1, Act::Fail(not_leader(7, Some(2))));
+    cluster.set_default(2, Act::Fail(not_leader(7, Some(1))));
     let zones = zones(&cluster).with_timeout(Duration::from_secs(5));
     let error = zones.put("a", "1").await.unwrap_err();
     assert_eq!((error.reason, error.may_have_applied()), (Reason::DeadlineExceeded, false));
@@ -118,12 +118,12 @@ async fn a_write_whose_stream_is_cut_is_retried_with_its_id_and_counts_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_unknown_stays_unknown_at_the_deadline() {
+async fn an_unknown_outcome_stays_unknown_at_the_deadline() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster).with_timeout(Duration::from_secs(3));
     cluster.script(1, [Act::ApplyAndCut]);
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(no_quorum()));
+        cluster.set_default(node, Act::Fail(no_quorum()));
     }
     let error = zones.put("a", "1").await.unwrap_err();
     assert_eq!(error.reason, Reason::NoQuorum);
@@ -132,11 +132,11 @@ async fn what_is_unknown_stays_unknown_at_the_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_no_attempt_can_have_done_is_not_applied_at_the_deadline() {
+async fn a_write_that_was_always_rejected_is_not_applied_at_the_deadline() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster).with_timeout(Duration::from_secs(3));
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(no_quorum()));
+        cluster.set_default(node, Act::Fail(no_quorum()));
     }
     let before = Instant::now();
     let error = zones.put("a", "1").await.unwrap_err();
@@ -147,11 +147,11 @@ async fn what_no_attempt_can_have_done_is_not_applied_at_the_deadline() {
 /// In a minority partition, the nearby node reports the missing quorum and the others are unreachable, in any
 /// order.
 #[tokio::test(start_paused = true)]
-async fn what_a_node_said_outweighs_that_others_cannot_be_reached() {
+async fn the_error_of_a_node_is_preferred_to_unreachable() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     assert_eq!(get(&zones, "a").await, None);
-    cluster.habit(1, Act::Fail(no_quorum()));
+    cluster.set_default(1, Act::Fail(no_quorum()));
     for node in [2, 3] {
         cluster.net.refuse(&address(node));
     }
@@ -163,13 +163,13 @@ async fn what_a_node_said_outweighs_that_others_cannot_be_reached() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_an_operation_waits_the_client_says_why() {
+async fn the_client_reports_the_cause_of_a_backoff() {
     let cluster = Cluster::start().await;
     let client = cluster.client();
     let zones = client.keyspace("zones");
     cluster.script(1, [Act::Fail(no_quorum()), Act::Fail(no_quorum())]);
-    cluster.habit(2, Act::Fail(no_quorum()));
-    cluster.habit(3, Act::Fail(no_quorum()));
+    cluster.set_default(2, Act::Fail(no_quorum()));
+    cluster.set_default(3, Act::Fail(no_quorum()));
     let (put, why) = tokio::join!(zones.put("a", "1"), client.hindered());
     put.unwrap();
     assert_eq!(why, no_quorum());
@@ -178,11 +178,11 @@ async fn while_an_operation_waits_the_client_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_operation_without_what_it_needs_folded_fails_for_that_reason() {
+async fn unfolded_dependencies_are_reported_instead_of_the_deadline() {
     let cluster = Cluster::start().await;
     for node in support::NODES {
         let error = Error::new(Reason::NotFolded, "local writes are not here");
-        cluster.habit(node, Act::Fail(error));
+        cluster.set_default(node, Act::Fail(error));
     }
     let error = zones(&cluster).with_timeout(ms(1500)).get("a").await.unwrap_err();
     assert_eq!(error.reason, Reason::NotFolded, "{error}");
@@ -198,7 +198,7 @@ async fn an_id_retired_after_an_unknown_attempt_is_unknown_and_before_it_is_not(
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdRetired, false));
     cluster.script(1, [Act::ApplyAndCut]);
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(retired.clone()));
+        cluster.set_default(node, Act::Fail(retired.clone()));
     }
     let error = zones.put("a", "1").await.unwrap_err();
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdRetired, true));
@@ -209,14 +209,14 @@ async fn a_read_is_never_unknown() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster).with_timeout(Duration::from_secs(2));
     for node in support::NODES {
-        cluster.habit(node, Act::Silent);
+        cluster.set_default(node, Act::Silent);
     }
     let error = zones.get("a").await.unwrap_err();
     assert_eq!((error.reason, error.may_have_applied()), (Reason::Unreachable, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exhausted_node_is_given_the_time_it_asks_for() {
+async fn the_client_honours_retry_after() {
     let cluster = Cluster::start().await;
     let full = Error::new(Reason::TooManyRequests, "too many").retry_after(ms(700));
     cluster.script(1, [Act::Fail(full.clone())]);
@@ -233,7 +233,7 @@ async fn an_exhausted_node_is_given_the_time_it_asks_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_can_never_succeed_is_not_tried_again() {
+async fn permanent_errors_are_not_retried() {
     let cluster = Cluster::start().await;
     for reason in [
         Reason::ValueTooLarge,
@@ -254,7 +254,7 @@ async fn what_can_never_succeed_is_not_tried_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_keyspace_made_anew_is_located_again() {
+async fn a_recreated_keyspace_is_located_again() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
@@ -270,7 +270,7 @@ async fn a_node_that_stops_is_left_without_an_error() {
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
     let stopping = Error::new(Reason::ShuttingDown, "the node is stopping");
-    cluster.habit(1, Act::Fail(stopping));
+    cluster.set_default(1, Act::Fail(stopping));
     cluster.set_leader(2);
     let put = zones.put("a", "2").await.unwrap();
     assert!(put.latency < ms(100), "{:?}", put.latency);
@@ -320,7 +320,7 @@ async fn a_leader_that_only_other_nodes_reach_is_reached_through_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_nothing_listens_an_operation_says_so_and_does_not_wait_for_its_deadline() {
+async fn an_operation_fails_early_if_nothing_listens() {
     let cluster = Cluster::start().await;
     for node in support::NODES {
         cluster.net.refuse(&address(node));
@@ -353,12 +353,12 @@ async fn a_write_that_never_left_is_not_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_waited_for_a_connection_in_vain_is_not_unknown() {
+async fn a_write_that_never_got_a_connection_is_not_unknown() {
     let cluster = Cluster::start().await;
     cluster.set_leader(3);
     cluster.net.hold(&address(3));
     for node in [1, 2] {
-        cluster.habit(node, Act::Fail(not_leader(7, Some(3))));
+        cluster.set_default(node, Act::Fail(not_leader(7, Some(3))));
     }
     let zones = zones(&cluster).with_timeout(Duration::from_secs(3));
     let error = zones.put("a", "1").await.unwrap_err();
@@ -413,7 +413,7 @@ async fn pages(zones: &Keyspace, scan: Scan) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_scan_goes_on_over_ranges_until_its_limit_and_then_where_it_stopped() {
+async fn a_scan_crosses_ranges_and_resumes_after_its_limit() {
     let (_cluster, zones) = three_ranges().await;
     assert_eq!(pages(&zones, Scan::all()).await, ["abcdefg"]);
     assert_eq!(pages(&zones, Scan::all().reverse()).await, ["gfedcba"]);
@@ -446,7 +446,7 @@ async fn a_scan_survives_a_split_and_a_new_leader_between_its_parts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn answered_below_advances_only_past_what_is_finished() {
+async fn answered_below_advances_only_past_finished_writes() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
@@ -563,7 +563,7 @@ async fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn what_runs_in_tasks_can_be_sent_to_them() {
+fn all_futures_are_send() {
     fn sendable<T: Send>(_: T) {}
     let client = Client::builder().seeds(["a:1"]).build();
     let zones = client.keyspace("zones");
@@ -583,7 +583,7 @@ fn what_runs_in_tasks_can_be_sent_to_them() {
 /// Suspending a machine stops the monotonic clock that births are based on. A node that rejects such a birth
 /// cannot know whether an earlier attempt took effect, but the client knows that there was none.
 #[tokio::test(start_paused = true)]
-async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happened() {
+async fn an_id_that_expired_in_a_suspension_is_replaced_if_the_write_had_no_effect() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
@@ -598,7 +598,7 @@ async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happene
 
     cluster.script(1, [Act::ApplyAndCut]);
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(id_expired()));
+        cluster.set_default(node, Act::Fail(id_expired()));
     }
     let error = zones.put("a", "4").await.unwrap_err();
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdExpired, true));
@@ -609,7 +609,7 @@ async fn a_birth_of_before_a_standstill_is_replaced_if_the_write_has_not_happene
 #[tokio::test(start_paused = true)]
 async fn a_write_gets_one_new_birth_and_no_more() {
     let cluster = Cluster::start().await;
-    cluster.habit(1, Act::Fail(id_expired()));
+    cluster.set_default(1, Act::Fail(id_expired()));
     let error = zones(&cluster).put("a", "1").await.unwrap_err();
     assert_eq!((error.reason, error.may_have_applied()), (Reason::IdExpired, false));
     assert_eq!(cluster.seen().len(), 2);
@@ -617,7 +617,7 @@ async fn a_write_gets_one_new_birth_and_no_more() {
 
 /// A forwarding node may have lost the reply to an attempt that took effect.
 #[tokio::test(start_paused = true)]
-async fn what_a_node_that_passes_on_says_of_an_id_is_believed() {
+async fn an_unknown_outcome_from_a_forwarding_node_is_kept() {
     let cluster = Cluster::start().await;
     cluster.net.refuse(&address(1));
     for node in [2, 3] {
@@ -630,7 +630,7 @@ async fn what_a_node_that_passes_on_says_of_an_id_is_believed() {
 
 /// Commands share a stream, so one that broke it would fail all others.
 #[tokio::test(start_paused = true)]
-async fn a_command_that_no_message_can_carry_is_refused_and_harms_no_other() {
+async fn an_oversized_command_is_rejected_and_affects_no_other() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster);
     zones.put("a", "1").await.unwrap();
@@ -644,7 +644,7 @@ async fn a_command_that_no_message_can_carry_is_refused_and_harms_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timeout_of_for_ever_is_a_long_one() {
+async fn the_maximum_timeout_does_not_overflow() {
     let cluster = Cluster::start().await;
     let zones = zones(&cluster).with_timeout(Duration::MAX);
     zones.put("a", "1").await.unwrap();
@@ -665,7 +665,7 @@ async fn a_connection_that_swallows_everything_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_administration_passes_over_nodes_that_cannot_answer() {
+async fn admin_calls_skip_unreachable_nodes() {
     let cluster = Cluster::start().await;
     let admin = cluster.client().admin();
     assert!(admin.init(None).await.unwrap().created);
@@ -701,11 +701,11 @@ async fn a_change_without_an_id_is_not_repeated_when_it_may_have_happened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_says_which_cluster_it_talks_to_and_how_a_node_is() {
+async fn a_client_reports_its_cluster_and_the_status_of_a_node() {
     let cluster = Cluster::start().await;
     let client = cluster.client();
-    let told = client.cluster().await.unwrap();
-    assert_eq!((told.identity, told.node.0), (None, 1));
+    let reported = client.cluster().await.unwrap();
+    assert_eq!((reported.identity, reported.node.0), (None, 1));
     assert_eq!(client.status_of(&address(3)).await.unwrap().node, 3);
     let error = client.status_of("n9:7400").await.unwrap_err();
     assert_eq!(error.reason, Reason::Unreachable);

@@ -67,7 +67,7 @@ fn token_of(seen: &Seen) -> Token {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_begins_also_where_no_receipts_are_asked_for() {
+async fn a_session_gets_a_token_even_without_receipts() {
     let cluster = Cluster::start().await;
     let session = Session::new();
     let zones = sequential(&cluster).with_receipt(ReceiptDetail::None);
@@ -132,12 +132,12 @@ async fn a_replica_that_cannot_serve_is_left_at_once_for_the_next_nearest() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn when_no_replica_can_serve_they_are_asked_again_after_a_pause_until_the_deadline() {
+async fn lagging_replicas_are_retried_with_backoff_until_the_deadline() {
     let cluster = spread().await;
     let (zones, before) = measured(&cluster).await;
     let located = cluster.locates();
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(behind()));
+        cluster.set_default(node, Act::Fail(behind()));
     }
     let zones = zones.with_timeout(Duration::from_secs(2));
     let error = zones.get("a").await.unwrap_err();
@@ -155,8 +155,8 @@ async fn when_no_replica_can_serve_they_are_asked_again_after_a_pause_until_the_
 async fn a_silent_replica_costs_a_share_of_the_deadline() {
     let cluster = spread().await;
     let (zones, before) = measured(&cluster).await;
-    cluster.habit(3, Act::Silent);
-    cluster.habit(2, Act::Silent);
+    cluster.set_default(3, Act::Silent);
+    cluster.set_default(2, Act::Silent);
     let answer = zones.with_timeout(ms(900)).get("a").await.unwrap();
     assert!(answer.latency < ms(700), "{:?}", answer.latency);
     let seen = cluster.seen().split_off(before);
@@ -194,7 +194,7 @@ async fn without_a_session_no_token_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_operation_of_a_session_carries_what_the_earlier_ones_have_seen() {
+async fn each_operation_carries_the_dependencies_of_earlier_ones() {
     let cluster = Cluster::start().await;
     let session = Session::new();
     let zones = sequential(&cluster).with_session(session.clone());
@@ -212,7 +212,7 @@ async fn each_operation_of_a_session_carries_what_the_earlier_ones_have_seen() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn operations_side_by_side_lose_nothing_that_one_of_them_has_seen() {
+async fn concurrent_operations_lose_no_dependency() {
     let cluster = Cluster::start_with(vec![
         FakeRange { id: 7, start: "", end: Some("m"), leader: 1 },
         FakeRange { id: 8, start: "m", end: None, leader: 2 },
@@ -275,15 +275,18 @@ async fn the_parts_of_a_scan_without_a_session_follow_each_other() {
         let seen = cluster.seen();
         let [first, second] = &seen[before..] else { panic!("{} parts", seen.len() - before) };
         assert!(first.command.token.is_empty() && !second.command.token.is_empty());
-        let is_told = receipt == ReceiptDetail::Full;
-        assert_eq!((answer.receipt.is_some(), !answer.token.is_empty()), (is_told, is_told));
+        let is_requested = receipt == ReceiptDetail::Full;
+        assert_eq!(
+            (answer.receipt.is_some(), !answer.token.is_empty()),
+            (is_requested, is_requested)
+        );
     }
 }
 
 /// Contract 1.1: the parts of a causal scan include each other's dependencies, or the receipt reports
 /// `not_closed`. Each server knows only its own range.
 #[tokio::test(start_paused = true)]
-async fn a_causal_scan_of_several_ranges_says_that_it_is_not_closed() {
+async fn a_causal_scan_of_several_ranges_reports_not_closed() {
     let cluster = Cluster::start_with(vec![
         FakeRange { id: 7, start: "", end: Some("m"), leader: 1 },
         FakeRange { id: 8, start: "m", end: None, leader: 2 },
@@ -303,7 +306,7 @@ async fn a_causal_scan_of_several_ranges_says_that_it_is_not_closed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_process_goes_on_with_a_session_and_its_births_are_above_it() {
+async fn another_process_continues_a_session_with_higher_births() {
     let cluster = Cluster::start().await;
     let first = Session::new();
     let zones = sequential(&cluster).with_session(first.clone());
@@ -321,7 +324,7 @@ async fn another_process_goes_on_with_a_session_and_its_births_are_above_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_of_the_future_is_refused_before_a_write_and_spoils_no_other() {
+async fn a_session_from_the_future_fails_before_a_write_and_affects_no_other() {
     let mut token = Token::new(support::CLUSTER);
     token.meet_clock(Timestamp::from_ms(9_000_000));
     let text = BASE64.encode(token.encode());
@@ -349,7 +352,7 @@ async fn a_retried_write_is_in_its_session_and_a_failed_one_is_not() {
     let before = session.token();
     cluster.script(1, [Act::ApplyAndCut]);
     for node in support::NODES {
-        cluster.habit(node, Act::Fail(not_leader(7, None)));
+        cluster.set_default(node, Act::Fail(not_leader(7, None)));
     }
     let error = zones.with_timeout(ms(800)).put("a", "2").await.unwrap_err();
     assert!(error.may_have_applied());
@@ -370,11 +373,11 @@ async fn a_token_that_the_cluster_refuses_is_the_end_of_the_operation() {
 
 /// The node's clock may be wrong, not the session.
 #[tokio::test(start_paused = true)]
-async fn a_node_to_which_a_session_is_of_the_future_is_left_for_another() {
+async fn token_from_future_is_retried_on_another_node() {
     for level in [Level::Sequential, Level::Causal, Level::Eventual] {
         let cluster = Cluster::start().await;
         let zones = sequential(&cluster).with_level(level).with_session(Session::new());
-        cluster.habit(1, Act::Fail(token_from_future()));
+        cluster.set_default(1, Act::Fail(token_from_future()));
         let answer = zones.get("a").await.unwrap();
         assert_eq!((answer.attempts, answer.latency), (2, Duration::ZERO), "{level}");
         assert_eq!(nodes(&cluster.seen()), [1, 2], "{level}");
@@ -382,11 +385,11 @@ async fn a_node_to_which_a_session_is_of_the_future_is_left_for_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_is_of_the_future_to_every_node_is() {
+async fn token_from_future_is_final_if_every_node_reports_it() {
     for level in [Level::Strict, Level::Sequential] {
         let cluster = Cluster::start().await;
         let zones = sequential(&cluster).with_level(level).with_session(Session::new());
-        (1..=3).for_each(|node| cluster.habit(node, Act::Fail(token_from_future())));
+        (1..=3).for_each(|node| cluster.set_default(node, Act::Fail(token_from_future())));
         let error = zones.get("a").await.unwrap_err();
         assert_eq!((error.reason, error.may_have_applied()), (Reason::TokenFromFuture, false));
         assert_eq!(nodes(&cluster.seen()), [1, 2, 3], "{level}");
@@ -396,7 +399,7 @@ async fn a_session_that_is_of_the_future_to_every_node_is() {
     // An unreachable node does not count as accepting the token.
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster).with_session(Session::new()).with_timeout(ms(2000));
-    (1..=2).for_each(|node| cluster.habit(node, Act::Fail(token_from_future())));
+    (1..=2).for_each(|node| cluster.set_default(node, Act::Fail(token_from_future())));
     cluster.net.refuse(&address(3));
     let error = zones.get("a").await.unwrap_err();
     assert_eq!(error.reason, Reason::TokenFromFuture, "{error}");
@@ -404,10 +407,10 @@ async fn a_session_that_is_of_the_future_to_every_node_is() {
 
 /// A leader with a slow clock soon transfers its leadership.
 #[tokio::test(start_paused = true)]
-async fn a_leader_to_which_a_session_is_of_the_future_is_asked_until_another_leads() {
+async fn token_from_future_at_the_leader_is_retried_until_another_leads() {
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster).with_session(Session::new());
-    cluster.habit(1, Act::Fail(token_from_future()));
+    cluster.set_default(1, Act::Fail(token_from_future()));
     let put = tokio::spawn(async move { zones.put("a", "1").await });
     tokio::time::sleep(ms(1500)).await;
     let asked = cluster.seen().len();
@@ -420,7 +423,7 @@ async fn a_leader_to_which_a_session_is_of_the_future_is_asked_until_another_lea
 
 /// After a suspension, the client's clock estimate is too old, and a single node cannot advance it that far.
 #[tokio::test(start_paused = true)]
-async fn a_session_that_seems_of_the_future_after_a_standstill_has_other_nodes_asked() {
+async fn after_a_suspension_other_nodes_confirm_the_clock() {
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster);
     zones.put("a", "1").await.unwrap();
@@ -470,7 +473,7 @@ async fn a_reply_whose_token_cannot_be_read_is_a_success_and_the_next_operation_
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_say_how_stale_they_may_be_and_what_else_they_accept() {
+async fn reads_send_their_staleness_bound_and_fallback_levels() {
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster)
         .with_max_staleness(ms(500))
@@ -510,12 +513,12 @@ async fn a_weaker_level_that_was_accepted_is_a_success() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_that_may_have_happened_gives_way_to_nothing() {
+async fn a_write_of_unknown_outcome_never_falls_back() {
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster).with_level(Level::Strict).with_accept([Level::Causal]);
     cluster.script(1, [Act::Fail(behind()), Act::ApplyAndCut]);
-    cluster.habit(2, Act::Fail(not_leader(7, Some(1))));
-    cluster.habit(3, Act::Fail(not_leader(7, Some(1))));
+    cluster.set_default(2, Act::Fail(not_leader(7, Some(1))));
+    cluster.set_default(3, Act::Fail(not_leader(7, Some(1))));
     zones.put("a", "1").await.unwrap();
     let seen = cluster.seen();
     assert!(seen.len() > 2, "the unknown attempt is followed by others");
@@ -526,11 +529,11 @@ async fn a_write_that_may_have_happened_gives_way_to_nothing() {
 
 /// At another level it is a different write. With the same id, a delayed copy could be applied twice.
 #[tokio::test(start_paused = true)]
-async fn a_write_gives_way_with_another_id_and_only_if_it_has_no_condition() {
+async fn only_an_unconditional_write_falls_back_and_it_gets_a_new_id() {
     let cluster = Cluster::start().await;
     let zones = sequential(&cluster).with_level(Level::Strict).with_accept([Level::Causal]);
     let zones = zones.with_timeout(ms(4000));
-    (1..=3).for_each(|node| cluster.habit(node, Act::Fail(behind())));
+    (1..=3).for_each(|node| cluster.set_default(node, Act::Fail(behind())));
     let error = zones.put("a", "1").await.unwrap_err();
     assert!(!error.may_have_applied(), "{error}");
     let seen = cluster.seen();

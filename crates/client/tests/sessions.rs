@@ -34,7 +34,7 @@ async fn a_client_with_its_clones_and_keyspaces_is_one_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_or_a_keyspace_is_of_another_session_or_of_none_if_it_says_so() {
+async fn a_client_or_a_keyspace_can_use_another_session_or_none() {
     let cluster = Cluster::start().await;
     let client = client(&cluster);
     client.keyspace("zones").put("a", "1").await.unwrap();
@@ -59,7 +59,7 @@ async fn a_client_or_a_keyspace_is_of_another_session_or_of_none_if_it_says_so()
 /// A rejected token, for example from a node whose clock was briefly wrong, must not break a program that
 /// does not manage sessions.
 #[tokio::test(start_paused = true)]
-async fn a_client_whose_token_is_refused_begins_anew_and_goes_on() {
+async fn a_rejected_token_resets_the_default_session() {
     let refusals = [
         vec![(1, Error::new(Reason::TokenForeign, "of another cluster"))],
         vec![(1, Error::new(Reason::TokenInvalid, "names a node that there never was"))],

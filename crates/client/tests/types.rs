@@ -14,7 +14,7 @@ async fn things() -> (Cluster, Keyspace) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_add_whose_answer_was_lost_counts_once_and_says_the_same_sum() {
+async fn an_add_whose_reply_was_lost_counts_once_and_returns_the_same_sum() {
     let (cluster, likes) = things().await;
     assert_eq!(likes.add("k", 2).await.unwrap().value.sum, Some(2));
     cluster.script(1, [Act::ApplyAndCut]);
@@ -26,7 +26,7 @@ async fn an_add_whose_answer_was_lost_counts_once_and_says_the_same_sum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bounds_that_would_be_left_are_an_answer_and_a_reset_begins_anew() {
+async fn out_of_bounds_is_a_result_and_a_reset_sets_zero() {
     let (_, stock) = things().await;
     stock.add("k", 1).await.unwrap();
     let taken = stock.add_within("k", -1, Some(0), None).await.unwrap().value;
@@ -41,7 +41,7 @@ async fn bounds_that_would_be_left_are_an_answer_and_a_reset_begins_anew() {
 
 /// Conditional writes go directly to the leader, whatever the handle's level.
 #[tokio::test(start_paused = true)]
-async fn what_is_judged_in_the_log_is_sent_to_the_leader() {
+async fn conditional_writes_are_sent_to_the_leader() {
     let cluster = Cluster::start().await;
     let client = cluster.client();
     let near = client.keyspace("things").with_level(Level::Causal);
@@ -52,7 +52,7 @@ async fn what_is_judged_in_the_log_is_sent_to_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sets_maps_and_flags_are_written_and_read_as_what_they_are() {
+async fn sets_maps_and_flags_are_written_and_read() {
     let (_, things) = things().await;
     for element in ["milk", "bread", "milk"] {
         things.set_add("cart", element).await.unwrap();
@@ -89,7 +89,7 @@ async fn a_sibling_takes_the_place_of_those_that_were_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_of_another_type_than_asked_for_is_an_error_that_names_it() {
+async fn a_type_mismatch_names_the_actual_type() {
     let (_, things) = things().await;
     things.add("k", 1).await.unwrap();
     let error = things.members("k").await.unwrap_err();

@@ -54,11 +54,11 @@ pub struct Members<'a> {
 }
 
 impl Members<'_> {
-    fn have(&self, replica: ReplicaId) -> bool {
+    fn contains(&self, replica: ReplicaId) -> bool {
         self.learners.contains(&replica) || self.voters.iter().any(|set| set.contains(&replica))
     }
 
-    fn are_those_of(&self, placement: &Placement) -> bool {
+    fn equals(&self, placement: &Placement) -> bool {
         let voters: BTreeSet<_> = placement.voters.iter().copied().collect();
         // Replicas that are leaving may still be learners.
         *self.voters == [voters] && placement.learners.iter().all(|l| self.learners.contains(l))
@@ -134,7 +134,7 @@ impl RangeRecord {
 
     /// The replica that is being added, if any.
     pub fn joining(&self) -> Option<ReplicaId> {
-        self.next()?.replicas().find(|replica| !self.rests(*replica))
+        self.next()?.replicas().find(|replica| !self.is_current(*replica))
     }
 
     /// The generation of the next new replica: above every one that a replica of this range has had.
@@ -165,7 +165,7 @@ impl RangeRecord {
         let mut record = self.clone();
         record.change.taken = self.next_generation();
         record.change.next = Some(next);
-        Ok(record.tidied())
+        Ok(record.normalized())
     }
 
     /// An older node could not read the record, or would miss that the meta range has moved.
@@ -185,7 +185,7 @@ impl RangeRecord {
         if on.len() < next.replicas().count() {
             return unfit("two replicas are on one node");
         }
-        let mut new = next.replicas().filter(|replica| !self.rests(*replica));
+        let mut new = next.replicas().filter(|replica| !self.is_current(*replica));
         let Some(replica) = new.next() else { return Ok(()) };
         if new.next().is_some() {
             return unfit("more than one replica is new");
@@ -208,7 +208,7 @@ impl RangeRecord {
         let mut record = self.clone();
         record.change.next.take().ok_or(ChangeError::AtRest)?;
         record.change.leaving.extend(joining);
-        Ok(record.tidied())
+        Ok(record.normalized())
     }
 
     /// Finishes the change once the committed configuration matches it. The desired replicas become the
@@ -216,13 +216,13 @@ impl RangeRecord {
     pub fn finish(&self, committed: Members<'_>) -> Result<Self, ChangeError> {
         let mut record = self.clone();
         let next = record.change.next.take().ok_or(ChangeError::AtRest)?;
-        if !committed.are_those_of(&next) {
+        if !committed.equals(&next) {
             return Err(ChangeError::NotCommitted);
         }
         let at_rest = self.voters.iter().chain(&self.learners).copied();
         record.change.leaving.extend(at_rest.filter(|old| next.replicas().all(|new| new != *old)));
         (record.voters, record.learners) = (next.voters, next.learners);
-        Ok(record.tidied())
+        Ok(record.normalized())
     }
 
     /// Makes the voter on `node` the preferred leader. See [`begin`](Self::begin) for `level`.
@@ -247,20 +247,20 @@ impl RangeRecord {
     ) -> Result<Self, ChangeError> {
         let at = self.leaving().iter().position(|leaving| *leaving == replica);
         let at = at.ok_or(ChangeError::NoReplica(replica.node))?;
-        if committed.have(replica) {
+        if committed.contains(replica) {
             return Err(ChangeError::NotCommitted);
         }
         let mut record = self.clone();
         record.change.taken = self.last_generation();
         record.change.leaving.remove(at);
-        Ok(record.tidied())
+        Ok(record.normalized())
     }
 
     fn at_rest(&self) -> Placement {
         Placement { voters: self.voters.clone(), learners: self.learners.clone() }
     }
 
-    fn rests(&self, replica: ReplicaId) -> bool {
+    fn is_current(&self, replica: ReplicaId) -> bool {
         self.voters.contains(&replica) || self.learners.contains(&replica)
     }
 
@@ -271,7 +271,7 @@ impl RangeRecord {
 
     /// Clears `taken` if the replicas imply it, so that a range at rest is encoded as version 3 whenever
     /// possible.
-    fn tidied(mut self) -> Self {
+    fn normalized(mut self) -> Self {
         if self.change.taken <= self.newest() {
             self.change.taken = Generation::default();
         }

@@ -27,7 +27,7 @@ pub struct Directory {
     /// Whether the meta range stores its own record. It does after its first change.
     has_meta_row: bool,
     /// All other rows, undecoded.
-    notes: BTreeMap<Vec<u8>, Vec<u8>>,
+    other_rows: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The users and roles, decoded from those rows.
     users: Users,
 }
@@ -83,7 +83,7 @@ impl Directory {
                     let role = Role::decode(value).map(|role| (role.name.clone(), role));
                     directory.users.roles.extend(role.ok());
                 }
-                directory.notes.insert(row.to_vec(), value.to_vec());
+                directory.other_rows.insert(row.to_vec(), value.to_vec());
             } else {
                 return Err(DirectoryError::Unknown(row.escape_ascii().to_string()));
             }
@@ -141,7 +141,7 @@ impl Directory {
 
     /// Whether the marker row that precedes the first split exists.
     pub fn has_splits(&self) -> bool {
-        self.note(&key::splits()).is_some()
+        self.text_row(&key::splits()).is_some()
     }
 
     fn add_range(&mut self, range: RangeRecord) {
@@ -163,8 +163,8 @@ impl Directory {
         let keyspaces = keyspaces.map(|of| row(key::keyspace(&of.name), of.encode()));
         let ranges = self.ranges.values().filter(|of| of.id != RangeId::META || self.has_meta_row);
         let ranges = ranges.map(|of| row(key::range(of.id), self.row_of(of)));
-        let notes = self.notes.iter().map(|(key, value)| (key.clone(), value.clone()));
-        nodes.chain(keyspaces).chain(ranges).chain(notes).collect()
+        let other_rows = self.other_rows.iter().map(|(key, value)| (key.clone(), value.clone()));
+        nodes.chain(keyspaces).chain(ranges).chain(other_rows).collect()
     }
 
     /// All nodes except those that are gone, ordered by id.
@@ -194,23 +194,23 @@ impl Directory {
 
     /// The feature level that every node is known to have reached, or 0 if it is unknown.
     pub fn level(&self) -> u32 {
-        self.note(&key::level()).and_then(|text| text.parse().ok()).unwrap_or(0)
+        self.text_row(&key::level()).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     /// Whether an operator has paused the rebalancer.
     pub fn is_paused(&self) -> bool {
-        self.note(&key::paused()).is_some_and(|text| text == "true")
+        self.text_row(&key::paused()).is_some_and(|text| text == "true")
     }
 
     /// The leader preference of a keyspace: a region, or `follow-load`.
     pub fn prefer(&self, keyspace: KeyspaceId) -> Option<&str> {
-        self.note(&key::prefer(keyspace))
+        self.text_row(&key::prefer(keyspace))
     }
 
     /// Whether a keyspace's ranges get learners in regions with many reads. By default, a keyspace with an
     /// explicit placement keeps its data in those regions.
     pub fn follows_readers(&self, keyspace: &KeyspaceRecord) -> bool {
-        self.note(&key::readers(keyspace.id))
+        self.text_row(&key::readers(keyspace.id))
             .map_or(keyspace.place.is_empty(), |text| text == "true")
     }
 
@@ -219,13 +219,13 @@ impl Directory {
         &self.users
     }
 
-    fn note(&self, key: &Key) -> Option<&str> {
-        self.notes.get(key.as_bytes()).and_then(|value| std::str::from_utf8(value).ok())
+    fn text_row(&self, key: &Key) -> Option<&str> {
+        self.other_rows.get(key.as_bytes()).and_then(|value| std::str::from_utf8(value).ok())
     }
 
     /// The history of replica moves, by range and then oldest first. Skips records from a later version.
     pub fn moves(&self) -> impl Iterator<Item = Move> {
-        let rows = self.notes.range(key::MOVE.as_bytes().to_vec()..);
+        let rows = self.other_rows.range(key::MOVE.as_bytes().to_vec()..);
         let rows = rows.take_while(|(key, _)| key.starts_with(key::MOVE.as_bytes()));
         rows.filter_map(|(_, value)| Move::decode(value).ok())
     }
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keyspace_known_by_another_number_was_created_anew() {
+    fn a_keyspace_with_another_id_was_recreated() {
         let directory = sample();
         assert_eq!(directory.keyspace("zones", None).unwrap().id, KeyspaceId(16));
         let reason =
@@ -445,7 +445,7 @@ mod tests {
 
     /// A node without a replica of the meta range sends its directory to other nodes in this form.
     #[test]
-    fn a_directory_makes_rows_that_make_it_again() {
+    fn a_directory_round_trips_through_rows() {
         let mut records = vec![(key::level(), b"3".to_vec()), (key::paused(), b"true".to_vec())];
         let sample = sample();
         let again = |directory: &Directory| {
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_depends_on_who_asks() {
+    fn an_address_depends_on_the_region_of_the_caller() {
         let address =
             Address { default: "a:1".into(), from_region: vec![("us".into(), "b:2".into())] };
         assert_eq!((address.seen_from("us"), address.seen_from("eu")), ("b:2", "a:1"));

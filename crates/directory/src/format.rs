@@ -256,7 +256,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_changes_is_written_as_version_4() {
+    fn pending_changes_are_written_as_version_4() {
         let next = Placement {
             voters: replicas(&[(1, 1), (2, 1), (5, 3)]),
             learners: replicas(&[(4, 2)]),
@@ -277,7 +277,7 @@ pub(crate) mod tests {
 
     /// A node's own store holds records without a version byte, in the layout of version 3.
     #[test]
-    fn without_a_version_a_record_is_what_version_3_says_or_an_error() {
+    fn an_unversioned_record_has_the_layout_of_version_3_or_fails() {
         let (range, node) = (range(), node());
         assert_eq!(postcard::to_stdvec(&range).unwrap(), range.encode()[1..]);
         assert_eq!(postcard::to_stdvec(&node).unwrap(), node.encode()[1..]);

@@ -10,11 +10,11 @@
 //!
 //! Sources: `cov_mark` of rust-analyzer; `src/testing/marks.zig` of TigerBeetle; mutation testing.
 
+mod bug;
 mod mark;
-mod plant;
 
+pub use bug::InjectedBug;
 pub use mark::{Mark, Marks};
-pub use plant::InjectedBug;
 
 /// Whether this build contains injected bugs. Such a build must never hold real data.
 pub const PLANTED: bool = cfg!(feature = "planted");

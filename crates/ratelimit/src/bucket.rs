@@ -88,7 +88,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_refused_request_succeeds_after_the_time_it_was_told_and_not_before() {
+    fn a_refused_request_succeeds_exactly_after_its_wait() {
         let mut bucket = Bucket::new(Rate::per_second(3, 2));
         assert_eq!(bucket.take(Duration::ZERO, 2), Ok(()));
         assert_eq!(bucket.take(Duration::ZERO, 1), Err(334 * MS));

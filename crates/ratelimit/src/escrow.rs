@@ -61,7 +61,7 @@ pub struct Escrow {
     window: Duration,
     demand: [u64; 2],
     /// The last reply from the home: its arrival time, the tokens requested, and the decision.
-    heard: Option<(Duration, u64, Allowance)>,
+    last_reply: Option<(Duration, u64, Allowance)>,
 }
 
 impl Escrow {
@@ -76,7 +76,7 @@ impl Escrow {
             is_refilling: false,
             window: Duration::ZERO,
             demand: [0; 2],
-            heard: None,
+            last_reply: None,
         }
     }
 
@@ -95,7 +95,7 @@ impl Escrow {
 
     /// Records the home's reply to a [`Step::Ask`], and returns the decision on the request.
     pub fn answered(&mut self, now: Duration, fetch: Fetch, grant: Grant) -> Allowance {
-        self.heard = Some((now, fetch.need, grant.allowance));
+        self.last_reply = Some((now, fetch.need, grant.allowance));
         Allowance { retry_after: grant.allowance.retry_after, ..self.estimate(now) }
     }
 
@@ -125,7 +125,7 @@ impl Escrow {
         self.share = self.share.saturating_add(grant.share);
         self.settle();
         if self.refused(now, u64::MAX).is_none() {
-            self.heard = Some((now, 0, grant.allowance));
+            self.last_reply = Some((now, 0, grant.allowance));
         }
     }
 
@@ -152,10 +152,10 @@ impl Escrow {
     pub fn estimate(&self, now: Duration) -> Allowance {
         let burst = self.rate.burst();
         let (remaining, reset_after) =
-            self.heard.map_or((burst, Duration::ZERO), |(at, _, told)| {
+            self.last_reply.map_or((burst, Duration::ZERO), |(at, _, reply)| {
                 let passed = now.saturating_sub(at);
-                let refilled = if told.is_allowed() { self.rate.tokens_in(passed) } else { 0 };
-                (told.remaining.saturating_add(refilled), told.reset_after.saturating_sub(passed))
+                let refilled = if reply.is_allowed() { self.rate.tokens_in(passed) } else { 0 };
+                (reply.remaining.saturating_add(refilled), reply.reset_after.saturating_sub(passed))
             });
         let remaining = burst.min(remaining.saturating_add(self.share));
         Allowance { retry_after: None, remaining, reset_after }
@@ -177,8 +177,8 @@ impl Escrow {
 
     /// The time to wait, if the home recently refused this many tokens or fewer.
     fn refused(&self, now: Duration, tokens: u64) -> Option<Duration> {
-        let (at, need, told) = self.heard?;
-        let (passed, wait) = (now.saturating_sub(at), told.retry_after?);
+        let (at, need, reply) = self.last_reply?;
+        let (passed, wait) = (now.saturating_sub(at), reply.retry_after?);
         (tokens >= need && passed < wait.min(REFUSAL_LASTS)).then(|| wait - passed)
     }
 

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn of_too_many_commands_one_too_many_is_kept() {
+    fn decoding_stops_one_command_above_the_limit() {
         let mut bytes = [0x0a, 0x00].repeat(1 << 20);
         // Adds a field that this version does not know.
         bytes.extend([0x10, 0x01]);

@@ -28,7 +28,7 @@ const ERROR_TYPE_URL: &str = "type.googleapis.com/latitude.v1.Error";
 
 /// The longest message of an error, in bytes. A status is sent in HTTP headers, three times and escaped, and gRPC
 /// libraries accept headers of 8 or 16 KiB. A longer message would break the call, and the error would be lost.
-const SENTENCE_LEN_MAX: usize = 1024;
+const ERROR_MESSAGE_LEN_MAX: usize = 1024;
 
 /// The gRPC code for a kind of error. This is the only place that maps them.
 fn code(error: &Error) -> Code {
@@ -48,12 +48,12 @@ fn code(error: &Error) -> Code {
 }
 
 /// Truncates a long message. Messages may quote client input of any length.
-fn cut(sentence: &str) -> String {
-    if sentence.len() <= SENTENCE_LEN_MAX {
-        return sentence.to_string();
+fn truncate(message: &str) -> String {
+    if message.len() <= ERROR_MESSAGE_LEN_MAX {
+        return message.to_string();
     }
-    let end = sentence.floor_char_boundary(SENTENCE_LEN_MAX - '…'.len_utf8());
-    format!("{}…", &sentence[..end])
+    let end = message.floor_char_boundary(ERROR_MESSAGE_LEN_MAX - '…'.len_utf8());
+    format!("{}…", &message[..end])
 }
 
 /// Converts an error to its protobuf form. A very long message is truncated.
@@ -61,7 +61,7 @@ pub fn error_to_pb(error: &Error) -> v1::Error {
     v1::Error {
         code: code(error) as i32,
         reason: error.reason.name().to_string(),
-        message: cut(&error.message),
+        message: truncate(&error.message),
         outcome: match error.outcome {
             Outcome::NotApplied => v1::Outcome::NotApplied,
             Outcome::Unknown => v1::Outcome::Unknown,
@@ -160,9 +160,9 @@ fn is_late(status: &Status) -> bool {
 
 /// The message of a status and its causes, without repetitions.
 fn with_causes(status: &Status) -> String {
-    causes(status).fold(status.message().to_string(), |said, cause| {
+    causes(status).fold(status.message().to_string(), |text, cause| {
         let cause = cause.to_string();
-        if said.contains(&cause) { said } else { format!("{said}: {cause}") }
+        if text.contains(&cause) { text } else { format!("{text}: {cause}") }
     })
 }
 
@@ -187,10 +187,10 @@ mod tests {
 
     /// Libraries of other languages reject a status that differs from its details.
     #[test]
-    fn a_status_and_its_details_say_the_same() {
+    fn a_status_matches_its_details() {
         for reason in Reason::ALL {
-            for sentence in ["the key has no bytes".to_string(), "é\n".repeat(1 << 12)] {
-                let status = status_from_error(&Error::new(*reason, sentence));
+            for message in ["the key has no bytes".to_string(), "é\n".repeat(1 << 12)] {
+                let status = status_from_error(&Error::new(*reason, message));
                 let details = RpcStatus::decode(status.details()).unwrap();
                 assert_eq!(details.code, status.code() as i32, "{reason}");
                 assert_eq!(details.message, status.message(), "{reason}");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_is_refused_says_so_and_nothing_was_sent() {
+    async fn a_refused_connection_is_unreachable_and_not_applied() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
@@ -219,18 +219,21 @@ mod tests {
 
     /// An error may quote megabytes of client input.
     #[test]
-    fn an_error_fits_into_headers_however_long_its_sentence_is() {
+    fn an_error_of_any_length_fits_into_headers() {
         let quoted = "é\n".repeat(1 << 20);
         let error = Error::new(Reason::KeyspaceUnknown, format!("no keyspace is called {quoted}"));
         let mut headers = http::HeaderMap::new();
         status_from_error(&error).add_header(&mut headers).unwrap();
         let len: usize = headers.values().map(http::HeaderValue::len).sum();
         assert!(len < 8 << 10, "{len} bytes of headers");
-        let told = error_from_status(&status_from_error(&error));
-        assert_eq!((told.reason, told.outcome), (error.reason, error.outcome));
-        assert!(told.message.starts_with("no keyspace is called é") && told.message.ends_with('…'));
+        let decoded = error_from_status(&status_from_error(&error));
+        assert_eq!((decoded.reason, decoded.outcome), (error.reason, error.outcome));
+        assert!(
+            decoded.message.starts_with("no keyspace is called é")
+                && decoded.message.ends_with('…')
+        );
         // The longest message that is not truncated.
-        let whole = Error::new(Reason::Internal, "x".repeat(SENTENCE_LEN_MAX));
+        let whole = Error::new(Reason::Internal, "x".repeat(ERROR_MESSAGE_LEN_MAX));
         assert_eq!(error_from_status(&status_from_error(&whole)), whole);
     }
 

@@ -231,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn an_intersection_holds_what_both_hold(a in span(), b in span(), key in bytes()) {
+        fn an_intersection_holds_the_keys_of_both_spans(a in span(), b in span(), key in bytes()) {
             let both = a.intersection(&b).is_some_and(|span| span.contains(&key));
             prop_assert_eq!(both, a.contains(&key) && b.contains(&key));
         }

@@ -8,15 +8,16 @@
 //!
 //! Nothing here depends on a component's messages, configuration or implementation, does I/O, or reads a clock.
 
+mod dependencies;
 mod error;
 mod id;
 mod key;
 mod level;
 mod operation_id;
-mod past;
 mod rate;
 mod time;
 
+pub use dependencies::{Dependencies, EXACT_RANGES_MAX, OriginTimestamps};
 pub use error::{Error, Kind, LeaderHint, MissingQuorum, Outcome, Reason, Result};
 pub use id::{
     ClientId, ClusterId, ClusterIdentity, Epoch, Generation, KeyspaceId, NodeId, ParseIdError,
@@ -25,6 +26,5 @@ pub use id::{
 pub use key::{KEY_LEN_MAX, Key, KeySpan};
 pub use level::{Level, ParseLevelError};
 pub use operation_id::{OPERATION_ID_LIFETIME, OperationId, OperationKind, WriteTime, Writer};
-pub use past::{Dependencies, OriginTimestamps, PAST_RANGES_MAX};
 pub use rate::{Allowance, Rate};
 pub use time::{CommitTimestamp, Timestamp};

@@ -85,8 +85,12 @@ pub struct WriteTime {
 impl WriteTime {
     /// Returns the version of a log write, from the commit timestamp of its entry and its index in that
     /// entry.
-    pub fn of_log_write(stamp: CommitTimestamp, ordinal: u32) -> Self {
-        Self { time: stamp.time, writer: Writer::Node(stamp.node), sequence: u64::from(ordinal) }
+    pub fn of_log_write(commit_ts: CommitTimestamp, ordinal: u32) -> Self {
+        Self {
+            time: commit_ts.time,
+            writer: Writer::Node(commit_ts.node),
+            sequence: u64::from(ordinal),
+        }
     }
 
     /// Returns the version of a local write, from its id. It is the same for all retries on all nodes.
@@ -120,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_later_place_in_the_same_entry_wins() {
-        let stamp = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(1) };
-        assert!(WriteTime::of_log_write(stamp, 1) > WriteTime::of_log_write(stamp, 0));
+        let commit_ts = CommitTimestamp { time: Timestamp::from_ms(7), node: NodeId(1) };
+        assert!(WriteTime::of_log_write(commit_ts, 1) > WriteTime::of_log_write(commit_ts, 0));
     }
 }

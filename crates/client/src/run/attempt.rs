@@ -9,7 +9,7 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KeyspaceId, Level, Outcome, Reason, Result};
 use tokio::time::Instant;
 
-use super::{Place, Run, Served, patience};
+use super::{Place, Run, Served, attempt_timeout};
 use crate::client::IntoRead;
 use crate::ids::Ticket;
 use crate::link::Reach;
@@ -51,25 +51,25 @@ impl Run<'_> {
         // Read the token before assigning the id, so that the birth is above every timestamp in it.
         self.sent = options.session.as_ref().map(Session::to_send).unwrap_or_default();
         if self.call.write && self.ticket.is_none() {
-            self.ticket = Some(self.name(&link).await?);
+            self.ticket = Some(self.assign_id(&link).await?);
         }
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
-        let patience = patience(&link, self.given_up);
-        let (time, patience) = match self.share(&route, next.node, left) {
+        let timeout = attempt_timeout(&link, self.timeouts);
+        let (time, timeout) = match self.share(&route, next.node, left) {
             Some(share) => {
-                let time = share.min(patience);
+                let time = share.min(timeout);
                 // Allow a round trip more, so that the node's own timeout error arrives before ours.
                 (time, time + self.client.distance(next.node).round_trip)
             }
-            None => (left, patience),
+            None => (left, timeout),
         };
         self.shared = time < left;
         let read = !self.call.write;
         // A server returns a token only if the command has one or requests a receipt. So a new session must
         // request a receipt to get its first token.
-        let asks = (route.range, options.level);
-        self.asks = Some(asks);
+        let scope = (route.range, options.level);
+        self.scope = Some(scope);
         let token = self.sent.token.clone();
         let receipt = match options.receipt {
             ReceiptDetail::None if options.session.is_some() && token.is_empty() => {
@@ -83,7 +83,7 @@ impl Run<'_> {
         let any_node = read && !accept.is_empty() && self.attempts > 0;
         // After trying all replicas, the client lets them forward the command: they may be able to reach each
         // other.
-        let may_pass_on = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
+        let may_forward = next.forward || any_node || !self.wants_leader(&route) && self.waits > 0;
         let command = v1::Command {
             tag: 0,
             keyspace: keyspace.to_string(),
@@ -98,7 +98,7 @@ impl Run<'_> {
             receipt: receipt.to_wire(),
             max_staleness_ms: options.staleness_max.filter(|_| read).map(whole_ms),
             request_id: options.request_id.as_deref().unwrap_or_default().to_string(),
-            no_forward: !may_pass_on,
+            no_forward: !may_forward,
             region: self.client.region.clone(),
             ack_replicas: if read { 0 } else { options.ack_replicas },
             operation: Some((self.call.operation)(&route)),
@@ -108,7 +108,7 @@ impl Run<'_> {
             Mark::RetriedUnknown.hit();
         }
         let place = Place::Node { node: next.node, route: Arc::clone(&route) };
-        let mut reply = match link.send(command, for_node, patience, self.deadline).await {
+        let mut reply = match link.send(command, for_node, timeout, self.deadline).await {
             Ok(reply) => reply,
             Err(error) => return Err((error, place)),
         };
@@ -117,12 +117,12 @@ impl Run<'_> {
             // An error reply may have no token.
             && !(refused && reply.token.is_empty())
         {
-            session.meet(&self.sent, &reply.token, (!refused).then_some(asks));
+            session.observe(&self.sent, &reply.token, (!refused).then_some(scope));
         }
         match reply.result {
             Some(v1::reply::Result::Error(wire)) => {
                 let (Ok(error) | Err(error)) = Error::from_wire(wire);
-                Err((if may_pass_on { error } else { of_this_attempt(error) }, place))
+                Err((if may_forward { error } else { narrow_outcome(error) }, place))
             }
             _ => {
                 // Concurrent first requests of a pinned handle may find different keyspaces.
@@ -173,7 +173,7 @@ impl Run<'_> {
 /// Narrows the outcome of an error to this attempt. A node that rejects an id as expired or retired cannot
 /// know whether an earlier attempt took effect. The client tracks earlier attempts itself, and this one was
 /// not forwarded, so it had no effect.
-fn of_this_attempt(error: Error) -> Error {
+fn narrow_outcome(error: Error) -> Error {
     match error.reason {
         Reason::IdExpired | Reason::IdRetired => Error { outcome: Outcome::NotApplied, ..error },
         _ => error,

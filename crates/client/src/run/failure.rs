@@ -9,8 +9,9 @@ impl Run<'_> {
     /// "unreachable".
     pub(super) fn cause(&self) -> Option<&(Error, String)> {
         let last = self.last.as_ref()?;
-        let told = self.told.as_ref().filter(|(told, _)| says_why(told.reason));
-        Some(told.filter(|_| last.0.reason == Reason::Unreachable).unwrap_or(last))
+        let reported =
+            self.reported.as_ref().filter(|(reported, _)| explains_failure(reported.reason));
+        Some(reported.filter(|_| last.0.reason == Reason::Unreachable).unwrap_or(last))
     }
 
     pub(super) fn timed_out(&self) -> Error {
@@ -19,7 +20,7 @@ impl Run<'_> {
         let mut message =
             format!("the {name} in keyspace {:?} timed out after {waited:?}", keyspace.name());
         let mut error = Error::new(Reason::DeadlineExceeded, "");
-        if let (Some((last, place)), Some((cause, told_at))) = (&self.last, self.cause()) {
+        if let (Some((last, place)), Some((cause, reported_at))) = (&self.last, self.cause()) {
             message = match self.attempts {
                 // No node was found, so no command was sent.
                 0 => format!("{message}: {last}"),
@@ -28,10 +29,10 @@ impl Run<'_> {
                 }
             };
             if cause != last {
-                message = format!("{message}; earlier error, at {told_at}: {cause}");
+                message = format!("{message}; earlier error, at {reported_at}: {cause}");
             }
             // More time would not have helped, so report the cause instead of the deadline.
-            if says_why(cause.reason) || cause.reason == Reason::Unreachable {
+            if explains_failure(cause.reason) || cause.reason == Reason::Unreachable {
                 error.reason = cause.reason;
             }
             error.missing_quorum = cause.missing_quorum.clone();
@@ -41,7 +42,7 @@ impl Run<'_> {
 
     /// Sets the outcome of the final error: `Unknown` for a write if any attempt may have taken effect,
     /// otherwise `NotApplied`.
-    pub(super) fn seal(&self, error: Error) -> Error {
+    pub(super) fn final_error(&self, error: Error) -> Error {
         let unknown = self.call.write && (self.unknown || error.may_have_applied());
         let outcome = if unknown { Outcome::Unknown } else { Outcome::NotApplied };
         Error { outcome, ..error }
@@ -49,7 +50,7 @@ impl Run<'_> {
 }
 
 /// Whether this reason explains a lasting failure, as opposed to one failed attempt.
-fn says_why(reason: Reason) -> bool {
+fn explains_failure(reason: Reason) -> bool {
     matches!(
         reason,
         Reason::NoQuorum

@@ -17,7 +17,7 @@ const FAR: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Distance {
     /// Recently unresponsive or unreachable.
-    pub(crate) doubtful: bool,
+    pub(crate) suspect: bool,
     /// Outside the client's region.
     pub(crate) elsewhere: bool,
     /// Measured or assumed.
@@ -27,16 +27,16 @@ pub(crate) struct Distance {
 impl Run<'_> {
     /// This attempt's share of the remaining time. `None` if no other replica could serve the operation.
     pub(super) fn share(&self, route: &Route, node: NodeId, left: Duration) -> Option<Duration> {
-        let others = self.unasked(route).filter(|other| *other != node).count() as u32;
+        let others = self.untried(route).filter(|other| *other != node).count() as u32;
         (others > 0 && !self.wants_leader(route)).then(|| left / (others + 1))
     }
 
     /// The replicas that were not tried in this round.
-    pub(super) fn unasked<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = NodeId> + 'a {
+    pub(super) fn untried<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = NodeId> + 'a {
         // A leader that is not among the cached replicas is newer than that list.
         let leader = route.leader.filter(|leader| !route.replicas.contains(leader));
         let candidates = leader.into_iter().chain(route.replicas.iter().copied());
-        candidates.filter(|node| !self.asked.contains(node))
+        candidates.filter(|node| !self.tried.contains(node))
     }
 
     /// Whether only the leader can serve the operation.
@@ -53,8 +53,8 @@ impl Run<'_> {
         if let Some(next) = self.next.take() {
             return next;
         }
-        if self.unasked(route).next().is_none() {
-            self.asked.clear();
+        if self.untried(route).next().is_none() {
+            self.tried.clear();
         }
         // The preferred leader, if no leader is known. An operation that may fall back starts at the nearest replica
         // instead: there may be no quorum, and the preferred leader may be unreachable.
@@ -63,14 +63,14 @@ impl Run<'_> {
         let leader = leader.filter(|_| self.wants_leader(route));
         let leads = |node: NodeId| leader == Some(node);
         // The common case, and cheaper than comparing distances.
-        if let Some(node) = leader.filter(|node| !self.asked.contains(node))
-            && !self.client.distance(node).doubtful
+        if let Some(node) = leader.filter(|node| !self.tried.contains(node))
+            && !self.client.distance(node).suspect
         {
             return Next { node, forward: false };
         }
-        let nearest = self.unasked(route).min_by_key(|node| {
+        let nearest = self.untried(route).min_by_key(|node| {
             let distance = self.client.distance(*node);
-            (distance.doubtful, !leads(*node), distance)
+            (distance.suspect, !leads(*node), distance)
         });
         let node = nearest.expect("a route has replicas");
         let forward =
@@ -83,14 +83,14 @@ impl Inner {
     pub(crate) fn distance(&self, node: NodeId) -> Distance {
         let routes = lock(&self.routes);
         let Some(place) = routes.place(node) else {
-            return Distance { doubtful: true, elsewhere: true, round_trip: FAR };
+            return Distance { suspect: true, elsewhere: true, round_trip: FAR };
         };
         let elsewhere = place.region != self.region;
         let link = self.link_if_started(&place.address);
         let measured = link.as_ref().and_then(|link| link.round_trip());
         Distance {
-            doubtful: link.is_some_and(|link| {
-                link.is_doubtful() || link.node().is_some_and(|found| found != node)
+            suspect: link.is_some_and(|link| {
+                link.is_suspect() || link.node().is_some_and(|found| found != node)
             }),
             elsewhere,
             round_trip: measured.unwrap_or(if elsewhere { FAR } else { NEAR }),

@@ -7,7 +7,7 @@ use latitude_types::{Error, Kind, NodeId, Reason};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{Next, Place, Run, START_PATIENCE, Step};
+use super::{Next, Place, Run, STARTUP_GRACE, Step};
 use crate::lock;
 use crate::routes::Route;
 
@@ -16,11 +16,11 @@ const REDIRECTS_AT_ONCE: u32 = 3;
 
 /// How often one operation may reset the client's default session. Replies to concurrent commands can bring
 /// the rejected token back.
-const SESSIONS_MAX: u32 = 3;
+const SESSION_RESETS_MAX: u32 = 3;
 
 impl Run<'_> {
     /// Records a failed attempt and decides the next step.
-    pub(super) fn judge(&mut self, error: Error, place: Place) -> Step {
+    pub(super) fn on_failure(&mut self, error: Error, place: Place) -> Step {
         debug!(operation = self.call.name, attempt = self.attempts, %error, at = %place, "attempt failed");
         if self.call.write
             && error.may_have_applied()
@@ -31,10 +31,10 @@ impl Run<'_> {
         }
         let step = self.decide(&error, &place);
         let answered = matches!(place, Place::Node { .. }) && error.reason != Reason::Unreachable;
-        self.token_taken |= answered && error.reason != Reason::TokenFromFuture;
+        self.token_accepted |= answered && error.reason != Reason::TokenFromFuture;
         // A node that only ran out of its share of the time adds nothing to an earlier explanation.
-        if answered && (self.told.is_none() || error.kind() != Kind::Deadline) {
-            self.told = Some((error.clone(), place.to_string()));
+        if answered && (self.reported.is_none() || error.kind() != Kind::Deadline) {
+            self.reported = Some((error.clone(), place.to_string()));
         }
         // An attempt that the deadline cut short must not hide why the previous one could not connect.
         let is_cut_short = error.reason == Reason::Unreachable && Instant::now() >= self.deadline;
@@ -49,10 +49,10 @@ impl Run<'_> {
         let keyspace = self.call.keyspace.name();
         match (error.reason, place) {
             (Reason::TokenFromFuture, Place::Node { node, route }) => {
-                return self.doubted(error, *node, route);
+                return self.on_token_from_future(error, *node, route);
             }
             (Reason::TokenFromFuture | Reason::TokenInvalid | Reason::TokenForeign, _)
-                if self.begins_session_anew(error) =>
+                if self.reset_session(error) =>
             {
                 return Step::AtOnce;
             }
@@ -89,32 +89,32 @@ impl Run<'_> {
                 }
                 // This process was suspended, so its clock estimate is too old. Read the cluster's clock
                 // again. A write that certainly had no effect may get a new id.
-                if error.reason == Reason::IdExpired && !self.unknown && !self.renamed {
-                    self.renamed = true;
+                if error.reason == Reason::IdExpired && !self.unknown && !self.has_new_id {
+                    self.has_new_id = true;
                     self.ticket = None;
-                    self.client.ids.stood_still();
+                    self.client.ids.reset_clock();
                     return Step::AtOnce;
                 }
                 Step::Fail(error.clone())
             }
             Kind::Redirect => {
                 if let Place::Node { node, route } = place {
-                    self.redirected(error, *node, route);
+                    self.on_redirect(error, *node, route);
                 }
                 self.redirects += 1;
                 if self.redirects <= REDIRECTS_AT_ONCE { Step::AtOnce } else { Step::Wait(None) }
             }
             // Refused connections are retried only while the nodes may be starting.
             Kind::Unavailable
-                if self.started.elapsed() >= START_PATIENCE && self.client.nothing_listens() =>
+                if self.started.elapsed() >= STARTUP_GRACE && self.client.nothing_listens() =>
             {
                 Step::Fail(error.clone())
             }
             Kind::Unavailable => {
                 if let Place::Node { node, route } = place {
-                    self.asked.insert(*node);
+                    self.tried.insert(*node);
                     let silent = error.reason == Reason::Unreachable && error.may_have_applied();
-                    self.given_up += u32::from(silent);
+                    self.timeouts += u32::from(silent);
                     // A lagging replica does not mean that the route is stale.
                     let behind = matches!(
                         error.reason,
@@ -130,11 +130,11 @@ impl Run<'_> {
                     }
                     // Only the leader can fold the missing writes, so the retry goes there again.
                     if error.reason == Reason::NotFolded && self.wants_leader(route) {
-                        self.asked.remove(node);
+                        self.tried.remove(node);
                     }
                     let any_replica = !self.wants_leader(route)
                         || self.may_fall_back && error.reason == Reason::Unreachable;
-                    if any_replica && self.unasked(route).next().is_some() {
+                    if any_replica && self.untried(route).next().is_some() {
                         return Step::AtOnce;
                     }
                     if !behind {
@@ -157,29 +157,29 @@ impl Run<'_> {
     /// Resets the client's default session after its token was rejected, and returns whether the operation
     /// may retry. A write that may have taken effect must keep its id, whose birth depends on the old
     /// session, so it may not.
-    fn begins_session_anew(&mut self, error: &Error) -> bool {
+    fn reset_session(&mut self, error: &Error) -> bool {
         let session = self.call.keyspace.options().session.as_ref();
-        if self.unknown || self.sessions >= SESSIONS_MAX {
+        if self.unknown || self.session_resets >= SESSION_RESETS_MAX {
             return false;
         }
         let begins = session.is_some_and(|session| session.refused(&self.sent, error));
         if begins {
-            self.sessions += 1;
+            self.session_resets += 1;
             self.ticket = None;
-            self.asked.clear();
+            self.tried.clear();
         }
         begins
     }
 
     /// Handles a token that is ahead of a node's clock. Either one may be wrong, so the other replicas
     /// decide.
-    fn doubted(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) -> Step {
-        self.asked.insert(node);
-        if self.unasked(route).next().is_some() {
+    fn on_token_from_future(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) -> Step {
+        self.tried.insert(node);
+        if self.untried(route).next().is_some() {
             return Step::AtOnce;
         }
-        if !self.token_taken {
-            return match self.begins_session_anew(error) {
+        if !self.token_accepted {
+            return match self.reset_session(error) {
                 true => Step::AtOnce,
                 false => Step::Fail(error.clone()),
             };
@@ -190,19 +190,19 @@ impl Run<'_> {
         Step::Wait(error.retry_after)
     }
 
-    fn redirected(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) {
+    fn on_redirect(&mut self, error: &Error, node: NodeId, route: &Arc<Route>) {
         let keyspace = self.call.keyspace.name();
         if error.reason != Reason::NotLeader {
             // RANGE_MOVED or RANGE_NOT_HERE: the route is stale.
             lock(&self.client.routes).forget_range(keyspace, route);
-            self.asked.clear();
+            self.tried.clear();
             return;
         }
-        self.asked.insert(node);
+        self.tried.insert(node);
         let hint = error.leader.as_ref().map(|hint| hint.node).filter(|hint| *hint != node);
         let known = hint.filter(|hint| lock(&self.client.routes).place(*hint).is_some());
         match known {
-            Some(leader) if self.client.distance(leader).doubtful => {
+            Some(leader) if self.client.distance(leader).suspect => {
                 // The client cannot reach the leader, but the node that sent the hint may.
                 Mark::HintToDoubtful.hit();
                 if self.client.is_shadowed(leader) {
@@ -236,9 +236,9 @@ impl Run<'_> {
 
     /// Evicts the route once all replicas have failed, because it may be stale.
     fn end_round(&mut self, route: &Route) {
-        if self.unasked(route).next().is_none() {
+        if self.untried(route).next().is_none() {
             Mark::ReplicasAllAsked.hit();
-            self.asked.clear();
+            self.tried.clear();
             let keyspace = self.call.keyspace.name();
             lock(&self.client.routes).forget_range(keyspace, route);
         }

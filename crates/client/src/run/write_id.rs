@@ -3,30 +3,30 @@
 use latitude_types::{Error, Reason, Result, Timestamp};
 use tokio::time::Instant;
 
-use super::{Place, Run, patience};
+use super::{Place, Run, attempt_timeout};
 use crate::ids::Ticket;
 use crate::link::Link;
 use crate::lock;
 use crate::session::Session;
 
 /// How many other nodes' clocks are read to confirm a clock jump.
-const CLOCKS_ASKED_MAX: usize = 4;
+const CLOCK_READS_MAX: usize = 4;
 
 impl Run<'_> {
     /// Assigns the write's id. Without one, the server would generate an id that a retry cannot repeat.
-    pub(super) async fn name(&self, link: &Link) -> Result<Ticket, (Error, Place)> {
+    pub(super) async fn assign_id(&self, link: &Link) -> Result<Ticket, (Error, Place)> {
         let ids = &self.client.ids;
         let seen = self.call.keyspace.options().session.as_ref().map(Session::clock);
         let above = seen.unwrap_or_default();
         if ids.needs_clock_for(above) {
             // Ignore a failure: an old clock is better than none, and the attempt will report the error.
-            let _ = self.hear_clock(link).await;
+            let _ = self.read_clock(link).await;
         }
         let begun = match ids.begin(above) {
             // Either the session or the estimate is wrong. A single node cannot advance the estimate that
             // far.
             Err(error) if error.reason == Reason::TokenFromFuture => {
-                self.hear_other_clocks(link, above).await;
+                self.read_other_clocks(link, above).await;
                 ids.begin(above)
             }
             begun => begun,
@@ -40,18 +40,18 @@ impl Run<'_> {
         })
     }
 
-    async fn hear_clock(&self, link: &Link) -> Result<()> {
+    async fn read_clock(&self, link: &Link) -> Result<()> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        link.hello(patience(link, 0).min(left)).await.map(drop)
+        link.hello(attempt_timeout(link, 0).min(left)).await.map(drop)
     }
 
     /// Reads the clocks of nodes other than `tried`, until the estimate is close enough to `above`.
-    async fn hear_other_clocks(&self, asked: &Link, above: Timestamp) {
-        let mut others = self.client.links_to_ask().unwrap_or_default();
-        others.retain(|other| other.address() != asked.address());
-        others.truncate(CLOCKS_ASKED_MAX);
+    async fn read_other_clocks(&self, tried: &Link, above: Timestamp) {
+        let mut others = self.client.candidate_links().unwrap_or_default();
+        others.retain(|other| other.address() != tried.address());
+        others.truncate(CLOCK_READS_MAX);
         for other in others {
-            let _ = self.hear_clock(&other).await;
+            let _ = self.read_clock(&other).await;
             if !self.client.ids.needs_clock_for(above) {
                 return;
             }

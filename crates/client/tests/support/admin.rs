@@ -14,7 +14,7 @@ pub(crate) struct FakeAdmin {
 }
 
 impl FakeAdmin {
-    fn asked(&self, call: &'static str) -> Result<(), Status> {
+    fn record(&self, call: &'static str) -> Result<(), Status> {
         let mut state = self.cluster.state.lock().unwrap();
         state.admin_calls.push((self.node, call));
         match state.admin_failures.get(&self.node) {
@@ -35,7 +35,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<v1::InitReply>, Status> {
-        self.asked("init")?;
+        self.record("init")?;
         assert!(request.into_inner().timeout_ms > 0);
         let cluster_id = Bytes::from(vec![9; 16]);
         Ok(Response::new(v1::InitReply { cluster_id, nodes: self.nodes(), created: true }))
@@ -45,7 +45,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        self.asked("status")?;
+        self.record("status")?;
         Ok(Response::new(v1::StatusReply { node: self.node, ..Default::default() }))
     }
 
@@ -53,7 +53,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesReply>, Status> {
-        self.asked("list_nodes")?;
+        self.record("list_nodes")?;
         Ok(Response::new(v1::ListNodesReply { nodes: self.nodes() }))
     }
 
@@ -61,7 +61,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::ListRangesRequest>,
     ) -> Result<Response<v1::ListRangesReply>, Status> {
-        self.asked("list_ranges")?;
+        self.record("list_ranges")?;
         let keyspace = request.into_inner().keyspace;
         let range = v1::RangeStatus { range_id: 7, keyspace, ..Default::default() };
         Ok(Response::new(v1::ListRangesReply { ranges: vec![range] }))
@@ -71,7 +71,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListDeltasRequest>,
     ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        self.asked("list_deltas")?;
+        self.record("list_deltas")?;
         Ok(Response::new(v1::ListDeltasReply::default()))
     }
 
@@ -79,7 +79,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
-        self.asked("create_keyspace")?;
+        self.record("create_keyspace")?;
         let name = request.into_inner().name;
         let keyspace = v1::KeyspaceStatus { keyspace_id: 16, name, ..Default::default() };
         Ok(Response::new(v1::CreateKeyspaceReply { keyspace: Some(keyspace) }))
@@ -89,7 +89,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListKeyspacesRequest>,
     ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
-        self.asked("list_keyspaces")?;
+        self.record("list_keyspaces")?;
         Ok(Response::new(v1::ListKeyspacesReply::default()))
     }
 
@@ -97,7 +97,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
-        self.asked("drop_keyspace")?;
+        self.record("drop_keyspace")?;
         Ok(Response::new(v1::DropKeyspaceReply { keyspace_id: 16 }))
     }
 
@@ -105,7 +105,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::SetUserRequest>,
     ) -> Result<Response<v1::SetUserReply>, Status> {
-        self.asked("set_user")?;
+        self.record("set_user")?;
         Ok(Response::new(v1::SetUserReply::default()))
     }
 
@@ -113,7 +113,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::SetRoleRequest>,
     ) -> Result<Response<v1::SetRoleReply>, Status> {
-        self.asked("set_role")?;
+        self.record("set_role")?;
         Ok(Response::new(v1::SetRoleReply::default()))
     }
 
@@ -121,7 +121,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
-        self.asked("list_users")?;
+        self.record("list_users")?;
         Ok(Response::new(v1::ListUsersReply::default()))
     }
 
@@ -129,7 +129,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditReply>, Status> {
-        self.asked("audit")?;
+        self.record("audit")?;
         let v1::AuditRequest { range_id, timeout_ms } = request.into_inner();
         assert!(timeout_ms > 0);
         Ok(Response::new(v1::AuditReply { range_id, ..Default::default() }))
@@ -139,7 +139,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListOriginsRequest>,
     ) -> Result<Response<v1::ListOriginsReply>, Status> {
-        self.asked("list_origins")?;
+        self.record("list_origins")?;
         Ok(Response::new(v1::ListOriginsReply::default()))
     }
 
@@ -147,7 +147,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::SetOriginRequest>,
     ) -> Result<Response<v1::SetOriginReply>, Status> {
-        self.asked("set_origin")?;
+        self.record("set_origin")?;
         Ok(Response::new(v1::SetOriginReply { origin: Some(v1::OriginStatus::default()) }))
     }
 
@@ -155,7 +155,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ListMovesRequest>,
     ) -> Result<Response<v1::ListMovesReply>, Status> {
-        self.asked("list_moves")?;
+        self.record("list_moves")?;
         Ok(Response::new(v1::ListMovesReply::default()))
     }
 
@@ -163,7 +163,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::SplitRangeRequest>,
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
-        self.asked("split_range")?;
+        self.record("split_range")?;
         Ok(Response::new(v1::SplitRangeReply::default()))
     }
 
@@ -171,17 +171,17 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::CancelMoveRequest>,
     ) -> Result<Response<v1::CancelMoveReply>, Status> {
-        self.asked("cancel_move")?;
+        self.record("cancel_move")?;
         Ok(Response::new(v1::CancelMoveReply {}))
     }
 
     async fn plan(&self, _: Request<v1::PlanRequest>) -> Result<Response<v1::PlanReply>, Status> {
-        self.asked("plan")?;
+        self.record("plan")?;
         Ok(Response::new(v1::PlanReply::default()))
     }
 
     async fn load(&self, _: Request<v1::LoadRequest>) -> Result<Response<v1::LoadReply>, Status> {
-        self.asked("load")?;
+        self.record("load")?;
         Ok(Response::new(v1::LoadReply::default()))
     }
 
@@ -189,7 +189,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::ExplainRangeRequest>,
     ) -> Result<Response<v1::ExplainRangeReply>, Status> {
-        self.asked("explain_range")?;
+        self.record("explain_range")?;
         Ok(Response::new(v1::ExplainRangeReply::default()))
     }
 
@@ -197,7 +197,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
-        self.asked("set_rebalancer")?;
+        self.record("set_rebalancer")?;
         Ok(Response::new(v1::SetRebalancerReply {}))
     }
 
@@ -205,7 +205,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::SetNodeRequest>,
     ) -> Result<Response<v1::SetNodeReply>, Status> {
-        self.asked("set_node")?;
+        self.record("set_node")?;
         let v1::SetNodeRequest { node, wanted } = request.into_inner();
         let node = v1::NodeStatus { node, state: wanted, ..Default::default() };
         Ok(Response::new(v1::SetNodeReply { node: Some(node) }))
@@ -215,7 +215,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
-        self.asked("alter_keyspace")?;
+        self.record("alter_keyspace")?;
         let name = request.into_inner().name;
         let keyspace = v1::KeyspaceStatus { keyspace_id: 16, name, ..Default::default() };
         Ok(Response::new(v1::AlterKeyspaceReply { keyspace: Some(keyspace) }))
@@ -225,7 +225,7 @@ impl Admin for FakeAdmin {
         &self,
         _: Request<v1::MoveReplicaRequest>,
     ) -> Result<Response<v1::MoveReplicaReply>, Status> {
-        self.asked("move_replica")?;
+        self.record("move_replica")?;
         Ok(Response::new(v1::MoveReplicaReply { done: true, ..Default::default() }))
     }
 
@@ -233,7 +233,7 @@ impl Admin for FakeAdmin {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
-        self.asked("transfer_leader")?;
+        self.record("transfer_leader")?;
         self.cluster.set_leader(request.into_inner().to_node);
         Ok(Response::new(v1::TransferLeaderReply {}))
     }

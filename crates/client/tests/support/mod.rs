@@ -77,7 +77,7 @@ struct State {
     applied: u64,
     scripts: BTreeMap<u32, VecDeque<Act>>,
     /// Each node's act after its script has ended.
-    habits: BTreeMap<u32, Act>,
+    defaults: BTreeMap<u32, Act>,
     seen: Vec<Seen>,
     /// Commands per frame.
     frames: Vec<usize>,
@@ -150,8 +150,8 @@ impl Cluster {
     }
 
     /// Sets how a node handles all commands after its script has ended.
-    pub(crate) fn habit(&self, node: u32, act: Act) {
-        self.state.lock().unwrap().habits.insert(node, act);
+    pub(crate) fn set_default(&self, node: u32, act: Act) {
+        self.state.lock().unwrap().defaults.insert(node, act);
     }
 
     pub(crate) fn set_ranges(&self, ranges: Vec<FakeRange>) {
@@ -225,7 +225,7 @@ impl Cluster {
 impl State {
     fn act(&mut self, node: u32) -> Act {
         let next = self.scripts.get_mut(&node).and_then(VecDeque::pop_front);
-        next.or_else(|| self.habits.get(&node).cloned()).unwrap_or(Act::Serve)
+        next.or_else(|| self.defaults.get(&node).cloned()).unwrap_or(Act::Serve)
     }
 
     fn range_of(&self, key: &[u8]) -> FakeRange {
@@ -414,14 +414,14 @@ impl FakeNode {
                 covers_session: true,
                 ..Default::default()
             };
-            let told = command.receipt() != v1::ReceiptDetail::None;
+            let reported = command.receipt() != v1::ReceiptDetail::None;
             // Like a real node, return a token only if the command has one or requests a receipt.
-            let continued = told || !command.token.is_empty();
+            let continued = reported || !command.token.is_empty();
             v1::Reply {
                 tag: command.tag,
                 clock: clock.0,
                 token: if continued { token_after(&command, clock, node) } else { Bytes::new() },
-                receipt: told.then_some(receipt),
+                receipt: reported.then_some(receipt),
                 result: Some(result),
             }
         };

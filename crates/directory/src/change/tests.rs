@@ -177,7 +177,7 @@ fn the_first_record_of_version_4_waits_for_the_last_old_node() {
 }
 
 #[test]
-fn a_node_that_was_not_heard_is_not_called_old() {
+fn a_node_of_unknown_version_is_not_reported_as_old() {
     assert_eq!(node(1).leave(0), Err(ChangeError::UnheardNode));
     assert_eq!(node(1).forget(0), Err(ChangeError::UnheardNode));
 }
@@ -200,7 +200,7 @@ fn the_preferred_leader_is_the_first_voter() {
 }
 
 #[test]
-fn a_node_is_gone_once_no_range_names_it_or_when_it_is_given_up() {
+fn a_node_is_gone_once_it_has_no_replicas_or_is_forgotten() {
     let directory = nodes(&[1, 2]);
     let leaving = |id| node(id).leave(CHANGES_LEVEL).unwrap();
     assert_eq!(node(2).retire(&directory), Err(ChangeError::NotLeaving(NodeId(2))));

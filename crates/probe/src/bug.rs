@@ -1,35 +1,35 @@
 //! Deliberate bugs, each at a place where the mistake is plausible.
 
-macro_rules! plants {
-    ($($(#[doc = $meaning:literal])+ $plant:ident = $name:literal,)+) => {
+macro_rules! bugs {
+    ($($(#[doc = $meaning:literal])+ $bug:ident = $name:literal,)+) => {
         /// A bug that can be injected.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         pub enum InjectedBug {
-            $($(#[doc = $meaning])+ $plant,)+
+            $($(#[doc = $meaning])+ $bug,)+
         }
 
         impl InjectedBug {
             /// All bugs.
-            pub const ALL: &[Self] = &[$(Self::$plant,)+];
+            pub const ALL: &[Self] = &[$(Self::$bug,)+];
 
             /// The name that selects the bug in the environment variable `PLANT`.
             pub const fn name(self) -> &'static str {
                 match self {
-                    $(Self::$plant => $name,)+
+                    $(Self::$bug => $name,)+
                 }
             }
 
             /// A sentence that describes the bug.
             pub fn meaning(self) -> &'static str {
                 match self {
-                    $(Self::$plant => concat!($($meaning,)+).trim(),)+
+                    $(Self::$bug => concat!($($meaning,)+).trim(),)+
                 }
             }
         }
     };
 }
 
-plants! {
+bugs! {
     /// A follower serves a strict read from its applied state.
     FollowerAnswersStrict = "follower-answers-strict",
     /// A leader serves a strict read without confirming its leadership with a quorum.
@@ -117,7 +117,7 @@ impl InjectedBug {
             if name.is_empty() {
                 return None;
             }
-            let names: Vec<_> = Self::ALL.iter().map(|plant| plant.name()).collect();
+            let names: Vec<_> = Self::ALL.iter().map(|bug| bug.name()).collect();
             let named = Self::named(&name);
             assert!(named.is_some(), "PLANT={name} is not one of {}", names.join(", "));
             named
@@ -126,6 +126,6 @@ impl InjectedBug {
 
     /// Looks up a bug by name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|plant| plant.name() == name)
+        Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
