@@ -12,7 +12,7 @@ use latitude_types::Timestamp;
 use crate::PhysicalClock;
 use crate::slew::Slew;
 
-/// The default of ε, the largest difference between two good clocks.
+/// The default of ε, the largest difference between two healthy clocks.
 pub const MAX_CLOCK_OFFSET_DEFAULT: Duration = Duration::from_millis(500);
 
 /// How far ahead of the clock a new bound is. A disk may stall this long before the clock stops.
@@ -21,7 +21,8 @@ pub const BOUND_RESERVE: Duration = Duration::from_secs(3);
 /// A higher bound is requested when less than this is left.
 pub const BOUND_REFILL: Duration = Duration::from_millis(1500);
 
-/// The last time of the clock: `hlc-gen` compares *Unix* milliseconds with 42 bits, which end in 2109.
+/// The largest timestamp of the clock: `hlc-gen` compares *Unix* milliseconds with 42 bits, which end in
+/// 2109.
 pub const HORIZON: Timestamp =
     Timestamp(Timestamp::from_unix_ms((1 << 42) - 1).0 + COUNTER_MAX as u64);
 
@@ -35,9 +36,10 @@ const COUNTER_MAX: u32 = 1 << 21;
 ///   physical ≲ clock ≤ bound (on disk) ≤ clock + reserve
 /// ```
 ///
-/// The steps of a bound: [`HybridClock::bound_to_persist`] → write and sync it → [`HybridClock::raise_bound`];
-/// about every [`BOUND_REFILL`], and after a [`ClockError::BeyondBound`]. A clock that has just started has
-/// no reserve: it returns no timestamp before the first raise.
+/// To raise the bound, call [`HybridClock::bound_to_persist`], write and sync the result, then call
+/// [`HybridClock::raise_bound`]. Do this about every [`BOUND_REFILL`], and after a
+/// [`ClockError::BeyondBound`]. A clock that has just started has no reserve: it returns no timestamp before
+/// the first raise.
 pub struct HybridClock {
     physical: Arc<dyn PhysicalClock>,
     max_offset: Duration,
@@ -45,7 +47,7 @@ pub struct HybridClock {
 }
 
 struct State {
-    /// Keeps the clock's value. We set its input before each call; it never reads the host's clock.
+    /// Holds the clock's value. We set its input before each call; it never reads the host's clock.
     generator: HlcGenerator<Input>,
     slew: Slew,
     bound: Timestamp,
@@ -60,44 +62,46 @@ pub struct Reading {
     pub clock: Timestamp,
 }
 
-/// Why the clock returned or merged nothing. Its state has not changed.
+/// A failure to return or merge a timestamp. The clock's state has not changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClockError {
-    /// The result would be above the durable bound. Persist a bound of at least `needed`, for example
-    /// [`HybridClock::bound_covering`] it, raise the clock's bound, and retry.
+    /// The result would be above the durable bound. Persist a bound of at least `needed`, for example from
+    /// [`HybridClock::bound_covering`], raise the clock's bound, and retry.
     #[error("the clock would be at {needed}, above its durable bound")]
     BeyondBound {
         /// The lowest bound with which the call succeeds.
         needed: Timestamp,
     },
-    /// The result would be above [`HORIZON`]. No good clock gets there before 2109.
-    #[error("the clock would be beyond the last time it can tell")]
+    /// The result would be above [`HORIZON`]. No healthy clock gets there before 2109.
+    #[error(
+        "the clock would pass its largest timestamp, in the year 2109: check the host's wall clock"
+    )]
     BeyondHorizon,
 }
 
-/// Why a peer's message is refused. A refused message must have no effect at all.
+/// The reason for refusing a peer's message. A refused message must have no effect at all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// The peer's physical clock is more than ε/2 ahead of ours: one of the two is wrong.
     #[error("the peer's clock is {ahead:?} ahead of ours, more than the {limit:?} allowed")]
     PhysicalAhead {
-        /// How far it is ahead.
+        /// The peer's lead over our physical clock.
         ahead: Duration,
         /// ε/2.
         limit: Duration,
     },
-    /// The peer's hybrid clock is more than 2ε ahead of our physical clock. Good clocks cannot cause that, so
-    /// an operator must be told.
+    /// The peer's hybrid clock is more than 2ε ahead of our physical clock. Healthy clocks cannot cause that,
+    /// so an operator must be alerted.
     #[error("ALARM: the peer's logical clock is {ahead:?} ahead of ours, more than {limit:?}")]
     Alarm {
-        /// How far it is ahead.
+        /// The peer's lead over our physical clock.
         ahead: Duration,
         /// 2ε.
         limit: Duration,
     },
 }
 
-/// Why a peer's reading was not merged. The clock's state has not changed.
+/// A failure to merge a peer's reading. The clock's state has not changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReceiveError {
     /// The message must be dropped.
@@ -108,14 +112,14 @@ pub enum ReceiveError {
     Clock(#[from] ClockError),
 }
 
-/// What to do with a time from a client: the clock in a token, or a birth.
+/// The decision about a timestamp from a client: the clock in a token, or a birth.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
     /// Merge it and continue.
     Merge,
-    /// Check again after this time. It is further ahead than good clocks are, but soon will not be.
+    /// Check again after this delay. The timestamp is more than ε/2 ahead, but at most ε.
     Wait(Duration),
-    /// Refuse the request: the time cannot come from a good clock.
+    /// Refuse the request: the timestamp cannot come from a healthy clock.
     Refuse,
 }
 
@@ -173,7 +177,8 @@ impl HybridClock {
         self.lock().bound
     }
 
-    /// Tells the clock that `persisted` is on disk. A lower bound than the current one has no effect.
+    /// Raises the bound to `persisted`, which must be on disk. A lower bound than the current one has no
+    /// effect.
     pub fn raise_bound(&self, persisted: Timestamp) {
         let mut state = self.lock();
         state.bound = state.bound.max(persisted);
@@ -193,25 +198,26 @@ impl HybridClock {
         plus(self.reference(&mut state).max(needed), BOUND_RESERVE).min(HORIZON)
     }
 
-    /// The physical reading in microseconds since the Unix epoch. Goes back only by [`HybridClock::go_by`].
-    /// Messages carry this reading, and checks compare with it.
+    /// The physical reading in microseconds since the Unix epoch. Only [`HybridClock::go_by`] can move it
+    /// back. Messages carry this reading, and checks compare with it.
     pub fn physical_us(&self) -> u64 {
         self.read(&mut self.lock())
     }
 
-    /// The host's wall clock, right or wrong.
+    /// The host's wall clock, uncorrected.
     pub fn wall_us(&self) -> u64 {
         self.physical.wall_us()
     }
 
-    /// How far the clock is ahead of the wall clock, in microseconds; negative if behind.
+    /// The clock's lead over the wall clock, in microseconds; negative if it is behind.
     pub fn ahead_us(&self) -> i64 {
         let clock_us = self.peek().unix_ms() * 1000;
         clock_us.wrapping_sub(self.physical.wall_us()) as i64
     }
 
-    /// How far the wall clock has jumped against the monotonic one, in microseconds, while the physical reading does
-    /// not follow it; negative if back. One of the two is wrong, and only other nodes can tell which.
+    /// The size of an unconfirmed jump of the wall clock against the monotonic clock, in microseconds;
+    /// negative for a jump back. One of the two clocks is wrong, and only a comparison with other nodes shows
+    /// which.
     pub fn wall_jump_us(&self) -> Option<i64> {
         let state = self.lock();
         state.slew.jump_us(self.physical.wall_us(), self.physical.monotonic_us())
@@ -224,7 +230,7 @@ impl HybridClock {
         state.slew.follow(self.physical.wall_us(), self.physical.monotonic_us());
     }
 
-    /// Sets the physical reading to the time of most nodes, and accepts the wall clock as right. Later
+    /// Sets the physical reading to the time of the majority, and accepts the wall clock as correct. Later
     /// timestamps are still above all earlier ones.
     pub fn go_by(&self, physical_us: u64) {
         let (wall_us, monotonic_us) = (self.physical.wall_us(), self.physical.monotonic_us());
@@ -239,7 +245,7 @@ impl HybridClock {
         Reading { physical_us: self.read(&mut state), clock: state.clock() }
     }
 
-    /// How long a node that has just started waits before it persists a bound and serves requests.
+    /// The time that a node must wait after its start before it persists a bound and serves requests.
     ///
     /// A clock starts at its bound, which is up to [`BOUND_RESERVE`] ahead of real time. Its peers would raise an alarm
     /// and refuse its clients' tokens. After this wait it is within ε/2. The node waits before it persists the first
@@ -282,7 +288,7 @@ impl HybridClock {
         Ok(self.merge(reading.clock)?)
     }
 
-    /// Decides about a time that a client sent. Merges nothing.
+    /// Checks a timestamp that a client sent. Merges nothing.
     pub fn admit(&self, time: Timestamp) -> Admission {
         let ahead = ahead(time, self.physical_us());
         if ahead <= self.max_offset / 2 {
@@ -296,7 +302,7 @@ impl HybridClock {
         }
     }
 
-    /// ε.
+    /// ε, the largest difference between two healthy clocks.
     pub fn max_offset(&self) -> Duration {
         self.max_offset
     }
@@ -358,7 +364,7 @@ impl State {
         assert_eq!(
             reached.map(|reached| reached.as_u64()),
             Some(to.0),
-            "the generator reaches everything up to the horizon"
+            "the generator can reach every timestamp up to the horizon"
         );
     }
 }
@@ -372,7 +378,7 @@ fn plus(time: Timestamp, by: Duration) -> Timestamp {
     time.plus_ms(by.as_millis() as u64)
 }
 
-/// How far a timestamp is ahead of a physical reading; zero if it is not.
+/// The lead of a timestamp over a physical reading; zero if it is not ahead.
 fn ahead(time: Timestamp, physical_us: u64) -> Duration {
     Duration::from_micros((time.unix_ms() * 1000).saturating_sub(physical_us))
 }
@@ -471,8 +477,8 @@ mod tests {
     }
 
     proptest! {
-        /// For any order of steps of the wall clock, merges and restarts: new timestamps rise, are above what
-        /// was merged, and are never above the bound on disk.
+        /// For any order of wall clock steps, merges and restarts: new timestamps rise, are above all merged
+        /// ones, and are never above the bound on disk.
         #[test]
         fn hlc_never_regresses(steps in prop::collection::vec(step(), 1..200)) {
             let (physical, mut clock) = clock_at(START_MS);

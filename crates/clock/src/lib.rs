@@ -20,9 +20,9 @@
 //! If the wall clock jumps against the monotonic one, the clock does not follow it until a majority of the
 //! nodes has the same time ([`judge_wall`]).
 //!
-//! HAZARD: how near the clocks of good nodes stay to real time depends on their hosts. A host that is ahead
-//! by less than ε/2 goes unnoticed and pulls the others with it. Safety does not depend on this; timestamps
-//! then differ from real time by that much.
+//! HAZARD: the clocks of healthy nodes are only as close to real time as their hosts are. A host that is
+//! ahead by less than ε/2 goes unnoticed and pulls the other nodes with it. Safety does not depend on this;
+//! timestamps then differ from real time by that much.
 //!
 //! This crate starts no threads and does not read the host's clocks. Readings come in through
 //! [`PhysicalClock`]; the server has the real adapter.

@@ -1,11 +1,11 @@
-//! How far the clocks of the peers are from ours, and whether ours is the wrong one.
+//! Tracks the clock offsets of peers, and decides whether this node's clock is the wrong one.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use latitude_types::NodeId;
 
-/// The node that made a check. A fast node's messages are refused, a slow node refuses messages. In both
-/// cases it is the node that differs from the others.
+/// The side that checked a message. Peers refuse the messages of a fast node, and a slow node refuses the
+/// messages of its peers. So refusals in both directions count against a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Judge {
     /// We checked a message of the peer.
@@ -17,16 +17,16 @@ pub enum Judge {
 /// An estimate of a peer's clock, from one exchange of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Offset {
-    /// How far the peer's physical clock is ahead of ours, in microseconds; below zero: behind.
+    /// The lead of the peer's physical clock over ours, in microseconds; negative if it is behind.
     pub ahead_us: i64,
-    /// How wrong the estimate may be: half the round trip.
+    /// The largest possible error of the estimate: half the round trip.
     pub uncertainty_us: u64,
 }
 
 /// The latest results of the checks between this node and its peers.
 ///
 /// A node that refuses, or is refused by, a majority of the cluster is *unsynced*: one wrong clock is far
-/// more likely than a majority of wrong ones. It then stops stamping and gives up leadership.
+/// more likely than a majority of wrong ones. It then stops assigning timestamps and gives up leadership.
 #[derive(Clone, Debug, Default)]
 pub struct OffsetQuorum {
     peers: BTreeMap<NodeId, Peer>,
@@ -44,7 +44,8 @@ impl OffsetQuorum {
     /// The number of estimates kept per peer. The one with the shortest round trip is reported.
     const OFFSETS_KEPT: usize = 8;
 
-    /// Records the result of a check, which replaces the last one of the same node. Returns whether it changed.
+    /// Records the result of a check, replacing the previous result for this peer and side. Returns whether
+    /// it changed.
     pub fn observe(&mut self, peer: NodeId, judge: Judge, refused: bool) -> bool {
         let peer = self.peers.entry(peer).or_default();
         let before = match judge {
@@ -80,7 +81,7 @@ impl OffsetQuorum {
     }
 
     /// Whether more than half of a cluster of `cluster_size` nodes, this one included, refuse us or are
-    /// refused by us. This node and unknown peers count as good.
+    /// refused by us. This node and unknown peers count as healthy.
     pub fn is_unsynced(&self, cluster_size: usize) -> bool {
         self.refused().count() * 2 > cluster_size
     }
@@ -118,10 +119,10 @@ mod tests {
         assert_eq!(
             quorum.offset(NodeId(2)).unwrap().ahead_us,
             1_000,
-            "a worse one changes nothing"
+            "a longer round trip is ignored"
         );
         quorum.observe_round_trip(NodeId(2), 5_000, 4_010, 5_020);
-        assert_eq!(quorum.offset(NodeId(2)).unwrap().ahead_us, -1_000, "a better one does");
+        assert_eq!(quorum.offset(NodeId(2)).unwrap().ahead_us, -1_000, "a shorter one wins");
         assert_eq!(quorum.offset(NodeId(3)), None);
     }
 

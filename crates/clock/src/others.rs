@@ -1,36 +1,37 @@
 //! Compares this host's wall clock with the clocks of the other nodes.
 //!
 //! ```text
-//!   wall clocks of the others ─▶ is ours right? ─▶ the time of most nodes ─▶ HybridClock::go_by
+//!   peers' wall clocks ─▶ is ours correct? ─▶ the majority's time ─▶ HybridClock::go_by
 //! ```
 //!
-//! A cluster keeps its own time if its wall clocks were all wrong together, or if it had only one node when its clock
-//! was wrong. Its timestamps are then ahead. To go on from there in step is safe; to wait would be an outage.
+//! A cluster's timestamps can be ahead of real time: all its wall clocks were wrong together, or it had only
+//! one node when that node's clock was wrong. The nodes then continue together from the cluster's time. That
+//! is safe, and waiting for real time to catch up would be an outage.
 
 use std::time::Duration;
 
 /// The clocks of another node, from one exchange of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OtherClocks {
-    /// How far its wall clock is ahead of ours, in microseconds; below zero: behind.
+    /// The lead of its wall clock over ours, in microseconds; negative if it is behind.
     pub wall_ahead_us: i64,
-    /// How far its physical reading is ahead of our wall clock.
+    /// The lead of its physical reading over our wall clock, in microseconds.
     pub time_ahead_us: i64,
     /// The possible error of both: half the round trip.
     pub uncertainty_us: u64,
 }
 
-/// Whether this host's wall clock is right.
+/// Whether this host's wall clock is correct.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WallVerdict {
     /// A majority of the nodes, this one included, has the same time.
     Right,
-    /// A majority has another time.
+    /// A majority has a different time.
     Wrong {
-        /// How far our clock is ahead of theirs at least, in microseconds; negative if behind.
+        /// Our clock's smallest lead over those nodes, in microseconds; negative if it is behind.
         ahead_us: i64,
     },
-    /// Too few nodes have answered, or no majority agrees.
+    /// Too few nodes have replied, or no majority agrees.
     Open,
 }
 
@@ -54,8 +55,8 @@ pub fn judge_wall(others: &[OtherClocks], cluster_size: usize, limit: Duration) 
     }
 }
 
-/// How far the time that a majority of `cluster_size` nodes has reached is ahead of this host's wall clock,
-/// in microseconds; `None` if too few nodes have answered. `own` is the value of this node, if it counts.
+/// The time that a majority of `cluster_size` nodes has reached, as an offset from this host's wall clock in
+/// microseconds; `None` if too few nodes have replied. `own` is this node's offset, if it counts.
 pub fn majority_time(others: &[OtherClocks], own: Option<i64>, cluster_size: usize) -> Option<i64> {
     let mut ahead: Vec<_> = others.iter().map(|other| other.time_ahead_us).chain(own).collect();
     ahead.sort_unstable_by(|a, b| b.cmp(a));
@@ -82,7 +83,7 @@ mod tests {
         assert_eq!(judge(&[], 1), WallVerdict::Right, "a single node has no peer");
         assert_eq!(judge(&[260, -HOUR], 3), WallVerdict::Right);
         assert_eq!(judge(&[-HOUR, 20 - HOUR], 3), WallVerdict::Wrong { ahead_us: HOUR - 20 });
-        assert_eq!(judge(&[-HOUR], 3), WallVerdict::Open, "the third has not answered");
+        assert_eq!(judge(&[-HOUR], 3), WallVerdict::Open, "the third has not replied");
         assert_eq!(judge(&[HOUR], 2), WallVerdict::Open, "either may be wrong");
         assert_eq!(judge(&[0], 2), WallVerdict::Right);
         assert_eq!(judge(&[0, HOUR], 5), WallVerdict::Open);
@@ -97,7 +98,7 @@ mod tests {
         assert_eq!(time(&[3, HOUR], Some(5), 3), Some(5));
         assert_eq!(time(&[3, 4], Some(HOUR), 3), Some(4));
         assert_eq!(time(&[HOUR, 4], Some(HOUR + 9), 3), Some(HOUR));
-        assert_eq!(time(&[], Some(HOUR), 1), Some(HOUR), "alone it goes on from where it was");
+        assert_eq!(time(&[], Some(HOUR), 1), Some(HOUR), "a single node keeps its time");
         assert_eq!(time(&[HOUR], None, 2), None);
         assert_eq!(time(&[HOUR], Some(0), 2), Some(0));
     }

@@ -24,7 +24,7 @@ impl<C: PhysicalClock + ?Sized> PhysicalClock for Arc<C> {
     }
 }
 
-/// A clock that moves only when it is told to.
+/// A clock that moves only when a test moves it.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     wall_us: AtomicU64,
@@ -60,9 +60,9 @@ impl PhysicalClock for ManualClock {
     }
 }
 
-/// Wraps a clock and shows it wrongly: the wall clock with an offset, both clocks at a wrong rate.
+/// Distorts another clock: adds an offset to the wall clock, and runs both clocks at a wrong rate.
 ///
-/// Both can be changed while it runs. A change of the rate causes no jump.
+/// Offset and rate can change while it runs. A change of the rate causes no jump.
 #[derive(Debug)]
 pub struct SkewedClock<C> {
     inner: C,
@@ -72,7 +72,7 @@ pub struct SkewedClock<C> {
 #[derive(Debug, Clone, Copy)]
 struct Skew {
     offset_us: i64,
-    /// How much faster than the inner clock, in parts per million; zero is the correct rate.
+    /// The gain on the inner clock, in parts per million; zero is the correct rate.
     rate_ppm: i64,
     /// The inner monotonic reading when the rate was last changed.
     since_us: u64,
@@ -89,7 +89,7 @@ impl Skew {
 }
 
 impl<C: PhysicalClock> SkewedClock<C> {
-    /// Shows the inner clock correctly until an offset or a rate is set.
+    /// Wraps a clock, initially without offset or drift.
     pub fn new(inner: C) -> Self {
         let skew = Skew { offset_us: 0, rate_ppm: 0, since_us: inner.monotonic_us(), gained_us: 0 };
         Self { inner, skew: Mutex::new(skew) }
@@ -100,7 +100,7 @@ impl<C: PhysicalClock> SkewedClock<C> {
         self.lock().offset_us = offset_us;
     }
 
-    /// Sets how much faster than the inner clock both clocks run, in parts per million; negative if slower.
+    /// Sets the gain of both clocks on the inner clock, in parts per million; negative makes them slower.
     ///
     /// # Panics
     ///

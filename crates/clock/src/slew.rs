@@ -1,7 +1,8 @@
-//! A physical reading that follows the wall clock, but never back, and not in a jump that is not confirmed.
+//! A physical reading that follows the wall clock, but never goes back and ignores unconfirmed jumps.
 
-/// A reading that is more than two steps ahead slows down by this fraction, not by half. Clients continue the
-/// cluster's time with their own clocks for ten seconds, and would otherwise get too far ahead of it.
+/// A reading that is more than two steps ahead slows down by this fraction instead of by half. Clients
+/// extrapolate the cluster's time with their own clocks for ten seconds, and would otherwise get too far
+/// ahead of it.
 const SLOWLY: u64 = 64;
 
 /// Turns steps back of the wall clock into slews, and ignores its jumps.
@@ -12,15 +13,15 @@ const SLOWLY: u64 = 64;
 ///   reading ───╱──┴╌╌╱             a jump:        not followed until [`Slew::follow`]
 /// ```
 ///
-/// A step back by `x` is made up for after `2x`. Until then the reading is ahead of the wall clock, as the
-/// timestamps made from it are anyway. A confirmed jump back takes `64x`.
+/// The wall clock catches up with a step back of `x` after `2x`, and with a confirmed jump back after `64x`.
+/// Until then the reading is ahead of the wall clock, as the timestamps made from it are anyway.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slew {
     /// The last reading: microseconds since the Unix epoch.
     reading_us: u64,
     /// The monotonic clock at that reading.
     monotonic_us: u64,
-    /// How far the wall clock was ahead of the monotonic one when the reading last followed it.
+    /// The wall clock's offset from the monotonic clock when the reading last followed it.
     followed_us: i64,
     /// The largest step of the wall clock. A larger one is a jump.
     step_max_us: u64,
@@ -32,7 +33,8 @@ impl Slew {
         Self { reading_us: wall_us, monotonic_us, followed_us, step_max_us }
     }
 
-    /// The current reading: not below the previous one, nor below the wall clock as far as it is followed.
+    /// The current reading. It is never below the previous one, nor below the wall clock without its
+    /// unconfirmed jump.
     pub(crate) fn read(&mut self, wall_us: u64, monotonic_us: u64) -> u64 {
         if self.jump_us(wall_us, monotonic_us).is_none() {
             self.followed_us = between(wall_us, monotonic_us);
@@ -48,13 +50,13 @@ impl Slew {
         self.reading_us
     }
 
-    /// How far the wall clock has jumped, if the reading does not follow it; negative if back.
+    /// The size of an unconfirmed jump of the wall clock; negative for a jump back.
     pub(crate) fn jump_us(&self, wall_us: u64, monotonic_us: u64) -> Option<i64> {
         let jump = between(wall_us, monotonic_us).saturating_sub(self.followed_us);
         (jump.unsigned_abs() > self.step_max_us).then_some(jump)
     }
 
-    /// Accepts the wall clock as right. The reading follows it as after a step.
+    /// Accepts the wall clock as correct. The reading follows it as it does after a step.
     pub(crate) fn follow(&mut self, wall_us: u64, monotonic_us: u64) {
         self.followed_us = between(wall_us, monotonic_us);
     }
@@ -81,7 +83,7 @@ mod tests {
     #[test]
     fn a_step_back_is_gone_after_twice_its_size() {
         let mut slew = Slew::new(10_000, 0, STEP_MAX);
-        assert_eq!(slew.read(4_000, 0), 10_000, "a step back by 6 000: the reading stands");
+        assert_eq!(slew.read(4_000, 0), 10_000, "after a step back the reading stays");
         assert_eq!(slew.read(10_000, 6_000), 13_000, "half speed");
         assert_eq!(slew.read(16_000, 12_000), 16_000, "caught up");
         assert_eq!(slew.read(17_000, 13_000), 17_000, "and at full speed again");
@@ -96,9 +98,9 @@ mod tests {
             assert_eq!(slew.read(wall, 30), 20_030);
             assert_eq!(slew.jump_us(wall, 30), Some(wall as i64 - 20_030));
         }
-        assert_eq!(slew.read(20_040, 40), 20_040, "it was wrong for a moment");
+        assert_eq!(slew.read(20_040, 40), 20_040, "the wall clock jumped back again");
         slew.follow(900_000, 50);
-        assert_eq!(slew.read(900_000, 50), 900_000, "it was confirmed");
+        assert_eq!(slew.read(900_000, 50), 900_000, "the jump was confirmed");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Runs the golden scripts, which show step by step what the clocks of a few nodes do.
+//! Runs the golden scripts, which step through the clocks of a few nodes.
 //!
 //! A command's prefix is the node. Times are timestamps as they print, `milliseconds.counter` since 2024, or
 //! plain milliseconds. `UPDATE_GOLDENFILES=1 cargo test -p latitude-clock` writes the expected outputs.
@@ -16,38 +16,38 @@ use latitude_types::{NodeId, Timestamp};
 
 #[derive(goldenscript::Command)]
 enum Command {
-    /// A new node: its wall clock, and the bound on its disk.
+    /// Creates a node with this wall clock and this bound on disk.
     Node {
         #[arg(key)]
         wall: u64,
         #[arg(key)]
         bound: Option<String>,
     },
-    /// kill -9 and start: all but the disk's bound and the wall clock is gone.
+    /// Kills and restarts the node. Only the bound on disk and the wall clock survive.
     Restart,
-    /// Writes the bound the clock asks for, if it does.
+    /// Persists a new bound, if the clock needs one.
     Persist,
     /// Writes a bound that covers a time.
     Cover { time: String },
-    /// Gives a timestamp.
+    /// Takes a new timestamp.
     Now,
     /// Shows clock and bound.
     Show,
     /// Merges a time without checks.
     Merge { time: String },
-    /// Receives a message from a node as its clocks stand.
+    /// Receives a message with another node's current clocks.
     Receive { from: String },
     /// Checks a client's time.
     Admit { time: String },
-    /// Time passes everywhere.
+    /// Advances time on all nodes.
     Pass { ms: u64 },
-    /// The node's wall clock is set.
+    /// Sets the node's wall clock.
     Wall { ms: u64 },
-    /// Most nodes have the time that the wall clock has jumped to.
+    /// Confirms a jump of the wall clock, as a majority with the same time would.
     Follow,
-    /// Shows the physical reading, and how far the wall clock is from where it is followed.
+    /// Shows the physical reading, and any unconfirmed jump of the wall clock.
     Physical,
-    /// A verdict: `by` us or peer.
+    /// Records the result of a check. `by` is `us` or `peer`.
     Verdict {
         peer: u32,
         #[arg(key)]
@@ -57,7 +57,7 @@ enum Command {
     },
     /// A peer leaves the cluster.
     Forget { peer: u32 },
-    /// Whether the node is unsynced in a cluster of so many.
+    /// Shows whether the node is unsynced in a cluster of this size.
     Unsynced {
         #[arg(key)]
         of: usize,
@@ -154,7 +154,7 @@ impl goldenscript::Runner for Runner {
                 Err(error) => writeln!(out, "{error}")?,
             },
             Command::Receive { .. } => {
-                let message: Reading = message.expect("taken above");
+                let message: Reading = message.expect("the sender's clocks were read above");
                 match node.clock.receive(message) {
                     Ok(()) => writeln!(out, "merged; clock={}", node.clock.peek())?,
                     Err(error) => writeln!(out, "{error}; clock={}", node.clock.peek())?,
@@ -176,7 +176,7 @@ impl goldenscript::Runner for Runner {
                 let judge = match by.as_str() {
                     "us" => Judge::Us,
                     "peer" => Judge::Peer,
-                    other => return Err(format!("no judge {other}").into()),
+                    other => return Err(format!("unknown side {other}: use us or peer").into()),
                 };
                 node.quorum.observe(NodeId(*peer), judge, *refused);
             }
@@ -184,7 +184,7 @@ impl goldenscript::Runner for Runner {
             Command::Unsynced { of } => {
                 let refused: Vec<_> = node.quorum.refused().collect();
                 let verdict = if node.quorum.is_unsynced(*of) { "UNSYNCED" } else { "synced" };
-                writeln!(out, "{verdict}, at odds with {refused:?} of {of}")?;
+                writeln!(out, "{verdict}, disagrees with {refused:?} of {of}")?;
             }
         }
         Ok(out)
