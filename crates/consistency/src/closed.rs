@@ -1,15 +1,19 @@
-//! Closed timestamps: the time up to which a replica knows everything in its range's log.
+//! Closed timestamps: the time up to which a replica has every entry of its range's log.
 //!
 //! ```text
-//!   leader, one section:  c = clock ──▶ round to a quorum ──▶ all given ≤ c applied at L ──▶ (L, c)
-//!   any replica:          applied ≥ L  ⇒  every entry stamped ≤ c is in what it has applied
+//!   leader:       c = clock ──▶ round to a quorum ──▶ all timestamps ≤ c applied at L ──▶ (L, c)
+//!   any replica:  applied ≥ L  ⇒  it has applied every entry with a commit timestamp ≤ c
 //! ```
 //!
-//! INV-4: (L, c) is published only if c is below every commit timestamp that was given and is not in the log at L,
-//! and a quorum of the effective configuration answered, without a higher vote,
-//! messages of the leader's vote that were sent when its clock was at c. Quorums intersect and clocks only
-//! rise, so every later leader timestamps above c: this assumes nothing about clock skew. An applied commit timestamp
-//! is closed by itself, because commit timestamps rise in a log (INV-3).
+//! INV-4: a leader publishes (L, c) only under two conditions:
+//!
+//! - Every commit timestamp that it has assigned and that is not in the log at L is above c.
+//! - A quorum of the effective configuration has acknowledged, without a higher vote, messages that the
+//!   leader sent under its vote when its clock was at c.
+//!
+//! Quorums intersect and clocks only rise, so every later leader assigns timestamps above c. This assumes
+//! nothing about clock skew. An applied commit timestamp is closed automatically, because commit timestamps
+//! rise in a log (INV-3).
 //!
 //! Source: closed timestamps of CockroachDB (follower reads) and safe time of Spanner, with an election
 //! quorum instead of a lease.
@@ -19,10 +23,10 @@ use std::time::Duration;
 use latitude_probe::Mark;
 use latitude_types::{CommitTimestamp, NodeId, Timestamp};
 
-/// The most closed timestamps that wait to be reached: the newest are kept.
+/// The most closed timestamps that are kept before the replica has applied their log positions.
 const AHEAD_MAX: usize = 8;
 
-/// A place in a range's log, for comparison.
+/// A position in a range's log, ordered by term and then index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogPlace {
     /// The term of the entry's leader.
@@ -31,21 +35,22 @@ pub struct LogPlace {
     pub index: u64,
 }
 
-/// A leader's statement: a replica that has applied the log up to `at` has every entry stamped up to `time`.
+/// A leader's promise: a replica that has applied the log up to `at` has every entry with a commit timestamp
+/// up to `time`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Closed {
-    /// L.
+    /// L: the log position.
     pub at: LogPlace,
-    /// c.
+    /// c: the closed timestamp.
     pub time: Timestamp,
-    /// When this replica asked, on its own monotonic clock, which begins at an arbitrary time. Earlier
-    /// acknowledged writes are included, because the leader took c afterwards.
+    /// The time of this replica's request, on its own monotonic clock. Writes that were acknowledged earlier
+    /// are included, because the leader read c afterwards.
     pub asked: Duration,
 }
 
 impl Closed {
-    /// The time since this replica asked: what it has applied is no staler than that, independent of the
-    /// clocks of other nodes.
+    /// The time since the request. It bounds the staleness of the applied state, independent of the clocks of
+    /// other nodes.
     pub fn age(&self, now: Duration) -> Duration {
         now.saturating_sub(self.asked)
     }
@@ -54,16 +59,16 @@ impl Closed {
 /// The closed timestamps that one replica knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClosedTimes {
-    /// The largest time that is reached by what is applied.
+    /// The largest closed timestamp whose log position is applied.
     reached: Option<Closed>,
-    /// Not reached yet, in ascending order of both place and time.
+    /// Those whose log position is not applied yet, ascending in both position and time.
     ahead: Vec<Closed>,
 }
 
 impl ClosedTimes {
-    /// Adds a leader's statement.
+    /// Adds a closed timestamp from a leader.
     pub fn learn(&mut self, closed: Closed) {
-        // A statement that is neither reached earlier nor has a later time adds nothing.
+        // Skip it if a known one is reached no later and closes at least as much.
         if self.ahead.iter().any(|known| known.at <= closed.at && known.time >= closed.time) {
             return;
         }
@@ -71,8 +76,8 @@ impl ClosedTimes {
         let place = self.ahead.partition_point(|known| known.at < closed.at);
         self.ahead.insert(place, closed);
         if self.ahead.len() > AHEAD_MAX {
-            // Drops neither the newest, which others wait for, nor the next one, which may be all that a
-            // lagging replica ever reaches.
+            // Keep the newest, which reads wait for, and the next one, which may be all that a lagging
+            // replica ever reaches.
             self.ahead.remove(1);
         }
     }
@@ -92,22 +97,22 @@ impl ClosedTimes {
     }
 }
 
-/// The place up to which a replica knows everything: `max(last applied commit timestamp, closed)`.
+/// The commit timestamp up to which a replica has every entry: `max(last applied commit timestamp, closed)`.
 pub fn closed_up_to(last_stamp: CommitTimestamp, closed: Option<Closed>) -> CommitTimestamp {
     // Every commit timestamp with this time, of any node, is below the commit timestamps of later leaders.
     let end = closed.map(|closed| CommitTimestamp { time: closed.time, node: NodeId(u32::MAX) });
     last_stamp.max(end.unwrap_or(CommitTimestamp::ZERO))
 }
 
-/// The largest possible staleness of an answer.
+/// The largest possible staleness of a reply.
 ///
-/// With a closed timestamp that was requested, it is the time since the request, without any clock skew. Otherwise
-/// it is computed from the clock and the last applied commit timestamp, which needs clocks to be within `max_offset` of
-/// each other (pitfall 28): `None` if this node's clock is known not to be.
+/// With a closed timestamp, it is the time since its request, without any clock skew. Otherwise it is
+/// computed from the clock and the last applied commit timestamp. That needs clocks to be within `max_offset`
+/// of each other (pitfall 28), so the result is `None` if this node's clock is known not to be.
 ///
-/// - `now`: the monotonic clock that [`Closed::asked`] is of.
-/// - `physical_us`: the physical clock, microseconds since the Unix epoch.
-/// - `max_offset`: ε; `None` if the clock is not in step with a majority's.
+/// - `now`: the monotonic clock, the same as for [`Closed::asked`].
+/// - `physical_us`: the physical clock, in microseconds since the Unix epoch.
+/// - `max_offset`: ε; `None` if the clock disagrees with the majority.
 pub fn staleness(
     closed: Option<Closed>,
     now: Duration,
@@ -120,7 +125,7 @@ pub fn staleness(
         let stamped = Duration::from_millis(last_stamp.time.unix_ms());
         (Duration::from_micros(physical_us) + max_offset).saturating_sub(stamped)
     });
-    // Not the smaller of the two: a clock that is slow, and not yet known to be, would make it zero.
+    // Do not take the smaller of the two: a slow clock that is not yet detected would make it zero.
     asked.or(by_clocks)
 }
 
@@ -143,8 +148,8 @@ mod tests {
     }
 
     proptest! {
-        /// Even if some were dropped: a closed timestamp is only returned if it was stated for a place that has
-        /// been reached, and the result never goes back.
+        /// A closed timestamp is returned only if its log position is applied, and the result never
+        /// decreases. This holds even if some were dropped.
         #[test]
         fn nothing_is_closed_before_its_place_is_reached(
             said in prop::collection::vec((1u64..20, 1u64..40), 0..40),

@@ -1,4 +1,4 @@
-//! Session tokens as a client may send them.
+//! Fuzzes the decoding of session tokens from clients.
 
 use latitude_kit::fuzz::fuzz;
 use latitude_types::{
@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::Token;
 
-/// A token from the bytes before its checksum, which anybody can compute.
+/// Appends a valid checksum to the body of a token, as any client could.
 fn sealed(body: &[u8]) -> Vec<u8> {
     [body, &[0], &xxh3_128(body).to_le_bytes()].concat()
 }
@@ -36,13 +36,13 @@ fn tokens() {
                 return false;
             }
         };
-        // INV-2: a node that merges the clock is above all of it.
+        // INV-2: a node that merges the token's clock is above every timestamp in the token.
         let parts = [token.stood().time, token.past().log_highest().time];
         let positions = [token.past().seen.highest(), token.own().highest()];
         assert!(parts.iter().chain(&positions).all(|part| *part <= token.clock()), "{token:?}");
         assert_eq!(Token::decode(&token.encode()), Ok(token.clone()));
         let mut joined = token.clone();
-        joined.join(&token).expect("it is of one cluster");
+        joined.join(&token).expect("both belong to one cluster");
         assert_eq!(joined, token);
         true
     });

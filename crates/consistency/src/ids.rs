@@ -1,23 +1,23 @@
-//! How long the id of a write is remembered, so that a retry has no second effect.
+//! The lifetime of a write's id, which keeps a retry from taking effect twice.
 //!
 //! ```text
 //!   birth ──────────── valid at t: birth ≤ t ≤ birth + 10 min ────────────┤ refused for its age
 //!                                     row kept ───────────────────────────┤ may be dropped
 //! ```
 //!
-//! The two ends meet: commit timestamps rise, so once the last applied commit timestamp has reached birth + 10 min
-//! every later copy of the id has a larger commit timestamp, and apply refuses it. Copies of a local write come as
-//! deltas, which are never refused for their age once an origin has accepted them. So every origin that may still bring
-//! one must be folded that far.
+//! There is no gap between the two. Commit timestamps rise, so once the last applied one has reached birth +
+//! 10 min, every later copy of the id has a larger commit timestamp, and apply refuses it. Copies of a local
+//! write arrive as deltas, which are never refused for their age once an origin has accepted them. So every
+//! origin that may still send a copy must be folded that far.
 
 use latitude_types::{Error, OPERATION_ID_LIFETIME, Reason, Result, Timestamp};
 
-/// One origin of a range, as the range's replicated state knows it.
+/// One origin of a range, as recorded in the range's replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Origin {
     /// Its status.
     pub status: OriginStatus,
-    /// F: every delta of the origin in this range positioned up to here is in base.
+    /// F: the base has every delta of the origin in this range up to this origin timestamp.
     pub folded: Timestamp,
 }
 
@@ -30,7 +30,7 @@ pub enum OriginStatus {
     Sealed,
     /// Lost without being sealed: writes that no other node has may still come back.
     Lost,
-    /// Given up: anything it still brings is refused.
+    /// Abandoned: any further delta from it is refused.
     Forgotten,
 }
 
@@ -41,8 +41,8 @@ impl OriginStatus {
     }
 }
 
-/// Whether a write born at `birth` may be accepted at `at`: a local write's origin timestamp, or a log write's commit
-/// timestamp. Apply checks this again with the commit timestamp, but never for a folded delta.
+/// Checks that a write born at `birth` may be accepted at `at`: a local write's origin timestamp, or a log
+/// write's commit timestamp. Apply checks this again with the commit timestamp, but never for a folded delta.
 ///
 /// # Errors
 ///
@@ -50,13 +50,13 @@ impl OriginStatus {
 /// happen at a node that merged the birth first.
 pub fn check_id_age(birth: Timestamp, at: Timestamp) -> Result<()> {
     if birth > at {
-        let message = format!("the write was born at {birth}, after the time it is taken at, {at}");
+        let message = format!("the write id's birth {birth} is ahead of the node's clock {at}");
         return Err(Error::new(Reason::IdFromFuture, message));
     }
     if at > expiry(birth) {
         let message = format!(
-            "the write is older than {} minutes and can no longer be told from a repetition: \
-             find out whether it happened, then send it as a new one",
+            "the write is older than {} minutes and cannot be deduplicated: \
+             check whether it took effect, and if not, send it with a new id",
             OPERATION_ID_LIFETIME.as_secs() / 60
         );
         return Err(Error::new(Reason::IdExpired, message));
@@ -64,16 +64,16 @@ pub fn check_id_age(birth: Timestamp, at: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// Whether the row of a log write's id may be dropped, if `last_stamp` is the last one the range has applied.
+/// Whether the row of a log write's id may be dropped, given the range's last applied commit timestamp.
 pub fn log_id_may_be_dropped(birth: Timestamp, last_stamp: Timestamp) -> bool {
     last_stamp >= expiry(birth)
 }
 
-/// Whether the row of a local write's id, or the record of a deleted key, may be dropped: when every origin
-/// that may still bring a copy is folded beyond the id's lifetime, and the last commit timestamp is beyond it too.
+/// Whether the row of a local write's id, or a tombstone, may be dropped. Every origin that may still send a
+/// copy must be folded beyond the id's lifetime, and the last commit timestamp must be beyond it too.
 ///
-/// The commit timestamp matters if there is no such origin, as in a log-only keyspace: the condition for "every origin"
-/// alone would be true at once.
+/// The commit timestamp matters if there is no such origin, as in a log-only keyspace: the condition on
+/// "every origin" alone would be true at once.
 pub fn local_id_may_be_dropped(
     birth: Timestamp,
     last_stamp: Timestamp,
@@ -132,7 +132,7 @@ mod tests {
         ) {
             prop_assume!(local_id_may_be_dropped(birth, last_stamp, origins.iter().copied()));
             for origin in origins.iter().filter(|origin| origin.status.may_bring_more()) {
-                // An unfolded delta is positioned above F, where the origin refuses the id.
+                // An unfolded delta has an origin timestamp above F, where the origin refuses the id.
                 prop_assert!(check_id_age(birth, Timestamp(origin.folded.0 + later)).is_err());
             }
         }

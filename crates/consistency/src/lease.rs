@@ -1,35 +1,41 @@
-//! Leases: strict reads without a message, if every voter keeps its promises across restarts.
+//! Leases let a leader serve strict reads without a message, if every voter keeps its promise across
+//! restarts.
 //!
 //! ```text
 //!   leader:  sent t ──────────── lease read at τ ────┤ t + L(1−2ρ)
-//!   voter:         heard ≥ t ───── votes for no other node ──────────┤ heard + L, on its own clock
+//!   voter:      received ≥ t ───── votes for no other node ──────────┤ received + L, on its own clock
 //!   voter, restarted:     start ─── silent: no vote, no campaign, no transfer ───┤ start + L(1+ρ)
 //! ```
 //!
-//! L is the longest election timeout, ρ = 10 %. A read that arrived before τ may be answered from a state that has
-//! everything committed at τ, if no other node can have committed anything by τ. Then the read takes effect at τ,
-//! however long the process is stopped between τ and its answer. No other node can have, because a quorum heard the
-//! leader at t or later, and no voter of that quorum has voted since:
+//! L is the longest election timeout, and ρ = 10 %. A read that arrived before τ may be served from a state
+//! that has everything committed at τ, provided that no other node can have committed anything by τ. The read
+//! then takes effect at τ, however long the process is paused between τ and its reply. No other node can have
+//! committed, because a quorum received a message from the leader at t or later, and no voter of that quorum
+//! has voted since:
 //!
-//! - A voter that still runs keeps its promise for L on its own clock. That is at least L(1−ρ), if clocks run at most ρ
-//!   apart, and the leader uses L(1−2ρ). Only the leader's own transfer releases it; it refuses an early election.
-//! - A voter that restarted has forgotten its promise, and is silent for L(1+ρ) on its own clock, which is L or more.
-//!   The leader counts only voters that have announced this in their current incarnation, and only for messages that it
-//!   sent afterwards; and a node that stops keeping leases is silent once more at its next start. So whichever
-//!   incarnation of the voter answered, the next one begins with a silence.
-//! - The other ρ is for a leader whose monotonic clock stood still, as it may while a virtual machine is paused:
-//!   [`LeaseRule::observe`] notices that wall and monotonic clock differ by more than L·ρ. Earlier acknowledgements no
-//!   longer count. The clocks are checked before *and after* the lease is checked ([`LeaseRule::grant`],
-//!   [`LeaseRule::still_holds`]), so that no pause goes unnoticed between the check and τ.
+//! - A running voter keeps its promise for L on its own clock. That is at least L(1−ρ) if clock rates differ
+//!   by at most ρ, and the leader uses L(1−2ρ). Only the leader's own transfer releases the voter; it refuses
+//!   an early election.
+//! - A restarted voter has forgotten its promise. It stays silent for L(1+ρ) on its own clock, which is L or
+//!   more. The leader counts only voters that have announced this in their current incarnation, and only
+//!   messages that it sent after the announcement. A node that turns leases off is silent once more at its
+//!   next start. So whichever incarnation of the voter acknowledged, the next one begins with a silence.
+//! - The other ρ covers a leader whose monotonic clock stopped, as it may while a virtual machine is paused.
+//!   [`LeaseRule::observe`] detects that the wall clock and the monotonic clock have diverged by more than
+//!   L·ρ, and discards earlier acknowledgements. The clocks are checked before *and after* the lease
+//!   ([`LeaseRule::grant`], [`LeaseRule::still_holds`]), so that no pause between the check and τ goes
+//!   undetected.
 //!
-//! A session that stands at a time s needs more: no later leader may timestamp an entry at or below s, or the session
-//! would stand above an entry that it has not seen. Commit timestamps of one range rise (INV-3), so it is enough that
-//! the range has applied a commit timestamp of s or above; or that the quorum answered a message sent when the leader's
-//! clock was already at s: then every later leader's clock is (INV-4). An older acknowledgement is a lease for a read
-//! without a session, but not for this one.
+//! A read with a session timestamp s needs more. No later leader may assign a commit timestamp at or below s,
+//! or the session would be past an entry that it has not seen. Either of two conditions is enough:
 //!
-//! HAZARD: if the wall clock of a machine stands still together with the monotonic one, and is not corrected when the
-//! machine continues, this is not noticed. So leases are opt-in.
+//! - The range has applied a commit timestamp of s or above, since its commit timestamps rise (INV-3).
+//! - The quorum acknowledged a message that was sent when the leader's clock was already at s. Every later
+//!   leader's clock is then at s too (INV-4). An older acknowledgement is a lease only for reads without a
+//!   session.
+//!
+//! HAZARD: a pause goes undetected if the wall clock stops together with the monotonic clock and is not
+//! corrected when the machine resumes. So leases are opt-in.
 //!
 //! Sources: Ongaro, *Consensus: Bridging Theory and Practice*, 6.4.1; Gray and Cheriton, *Leases* (SOSP 1989).
 
@@ -39,17 +45,18 @@ use std::time::Duration;
 use latitude_probe::Mark;
 use latitude_types::{NodeId, Timestamp};
 
-/// How long an acknowledgement may be used for a lease of this length: L(1−2ρ).
+/// The time for which an acknowledgement is valid under a lease of this length: L(1−2ρ).
 pub fn lease_usable(lease: Duration) -> Duration {
     lease - 2 * tolerance(lease)
 }
 
-/// How long a node is silent after its start if it, or its previous incarnation, keeps leases of this length: L(1+ρ).
+/// The silence of a node after its start, if it or its previous incarnation uses leases of this length:
+/// L(1+ρ).
 pub fn silence_after_start(lease: Duration) -> Duration {
     lease + tolerance(lease)
 }
 
-/// ρL: how far clocks may run apart in one lease.
+/// ρL: the largest drift between two clocks during one lease.
 fn tolerance(lease: Duration) -> Duration {
     lease / 10
 }
@@ -66,7 +73,7 @@ pub struct ClockLook {
 }
 
 impl ClockLook {
-    /// How much the two clocks have diverged since an earlier reading.
+    /// The divergence of wall clock and monotonic clock since an earlier reading.
     fn parted_us(&self, since: &Self) -> u64 {
         let wall = self.wall_us as i128 - since.wall_us as i128;
         let monotonic = self.monotonic_us as i128 - since.monotonic_us as i128;
@@ -74,27 +81,27 @@ impl ClockLook {
     }
 }
 
-/// What a voter's node has announced about its current incarnation.
+/// A voter's announcement about its current incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Promise {
-    /// The number of the incarnation: how often its store has been started.
+    /// The number of the incarnation: the count of starts on its store.
     starts: u32,
-    /// How long it keeps its promises, also across its next restart; zero: it does not.
+    /// The duration of its promises, which also holds across its next restart; zero if it makes none.
     lease: Duration,
-    /// When this node learnt it, on its monotonic clock.
+    /// The arrival time of the announcement, on this node's monotonic clock.
     told_us: u64,
 }
 
-/// Permission to answer by lease, if the group then finds the acknowledgements recent enough.
+/// Permission to serve a read under the lease, if the Raft group's acknowledgements are recent enough.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// Only acknowledgements of messages sent less than this ago count.
+    /// Only acknowledgements of messages younger than this count.
     pub age_max: Duration,
-    /// The state of the rule when it was granted.
+    /// The rule's generation at the time of the grant.
     turn: u64,
 }
 
-/// Decides, for one node that leads ranges, whether it may answer by lease.
+/// Decides whether this node may serve reads under a lease, for the ranges that it leads.
 #[derive(Clone, Debug)]
 pub struct LeaseRule {
     lease: Duration,
@@ -106,12 +113,12 @@ pub struct LeaseRule {
     looks: (ClockLook, ClockLook),
     /// Readings of the hybrid clock within the last lease, by monotonic time; both rise.
     reached: VecDeque<(u64, Timestamp)>,
-    /// Rises whenever earlier grants may no longer be relied on.
+    /// Rises whenever earlier grants become invalid.
     turn: u64,
 }
 
 impl LeaseRule {
-    /// The rule of a node that has just started, in a cluster with leases of this length.
+    /// Creates the rule for a node that has just started, in a cluster with leases of this length.
     pub fn new(lease: Duration, now: ClockLook) -> Self {
         Self {
             lease,
@@ -123,12 +130,12 @@ impl LeaseRule {
         }
     }
 
-    /// Notes what a node announces when a connection to it is made.
+    /// Records the promise that a node announces on each new connection.
     pub fn promised(&mut self, node: NodeId, starts: u32, lease: Duration, now: ClockLook) {
         self.observe(now);
         let promise = Promise { starts, lease, told_us: now.monotonic_us };
         match self.promises.get(&node) {
-            // A late message of an earlier incarnation, or a repetition.
+            // A late message of an earlier incarnation, or a duplicate.
             Some(known) if known.starts > starts => {}
             Some(known) if (known.starts, known.lease) == (starts, lease) => {}
             known => {
@@ -141,8 +148,8 @@ impl LeaseRule {
         }
     }
 
-    /// Whether a node may still be in the silence after its start, and would refuse a transfer: it was first
-    /// heard of in this incarnation less than a silence ago.
+    /// Whether a node may still be in the silence after its start, and would refuse a transfer. That is so
+    /// until one silence has passed since the first announcement of its current incarnation.
     pub fn may_be_silent(&self, node: NodeId, now: ClockLook) -> bool {
         self.promises.get(&node).is_some_and(|promise| {
             let since = now.monotonic_us.saturating_sub(promise.told_us);
@@ -150,7 +157,7 @@ impl LeaseRule {
         })
     }
 
-    /// Reads the clocks: if they have diverged, earlier acknowledgements no longer count.
+    /// Records a reading of the clocks. If they have diverged, earlier acknowledgements are discarded.
     pub fn observe(&mut self, now: ClockLook) {
         let limit = micros(tolerance(self.lease));
         let (older, newer) = self.looks;
@@ -176,8 +183,9 @@ impl LeaseRule {
         }
     }
 
-    /// Whether this node may answer by lease for a range with these other voters, and how old the quorum's
-    /// acknowledgements may be. `stands` is the time of a session that no applied commit timestamp of the range covers.
+    /// Decides whether this node may serve a read under the lease of a range with these other voters, and
+    /// limits the age of the quorum's acknowledgements. `session_ts` is set if no applied commit timestamp of
+    /// the range covers the session timestamp.
     pub fn grant(
         &mut self,
         others: impl IntoIterator<Item = NodeId>,
@@ -199,8 +207,8 @@ impl LeaseRule {
         (!age_max.is_zero()).then_some(Grant { age_max, turn: self.turn })
     }
 
-    /// Whether a grant was valid until now. Must be called after the group has found the acknowledgements
-    /// recent enough.
+    /// Whether a grant is still valid. Call this after the Raft group has found its acknowledgements recent
+    /// enough.
     pub fn still_holds(&mut self, grant: Grant, now: ClockLook) -> bool {
         self.observe(now);
         grant.turn == self.turn
@@ -235,7 +243,7 @@ mod tests {
         rule.grant([VOTER], None, now).map(|grant| grant.age_max.as_millis() as u64)
     }
 
-    /// A rule that learnt of the voter's promise at 0.
+    /// A rule that received the voter's promise at time 0.
     fn rule() -> LeaseRule {
         let mut rule = LeaseRule::new(LEASE, at(0));
         rule.promised(VOTER, 1, LEASE, at(0));
@@ -260,7 +268,7 @@ mod tests {
         assert_eq!(granted(&mut rule, at(7_500)), Some(500));
         assert!(
             rule.grant([VOTER, NodeId(3)], None, at(7_500)).is_none(),
-            "every other voter must"
+            "every other voter must have promised"
         );
     }
 
@@ -271,11 +279,11 @@ mod tests {
         assert_eq!(granted(&mut rule, at(300)), Some(300));
         assert_eq!(granted(&mut rule, at(3_000)), Some(800));
         rule.promised(VOTER, 2, LEASE, at(3_000));
-        assert_eq!(granted(&mut rule, at(3_100)), Some(100), "a new life");
+        assert_eq!(granted(&mut rule, at(3_100)), Some(100), "a new incarnation");
         rule.promised(VOTER, 2, LEASE, at(3_200));
-        assert_eq!(granted(&mut rule, at(3_200)), Some(200), "another connection of the same life");
+        assert_eq!(granted(&mut rule, at(3_200)), Some(200), "the same incarnation");
         rule.promised(VOTER, 1, Duration::ZERO, at(3_300));
-        assert_eq!(granted(&mut rule, at(3_300)), Some(300), "an earlier life is over");
+        assert_eq!(granted(&mut rule, at(3_300)), Some(300), "an earlier incarnation");
     }
 
     #[test]
@@ -286,7 +294,7 @@ mod tests {
         rule.promised(VOTER, 2, LEASE, at(5_000));
         assert!(rule.may_be_silent(VOTER, at(6_000)));
         rule.promised(VOTER, 3, Duration::ZERO, at(7_000));
-        assert!(!rule.may_be_silent(VOTER, at(7_000)), "it keeps none");
+        assert!(!rule.may_be_silent(VOTER, at(7_000)), "it makes no promises");
         assert!(!rule.may_be_silent(NodeId(9), at(7_000)), "this node is unknown");
     }
 
@@ -294,7 +302,7 @@ mod tests {
     fn clocks_that_part_end_a_lease_until_it_is_earned_again() {
         let mut rule = rule();
         assert_eq!(granted(&mut rule, at(5_000)), Some(800));
-        // The monotonic clock stood still for a second.
+        // The monotonic clock stopped for a second.
         assert_eq!(granted(&mut rule, look(6_100, 5_100)), None);
         assert_eq!(granted(&mut rule, look(6_200, 5_200)), Some(100));
         // The time of day was set back.
@@ -309,7 +317,7 @@ mod tests {
         assert!(!rule.still_holds(grant, look(6_010, 5_010)));
         let grant = rule.grant([VOTER], None, look(7_010, 6_010)).expect("valid again");
         rule.promised(VOTER, 2, Duration::ZERO, look(7_020, 6_020));
-        assert!(!rule.still_holds(grant, look(7_030, 6_030)), "the voter takes its promise back");
+        assert!(!rule.still_holds(grant, look(7_030, 6_030)), "the voter withdrew its promise");
     }
 
     #[test]
@@ -321,14 +329,14 @@ mod tests {
             let grant = rule.grant([VOTER], Some(Timestamp::from_ms(stands_ms)), at(5_000));
             grant.map(|grant| grant.age_max.as_millis())
         };
-        assert_eq!(age(&mut rule, 4_400), Some(500), "the clock was there at 4500");
+        assert_eq!(age(&mut rule, 4_400), Some(500), "the clock had reached it at 4500");
         assert_eq!(age(&mut rule, 4_900), Some(100));
-        assert_eq!(age(&mut rule, 4_950), None, "it was there only now");
+        assert_eq!(age(&mut rule, 4_950), None, "the clock reached it only at 5000");
         assert_eq!(age(&mut rule, 5_001), None);
     }
 
     proptest! {
-        /// Many small pauses, each too small to be noticed by itself, do not add up: the real age of granted
+        /// Many small pauses, each too short to be detected, do not add up: the real age of granted
         /// acknowledgements is never above L(1−ρ).
         #[test]
         fn unnoticed_pauses_never_use_up_the_margin(
@@ -345,7 +353,7 @@ mod tests {
                 if let Some(age) = granted(&mut rule, look(real, monotonic)) {
                     let sent = monotonic - age;
                     // Assumes that it was sent just before the pause at this reading, so the pause counts.
-                    let (at, then) = history.iter().rev().find(|(at, _)| *at <= sent).expect("0 is there");
+                    let (at, then) = history.iter().rev().find(|(at, _)| *at <= sent).expect("the history begins at 0");
                     let sent_real = then + (sent - at);
                     prop_assert!(real - sent_real <= 900, "{real} − {sent_real}");
                 }
@@ -364,7 +372,7 @@ mod tests {
             for (node, ms) in (2..).zip(&order) {
                 rule.promised(NodeId(node), 1, LEASE, at(*ms));
             }
-            let last = *order.last().expect("one at least");
+            let last = *order.last().expect("there is at least one voter");
             let others = (2..).take(order.len()).map(NodeId);
             let age = rule.grant(others, None, at(now)).map_or(0, |grant| grant.age_max.as_millis() as u64);
             prop_assert_eq!(age, (now - last).min(800));

@@ -13,60 +13,60 @@ pub enum Operation {
     ConditionalWrite,
 }
 
-/// The levels of a keyspace. The default can always be served.
+/// The consistency settings of a keyspace. The default level can always be served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyspaceLevels {
     default: Level,
     log_only: bool,
 }
 
-/// How a request is served.
+/// The level and route that serve a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The level the answer will have: the one asked for, or the default.
+    /// The level of the reply: the requested one, or the default.
     pub level: Level,
     /// The route.
     pub route: Route,
 }
 
-/// The route of a request to its answer.
+/// The path that a request takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Route {
-    /// Proposed to the range's log; answered after commit and apply.
+    /// Proposed to the range's log; acknowledged after commit and apply.
     ThroughLog,
-    /// One read-index round that starts after the read's arrival; answered when the replica has applied the
-    /// resulting index.
+    /// Waits for one read-index round that starts after the read's arrival, then until the replica has
+    /// applied the resulting index.
     ReadIndex,
-    /// From a nearby replica, once its closed timestamp has reached the session's.
+    /// Read from a nearby replica, once its closed timestamp has reached the session timestamp.
     ClosedTime,
     /// Accepted durably by the nearest origin, and folded into the log later. A causal write waits until its
-    /// session's dependencies are there.
+    /// session's dependencies are visible.
     LocalWrite,
-    /// From base and overlay of a nearby replica, once the session's dependencies are there.
+    /// Read from base and overlay of a nearby replica, once the session's dependencies are visible.
     CausalRead,
-    /// From base and overlay of a nearby replica, as they are.
+    /// Read from base and overlay of a nearby replica, without waiting.
     EventualRead,
 }
 
 impl KeyspaceLevels {
-    /// The levels of a keyspace about to be created.
+    /// Creates the settings.
     ///
-    /// - `default`: for requests that name no level.
+    /// - `default`: the level of requests that specify none.
     /// - `log_only`: local writes are excluded, so none can bypass a lock or a bound.
     pub fn new(default: Level, log_only: bool) -> Self {
         Self { default, log_only }
     }
 
-    /// The level of a request that names none.
+    /// The level of a request that specifies none.
     pub fn default_level(self) -> Level {
         self.default
     }
 }
 
-/// How `operation` is served when its request asks for `level` (`None`: names no level).
+/// Plans `operation` at the requested `level`, or at the default if that is `None`.
 ///
 /// A conditional write without a level is strict, independent of the keyspace's default, because a condition
-/// is evaluated at one place in the log.
+/// is evaluated at one position in the log.
 ///
 /// # Errors
 ///
@@ -87,8 +87,8 @@ pub fn plan(operation: Operation, level: Option<Level>, keyspace: KeyspaceLevels
         return Err(Error::new(
             Reason::LevelNotForCondition,
             format!(
-                "a conditional write is judged at its place in the log and cannot be {level}: \
-                 ask for strict, or name no level"
+                "a conditional write must go through the Raft log and cannot be {level}: \
+                 use strict or sequential, or omit the level"
             ),
         ));
     }
@@ -96,8 +96,8 @@ pub fn plan(operation: Operation, level: Option<Level>, keyspace: KeyspaceLevels
         return Err(Error::new(
             Reason::ArgumentInvalid,
             format!(
-                "the keyspace is log-only and takes no {level} write: \
-                 ask for strict, or name no level"
+                "the keyspace is log-only and accepts no {level} write: \
+                 use strict or sequential, or omit the level"
             ),
         ));
     }

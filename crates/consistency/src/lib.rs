@@ -1,18 +1,18 @@
 //! The consistency levels: their meaning for a request, and the rules that keep their promises.
 //!
 //! ```text
-//!   request ──▶ plan ──┬─ ThroughLog ── ids: each takes effect once, remembered while a copy may come
-//!      │               ├─ ReadIndex ─── rounds: many reads share one question to a quorum
-//!    token             └─ ClosedTime ── closed: the time up to which a replica knows everything
+//!   request ──▶ plan ──┬─ ThroughLog ── ids: each takes effect once, and is kept while a copy may arrive
+//!      │               ├─ ReadIndex ─── rounds: many reads share one request to a quorum
+//!    token             └─ ClosedTime ── closed: the time up to which a replica has every entry
 //! ```
 //!
 //! The rules guarantee:
 //!
-//! - No request is served at a weaker level than it asked for: [`plan`] decides how, or refuses it.
-//! - A strict read sees every log write acknowledged before it arrived: it takes part only in a round that
-//!   starts after its arrival ([`Rounds`]), or is answered by a lease that is valid after it ([`LeaseRule`]).
+//! - No request is served at a weaker level than requested: [`plan`] chooses a route, or refuses the request.
+//! - A strict read sees every log write acknowledged before it arrived. It joins only a round that starts
+//!   after its arrival ([`Rounds`]), or uses a lease that is valid after it ([`LeaseRule`]).
 //! - INV-4: a replica relies only on times that a leader has closed ([`ClosedTimes`]).
-//! - A session never goes back in the one total order of log entries ([`Token::stood`]).
+//! - A session never goes back in the total order of log entries ([`Token::stood`]).
 //! - INV-8 (each id takes effect once): an id is forgotten only when every later copy of it will be refused
 //!   for its age ([`check_id_age`], [`log_id_may_be_dropped`], [`local_id_may_be_dropped`]).
 //!

@@ -1,21 +1,21 @@
-//! What the dependencies of an operation require of a replica of one range.
+//! Computes the log entries that a replica of one range needs to satisfy a set of dependencies.
 
 use latitude_types::{CommitTimestamp, Dependencies, RangeId};
 
-/// The log entries that a replica must have before it shows something with these dependencies.
+/// The log entries that a replica must have before data with these dependencies becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Demand {
-    /// Entries of its own range up to here: applied is enough.
+    /// The replica must have applied its own range's entries up to this commit timestamp.
     pub own: CommitTimestamp,
-    /// Entries of any range up to here: they must be closed.
+    /// The replica's closed timestamp must have reached this: it may be an entry of any range.
     pub floor: CommitTimestamp,
 }
 
-/// What `past` requires of a replica of `range`.
+/// Returns the log entries that `deps` requires of a replica of `range`.
 ///
-/// An entry of another range concerns the replica only if it still holds that range's keys: it has not applied the
-/// split yet. `shares_keys` tells that, or returns `None` for a range that this node does not know. In both cases the
-/// entry counts as a floor (pitfall B11).
+/// An entry of another range matters only if the replica still holds that range's keys, because it has not
+/// applied the split yet. `shares_keys` reports that, or returns `None` for a range that this node does not
+/// know. In both cases the entry counts as a floor (pitfall B11).
 pub fn demand(
     past: &Dependencies,
     range: RangeId,

@@ -1,5 +1,5 @@
-//! Reads of one range share rounds: strict ones ask a quorum for the commit index, sequential ones ask the
-//! leader for a closed timestamp.
+//! Batches the reads of one range into rounds. A round for strict reads gets the commit index from a quorum.
+//! A round for sequential reads gets a closed timestamp from the leader.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +12,8 @@ use latitude_probe::{InjectedBug, Mark};
 /// With one, a read would wait up to a whole wide-area round trip before its own round begins; without a
 /// limit there is no batching. With four, evenly spaced, a read waits at most a quarter of a round trip.
 pub const ROUNDS_IN_FLIGHT_MAX: usize = 4;
-/// The least time between the starts of two rounds of one range while one is in flight: if a round trip takes
-/// less, one at a time is enough, and more of them cost more than the wait they save.
+/// The shortest time between the starts of two rounds of one range while one is in flight. If a round trip
+/// takes less, one round at a time is enough, and more rounds cost more than the wait they save.
 pub const ROUNDS_APART_MIN: Duration = Duration::from_millis(1);
 
 /// The number of a round: rises in the order in which rounds start.
@@ -29,23 +29,23 @@ impl fmt::Display for RoundId {
 /// The reads that wait for each round of a range.
 ///
 /// ```text
-///   join ──▶ waiting ──next_round──▶ in flight (≤ 4) ──completed──▶ answered once the index is applied
+///   join ──▶ waiting ──next_round──▶ in flight (≤ 4) ──completed──▶ served once the index is applied
 /// ```
 ///
-/// A round asks for the current state: a quorum for the commit index, or the leader for a closed timestamp. A read
-/// may use the answer of any round that *started* after the read arrived: everything acknowledged before the
-/// arrival was committed by then, and is below the closed timestamp. So:
+/// A round requests the current state: the commit index from a quorum, or a closed timestamp from the leader.
+/// A read may use the result of any round that *started* after the read arrived. Everything acknowledged
+/// before the arrival was committed by then, and is below the closed timestamp. So:
 ///
-/// - A read that arrives while rounds are in flight takes part in none of them.
-/// - A successful round also answers the reads of earlier rounds still in flight: it started after they did,
-///   so after those reads arrived. So a slow or lost message delays no read twice.
-/// - A round that fails only fails its own reads.
-/// - Rounds start evenly: while some are in flight, the next one waits for its share of the duration of the
-///   last successful one. If all started at once, the next read would wait for a complete round.
+/// - A read that arrives while rounds are in flight joins none of them.
+/// - A successful round also serves the reads of earlier rounds that are still in flight, because it started
+///   after those reads arrived. So a slow or lost message delays no read twice.
+/// - A failed round fails only its own reads.
+/// - Rounds are evenly spaced: while some are in flight, the next one waits for its share of the duration of
+///   the last successful one. If all started at once, the next read would wait for a complete round.
 #[derive(Debug)]
 pub struct Rounds<W> {
     waiting: Vec<W>,
-    /// If a later round has answered its reads, a round stays here without reads until it ends: its messages
+    /// If a later round has served its reads, a round stays here without reads until it ends: its messages
     /// are still in flight and count against the limit.
     in_flight: BTreeMap<RoundId, Flight<W>>,
     next: RoundId,
@@ -67,18 +67,18 @@ struct Flight<W> {
 pub enum NextRound {
     /// This round starts.
     Starts(RoundId),
-    /// Not before this time.
+    /// No round starts before this time.
     NotBefore(Duration),
-    /// Not before a read joins or a round ends.
+    /// No round starts until a read joins or a round ends.
     No,
 }
 
 /// The reads that are affected by a round's end.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Completed<W, T, E> {
-    /// In the order in which they joined.
+    /// The reads, in the order in which they joined.
     pub waiters: Vec<W>,
-    /// `Ok`: the round's result, which all of them may use. `Err`: why it failed; the reads may join again.
+    /// The round's result, which all of them may use, or its error. After an error the reads may join again.
     pub outcome: Result<T, E>,
 }
 
@@ -89,13 +89,13 @@ impl<W> Default for Rounds<W> {
 }
 
 impl<W> Rounds<W> {
-    /// Without reads or rounds; at most `in_flight_max` rounds at once, started at least `apart_min` apart.
+    /// Creates an empty queue that allows `in_flight_max` rounds at once, started at least `apart_min` apart.
     ///
     /// # Panics
     ///
     /// If `in_flight_max` is zero: no read would ever be answered.
     pub fn new(in_flight_max: usize, apart_min: Duration) -> Self {
-        assert!(in_flight_max > 0, "without rounds no read is answered");
+        assert!(in_flight_max > 0, "reads need at least one round in flight");
         Self {
             waiting: Vec::new(),
             in_flight: BTreeMap::new(),
@@ -107,7 +107,7 @@ impl<W> Rounds<W> {
         }
     }
 
-    /// A read arrives. It takes part in the next round to start.
+    /// Adds a read to the next round that starts.
     pub fn join(&mut self, waiter: W) {
         if InjectedBug::JoinsRoundUnderWay.is_on()
             && let Some(mut round) = self.in_flight.last_entry()
@@ -119,8 +119,8 @@ impl<W> Rounds<W> {
     }
 
     /// Starts a round with all waiting reads, if there are any and a round may start. The caller sends its
-    /// question *after* this call; it must call this again after each [`Self::join`] and [`Self::completed`],
-    /// and at the returned time. `now` never goes back.
+    /// request *after* this call. It must call this again after each [`Self::join`] and [`Self::completed`],
+    /// and at the returned time. `now` must never decrease.
     pub fn next_round(&mut self, now: Duration) -> NextRound {
         if self.waiting.is_empty() {
             return NextRound::No;
@@ -141,8 +141,8 @@ impl<W> Rounds<W> {
         NextRound::Starts(round)
     }
 
-    /// A round ended: with a state of its start or later (a commit index, a closed timestamp), or with the reason
-    /// why it failed. A round that is not in flight affects no read.
+    /// Ends a round with its error, or with a result (a commit index, a closed timestamp) from its start or
+    /// later. A round that is not in flight affects no read.
     pub fn completed<T, E>(
         &mut self,
         round: RoundId,
@@ -172,7 +172,7 @@ impl<W> Rounds<W> {
         self.waiting.retain(&mut is_wanted);
     }
 
-    /// Reads that wait for a round to start.
+    /// The number of reads that wait for a round to start.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -246,7 +246,7 @@ mod tests {
             NextRound::NotBefore(101 * MS),
             "nothing is known yet"
         );
-        // A failure does not tell how long a round takes.
+        // The duration of a failed round is ignored.
         rounds.completed::<(), _>(first, Err(()), 900 * MS);
         let second = start(&mut rounds, 900 * MS);
         rounds.completed::<_, ()>(second, Ok(()), 1_100 * MS);
@@ -320,7 +320,7 @@ mod tests {
                             prop_assert!(arrival < start);
                             prop_assert!(open.remove(&arrival));
                         }
-                        // A success leaves no read behind that may use it.
+                        // A successful round serves every read that may use it.
                         if succeeds {
                             prop_assert!(open.range(..start).next().is_none());
                         }

@@ -1,16 +1,16 @@
-//! Decides whether a replica may answer a read from its current base.
+//! Decides whether a replica may serve a sequential read from its current base.
 //!
 //! ```text
 //!   a: last applied timestamp    closed
-//!   ───●───────────────────────────●──────▶ the one order of all log entries
-//!      └── the snapshot's place ───┘   s here or below: the answer stands at max(s, a)
-//!                                      s above: something below s may be missing
+//!   ───●───────────────────────────●──────▶ the total order of all log entries
+//!      └── the snapshot is valid ──┘   session timestamp s ≤ closed: the read happens at max(s, a)
+//!                                      s > closed: an entry below s may be missing
 //! ```
 //!
-//! Why the answers of all sessions fit into one order: the snapshot has every entry that will ever be stamped
-//! up to max(a, closed), and none above a. So the read may have any place from a to max(a, closed). It gets
-//! max(s, a), which is in this interval exactly if s is not above it. The session's next operation gets a
-//! place above that. Places in different ranges are comparable, because commit timestamps are.
+//! The reads of all sessions fit into one order. The snapshot has every entry that will ever get a commit
+//! timestamp up to max(a, closed), and none above a. So the read may happen at any timestamp from a to max(a,
+//! closed). It happens at max(s, a), which is in this interval unless s is above it. The session's next
+//! operation happens above that. Reads in different ranges are comparable, because commit timestamps are.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use latitude_types::CommitTimestamp;
 
 use crate::closed::{Closed, closed_up_to};
 
-/// What a replica knows at the moment of a snapshot of its base.
+/// A replica's state at the moment of a snapshot of its base.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Known {
     /// a: the commit timestamp of the last entry in the snapshot.
     pub last_stamp: CommitTimestamp,
-    /// The closed timestamp that was reached by what was applied *before* the snapshot was taken.
+    /// The closed timestamp that the replica had reached *before* the snapshot was taken.
     pub closed: Option<Closed>,
     /// The largest staleness of the snapshot, if it is proved without relying on clocks ([`Closed::age`]).
     pub staleness: Option<Duration>,
@@ -32,23 +32,23 @@ pub struct Known {
 /// The decision about a sequential read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SequentialRead {
-    /// It is answered, and its session then stands at this place.
+    /// The replica serves the read.
     Answer {
-        /// max(s, a).
+        /// The new session timestamp: max(s, a).
         stands_at: CommitTimestamp,
     },
-    /// The session stands above what the replica knows.
+    /// The session timestamp is above the replica's closed timestamp.
     Behind {
-        /// The replica knows everything up to here.
+        /// The replica has every entry up to this commit timestamp.
         up_to: CommitTimestamp,
     },
-    /// The answer may be staler than the read allows.
+    /// The snapshot may be staler than the read allows.
     Stale,
 }
 
 impl Known {
-    /// Decides about a sequential read of a session that stands at `stood`. The answer must be no staler than
-    /// `staleness_max`, if that is set.
+    /// Decides whether to serve a sequential read with this session timestamp. The snapshot must be no staler
+    /// than `staleness_max`, if that is set.
     pub fn sequential_read(
         &self,
         stood: CommitTimestamp,
@@ -80,15 +80,15 @@ mod tests {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
-    /// A log of one range, and its closed timestamps: for each place, a time that no later entry reaches.
+    /// A log of one range with its closed timestamps: for each index, a time that no later entry reaches.
     fn logs() -> impl Strategy<Value = Vec<(u64, u64)>> {
         prop::collection::vec((1u64..6, 0u64..6), 1..8)
     }
 
     proptest! {
-        /// Compared with the definition, over two ranges: a session reads at replicas that have each applied
-        /// some prefix and know some of the closed timestamps. Each answer has exactly the entries stamped at or
-        /// below some place, and those places never go down.
+        /// Checks the definition over two ranges. A session reads at replicas that have each applied some
+        /// prefix and know some of the closed timestamps. Each read sees exactly the entries up to some
+        /// commit timestamp, and these timestamps never decrease.
         #[test]
         fn the_answers_of_a_session_are_states_of_one_order(
             ranges in prop::collection::vec(logs(), 2),
@@ -127,7 +127,8 @@ mod tests {
                 if let SequentialRead::Answer { stands_at } = known.sequential_read(stood, None) {
                     prop_assert!(stands_at >= stood);
                     stood = stands_at;
-                    // The state at this place is the prefix that was read: no other entry is stamped up to it.
+                    // The state at the session timestamp is the prefix that was read: no other entry is at or
+                    // below it.
                     let next = log.get(applied).map_or(u64::MAX, |(entry, _)| *entry);
                     prop_assert!(last <= stood.time.0 && stood.time.0 < next);
                 }

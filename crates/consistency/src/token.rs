@@ -1,5 +1,5 @@
-//! The session token: what a client has seen and done, so that its next operation, at any node, takes it into
-//! account. Opaque to clients; servers create and read it, and client libraries join it.
+//! The session token records a client's reads and writes, so that any node can order the client's next
+//! operation after them. It is opaque to clients: servers create and read it, and client libraries join it.
 //!
 //! ```text
 //!   version │ cluster, incarnation │ clock │ s │ seen, floor │ log × 16, floor │ own, floor │ key id │ checksum
@@ -8,13 +8,13 @@
 //!
 //! Properties:
 //!
-//! - No part of a token exceeds its clock, so a node that merges the clock is above all of it (INV-2). The
-//!   encoding cannot express anything else.
+//! - No timestamp in a token exceeds its clock, so a node that merges the clock is above all of them (INV-2).
+//!   The encoding cannot express anything else.
 //! - Tokens are a lattice ([`Token::join`]): parallel requests of one session are joined in any order.
 //! - A token of another cluster, or of this one before it was restored from a backup, is refused
 //!   (pitfall B19): its times mean nothing here.
 //!
-//! The checksum finds damage, not forgery; the key id leaves room for a code that does.
+//! The checksum detects damage, not forgery. The key id leaves room for a message authentication code.
 
 use latitude_types::{
     ClusterId, ClusterIdentity, CommitTimestamp, Dependencies, Epoch, Error, NodeId,
@@ -23,16 +23,17 @@ use latitude_types::{
 use xxhash_rust::xxh3::xxh3_128;
 
 const VERSION: u8 = 1;
-/// The tag is a checksum. Other ids will name keys of a message authentication code.
+/// The key id of a tag that is a plain checksum. Other ids are reserved for keys of a message authentication
+/// code.
 const CHECKSUM: u8 = 0;
 const TAG_LEN: usize = 1 + 16;
 /// Longer than any valid token.
 pub const TOKEN_LEN_MAX: usize = 64 * 1024;
 
-/// What a session has seen and done.
+/// The state of a session: the writes that it has seen and made.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// The cluster that the times belong to.
+    /// The cluster that the timestamps belong to.
     pub cluster: ClusterIdentity,
     clock: Timestamp,
     stood: CommitTimestamp,
@@ -41,7 +42,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// A session that has seen nothing.
+    /// Creates the token of a session that has seen nothing.
     pub fn new(cluster: ClusterIdentity) -> Self {
         Self {
             cluster,
@@ -52,13 +53,13 @@ impl Token {
         }
     }
 
-    /// A time that no part of the token exceeds: a node merges it before the request has any effect.
+    /// An upper bound of all timestamps in the token. A node merges it before the request has any effect.
     pub fn clock(&self) -> Timestamp {
         self.clock
     }
 
-    /// s: the session's place in the one total order of log entries. None of its strict or sequential
-    /// operations has a place below it.
+    /// The session timestamp s: the session's position in the total order of log entries. No later strict or
+    /// sequential operation of the session happens below it.
     pub fn stood(&self) -> CommitTimestamp {
         self.stood
     }
@@ -73,30 +74,30 @@ impl Token {
         &self.own
     }
 
-    /// Every node whose local writes the token names.
+    /// Every node whose local writes the token refers to.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let named = self.past.seen.by_node.iter().chain(&self.own.by_node);
         named.map(|(node, _)| *node)
     }
 
-    /// Notes the clock of a node that the session has contacted.
+    /// Merges the clock of a node that the session has contacted.
     pub fn meet_clock(&mut self, clock: Timestamp) {
         self.clock = self.clock.max(clock);
     }
 
-    /// Notes that the session was served at this place of the total order.
+    /// Raises the session timestamp to the commit timestamp at which the session was served.
     pub fn stand_at(&mut self, stamp: CommitTimestamp) {
         self.stood = self.stood.max(stamp);
         self.meet_clock(self.stood.time);
     }
 
-    /// Notes an entry of a range's log: the session's own write, or one whose value it read.
+    /// Records an entry of a range's log: the session's own write, or one whose value it read.
     pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
         self.past.add_log(range, epoch, stamp);
         self.stand_at(stamp);
     }
 
-    /// Notes a local write of the session, accepted by a node at this origin timestamp.
+    /// Records a local write of the session, accepted by a node at this origin timestamp.
     pub fn meet_own_write(&mut self, node: NodeId, position: Timestamp) {
         self.own.raise(node, position);
         self.past.seen.raise(node, position);
@@ -110,18 +111,18 @@ impl Token {
         self.meet_clock(position);
     }
 
-    /// Notes that the session has read something with these dependencies.
+    /// Records that the session has read data with these dependencies.
     pub fn meet_past(&mut self, past: &Dependencies) {
         self.past.join(past);
         self.meet_clock(self.past.seen.highest().max(self.past.log_highest().time));
-        // Every commit timestamp that a session sees, at any level, raises its place.
+        // Every commit timestamp that a session sees, at any level, raises its session timestamp.
         self.stand_at(past.log_highest());
     }
 
-    /// Drops local writes seen at or below these origin timestamps: every node shows them, and none forgets. The
-    /// session's own writes stay: held everywhere does not mean folded.
+    /// Drops dependencies on local writes at or below these origin timestamps, which are durably visible on
+    /// every node. The session's own writes stay: a write that every node holds may still be unfolded.
     ///
-    /// Also drops log entries that every replica of their range has applied: `is_applied` tells that for a
+    /// Also drops log entries that every replica of their range has applied. `is_applied` checks that for a
     /// range, an epoch and a commit timestamp.
     pub fn forget_stable(
         &mut self,
@@ -134,7 +135,7 @@ impl Token {
     /// Joins two tokens of one session.
     ///
     /// # Errors
-    /// [`Reason::TokenForeign`] if they are of different clusters, or of two incarnations of one.
+    /// [`Reason::TokenForeign`] if they belong to different clusters, or to two incarnations of one cluster.
     pub fn join(&mut self, other: &Self) -> Result<(), Error> {
         if self.cluster != other.cluster {
             return Err(foreign(other.cluster, self.cluster));
@@ -146,8 +147,8 @@ impl Token {
         Ok(())
     }
 
-    /// Adds the token of a reply to a command that was sent with `said`, an earlier state of this session.
-    /// Parts that are in `said` and not in the reply are stable by now, so they are dropped here too.
+    /// Merges the token of a reply. `sent` is the token of the request, an earlier state of this session.
+    /// Dependencies that are in `sent` and not in the reply have become stable, so they are dropped here too.
     ///
     /// # Errors
     /// As [`Token::join`].
@@ -193,29 +194,29 @@ impl Token {
     /// Decodes a token of any cluster.
     ///
     /// # Errors
-    /// [`Reason::TokenInvalid`]: damaged, or of a version that this code does not know.
+    /// [`Reason::TokenInvalid`] if the token is damaged or has an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
         if bytes.len() > TOKEN_LEN_MAX {
-            return Err(invalid("it is longer than any token"));
+            return Err(invalid(&format!("it is longer than {TOKEN_LEN_MAX} bytes")));
         }
         match bytes.first() {
             Some(&VERSION) => {}
-            Some(other) => return Err(invalid(&format!("it is of version {other}"))),
+            Some(other) => return Err(invalid(&format!("it has the unknown version {other}"))),
             None => return Err(invalid("it is empty")),
         }
         let body_len =
-            bytes.len().checked_sub(TAG_LEN).ok_or_else(|| invalid("it is cut short"))?;
+            bytes.len().checked_sub(TAG_LEN).ok_or_else(|| invalid("it is truncated"))?;
         let (body, tag) = bytes.split_at(body_len);
         if tag[0] != CHECKSUM || tag[1..] != xxh3_128(body).to_le_bytes() {
             return Err(invalid("its checksum is wrong"));
         }
-        read(&body[1..]).ok_or_else(|| invalid("its parts do not fit together"))
+        read(&body[1..]).ok_or_else(|| invalid("it is malformed"))
     }
 
     /// Decodes the token of a request to this cluster.
     ///
     /// # Errors
-    /// As [`Token::decode`]; [`Reason::TokenForeign`] for another cluster's, or another incarnation's.
+    /// As [`Token::decode`]; [`Reason::TokenForeign`] for a token of another cluster or another incarnation.
     pub fn decode_for(bytes: &[u8], cluster: ClusterIdentity) -> Result<Self, Error> {
         let token = Self::decode(bytes)?;
         if token.cluster == cluster { Ok(token) } else { Err(foreign(token.cluster, cluster)) }
@@ -234,7 +235,7 @@ fn invalid(why: &str) -> Error {
 fn foreign(theirs: ClusterIdentity, ours: ClusterIdentity) -> Error {
     Error::new(
         Reason::TokenForeign,
-        format!("the session token is of cluster {theirs}; this is {ours}: begin a new session"),
+        format!("the session token belongs to cluster {theirs}, not {ours}: start a new session"),
     )
 }
 
@@ -455,7 +456,7 @@ mod tests {
             prop_assert_eq!(Token::decode(cut).unwrap_err().reason, Reason::TokenInvalid);
         }
 
-        /// Bytes that a forger could send with a right checksum.
+        /// Arbitrary bytes with a valid checksum, as a forger could send them.
         #[test]
         fn bytes_that_no_server_made_never_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut bytes = [&[VERSION], &body[..]].concat();

@@ -33,7 +33,7 @@ enum Command {
     Join(Vec<String>),
     /// Starts a round if one may start.
     Start,
-    /// A round ends: with an index, or failed.
+    /// Ends a round with an index, or fails it if there is none.
     End {
         round: u64,
         #[arg(key)]
@@ -45,7 +45,7 @@ enum Command {
         #[arg(key)]
         stamp: u64,
     },
-    /// A leader tells a replica: up to `term.index` everything stamped up to a time is there.
+    /// A leader sends a closed timestamp for the log position `term.index`.
     Hear {
         entry: String,
         #[arg(key)]
@@ -54,7 +54,7 @@ enum Command {
         asked: u64,
     },
 
-    /// A sequential read of a session that stands at a time, on the monotonic clock `now`.
+    /// Serves a sequential read with this session timestamp, at the monotonic time `now`.
     Serve {
         #[arg(key, optional)]
         stood: u64,
@@ -114,7 +114,7 @@ fn stamp(ms: u64) -> CommitTimestamp {
 
 /// A commit timestamp as the scripts show it.
 fn shown(stamp: CommitTimestamp) -> String {
-    let all = if stamp.node == NodeId(u32::MAX) { ", whichever node's" } else { "" };
+    let all = if stamp.node == NodeId(u32::MAX) { " of any node" } else { "" };
     format!("{}{all}", stamp.time.ms())
 }
 
@@ -125,7 +125,7 @@ fn status(name: &str) -> Result<OriginStatus, Box<dyn Error>> {
         "sealed" => OriginStatus::Sealed,
         "lost" => OriginStatus::Lost,
         "forgotten" => OriginStatus::Forgotten,
-        other => return Err(format!("no status {other}").into()),
+        other => return Err(format!("unknown status {other}").into()),
     })
 }
 
@@ -200,14 +200,10 @@ impl goldenscript::Runner for Runner {
                     SequentialRead::Answer { stands_at } => {
                         let age = staleness
                             .map_or("of unknown age".into(), |age| format!("{age:?} old at most"));
-                        writeln!(
-                            out,
-                            "answered, {age}; the session stands at {}",
-                            shown(stands_at)
-                        )?;
+                        writeln!(out, "served, {age}; session_ts={}", shown(stands_at))?;
                     }
                     SequentialRead::Behind { up_to } => {
-                        writeln!(out, "waits: everything is known up to {}", shown(up_to))?;
+                        writeln!(out, "waits: closed up to {}", shown(up_to))?;
                     }
                     SequentialRead::Stale => {
                         let age = staleness.map_or("unknown".into(), |age| format!("{age:?}"));
@@ -217,7 +213,7 @@ impl goldenscript::Runner for Runner {
             }
             Command::GiveUp { read } => self.rounds.retain(|waiting| waiting != read),
             Command::Age { birth, at } => match check_id_age(ms(*birth), ms(*at)) {
-                Ok(()) => writeln!(out, "taken")?,
+                Ok(()) => writeln!(out, "accepted")?,
                 Err(error) => writeln!(out, "{error}")?,
             },
             Command::DropLog { birth, last_stamp } => {
