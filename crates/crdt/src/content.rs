@@ -26,9 +26,9 @@ pub enum Content {
 /// A live element.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Element {
-    /// The operation that created it. Writes end the element by this id.
+    /// The operation that created it. Writes remove the element by this id.
     pub id: OperationId,
-    /// The place in the log of the write that created it; `None` for a local write.
+    /// The log position of the write that created it; `None` for a local write.
     pub logged: Option<LogPlace>,
     /// The set element or the map field; empty for siblings and flags.
     pub name: Bytes,
@@ -36,7 +36,7 @@ pub struct Element {
     pub value: Bytes,
 }
 
-/// The place of a write in the log.
+/// The position of a write in the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LogPlace {
     /// The commit timestamp of the entry.
@@ -46,7 +46,7 @@ pub struct LogPlace {
 }
 
 impl LogPlace {
-    /// The time of the write at this place.
+    /// The time of the write at this position.
     pub fn time(self) -> WriteTime {
         WriteTime::of_log_write(self.stamp, self.ordinal)
     }

@@ -1,16 +1,16 @@
-//! When ids and records of deleted keys, which are kept only against late copies of writes, may be dropped.
+//! Decides when to drop ids and tombstones, which are kept only to neutralize late copies of writes.
 
 use latitude_types::{CommitTimestamp, OPERATION_ID_LIFETIME, Timestamp};
 
-/// The time up to which a range has seen all writes: no copy of a write from before it can arrive any more.
+/// The time up to which a range has seen all writes: no copy of an earlier write can arrive any more.
 ///
-/// An origin accepts a local write at a position at most ten minutes after the write's birth. A log write is
-/// in an entry stamped at most ten minutes after its birth. Once every origin is folded up to
-/// `birth + 10 min` and the last commit timestamp is there too, no copy can be applied: as a delta it is in the base
-/// already, and as a log write it is refused, since all later commit timestamps are.
+/// A local write's origin timestamp is at most ten minutes after its birth, and so is a log write's commit
+/// timestamp. No copy can be applied once every origin is folded up to `birth + 10 min` and the last commit
+/// timestamp has reached that time too. A delta is then in the base already, and a log write is refused as
+/// expired.
 ///
-/// The last commit timestamp is needed because of ranges without origins (those that take no local writes): they would
-/// drop everything at once.
+/// The last commit timestamp matters for ranges without origins, which accept no local writes. They would
+/// otherwise drop everything at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Horizon {
     least: Timestamp,
@@ -29,11 +29,11 @@ impl Horizon {
         self.is_past(birth)
     }
 
-    /// Whether the record of a deleted key, last changed by an entry with this commit timestamp, may be dropped.
+    /// Whether a tombstone may be dropped, given the commit timestamp of the entry that last changed it.
     ///
-    /// A delta that is not folded by then has a position more than ten minutes after the commit timestamp, so its birth
-    /// is after the deletion. A register's write would win over the record anyway, and an add of an element
-    /// or to a counter is new.
+    /// A delta that is not folded by then has an origin timestamp more than ten minutes after that commit
+    /// timestamp, so its birth is after the deletion. A register's write would win over the tombstone anyway,
+    /// and an add of an element or to a counter is new.
     pub fn deleted_may_go(&self, stamp: CommitTimestamp) -> bool {
         self.is_past(stamp.time)
     }
@@ -70,7 +70,7 @@ mod tests {
         assert!(!idle.id_may_go(at(5)) && !idle.deleted_may_go(stamp(5)));
     }
 
-    /// Pitfall B4: "for every origin" says nothing where there is none.
+    /// Pitfall B4: a condition on every origin is trivially true if there is none.
     #[test]
     fn a_range_without_origins_keeps_ids_for_ten_minutes_of_its_own_stamps() {
         assert!(!Horizon::new(stamp(10), []).id_may_go(at(5)));

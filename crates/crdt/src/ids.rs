@@ -6,30 +6,30 @@ use std::convert::Infallible;
 use latitude_types::OperationId;
 use serde::{Deserialize, Serialize};
 
-/// What happened to an operation id. In both cases later copies of the operation add nothing.
+/// The status of an operation id. In both cases later copies of the operation add nothing.
 ///
 /// The order of the variants is part of the stored format: add new ones at the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fate {
     /// The operation took effect.
     TookEffect,
-    /// Another write ended the id before the operation arrived.
+    /// Another write removed the id before the operation arrived.
     Spent,
 }
 
 /// The ids known for one key. The base stores them as rows, in the same batch as the value. A read that
 /// merges deltas keeps the ids that it adds in memory ([`Transient`]).
 ///
-/// Only ids of local writes are looked up here. Repeated log writes are recognised before they are merged, by
-/// the answers that the range keeps for each client.
+/// Only ids of local writes are looked up here. The range detects duplicate log writes before they are
+/// merged, by the results that it keeps for each client.
 pub trait Ids {
     /// The error of a lookup or a record.
     type Error;
 
-    /// Returns what is known of `id`, including everything recorded so far.
+    /// Returns the status of `id`, including everything recorded so far; `None` if the id is unknown.
     fn fate(&self, id: &OperationId) -> Result<Option<Fate>, Self::Error>;
 
-    /// Records the fate of an id that was unknown.
+    /// Records the status of an id that was unknown.
     fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), Self::Error>;
 }
 

@@ -1,4 +1,4 @@
-//! Mergeable values and the laws that they keep.
+//! The CRDTs: mergeable values and their laws.
 //!
 //! ```text
 //!   log entry ── log write ──┐                                  ┌─▶ base: the row, its id rows
@@ -6,25 +6,27 @@
 //!   overlay ─── delta ────────┘         one function             └─▶ a read's view, thrown away
 //! ```
 //!
-//! A key's [`State`] is its content and its version. [`State::merge`] merges every write, local or from the log. So a
-//! causal reader (base and deltas) sees what the base becomes when the deltas are folded, in any order.
+//! A key's [`State`] is its content and its version. [`State::merge`] merges every write, local or from the
+//! log. So a causal reader, which merges base and deltas, sees the same state as the base has after these
+//! deltas are folded, in any order.
 //!
-//! **The model.** A write first *ends* ids. If it adds something, it then makes its own id live.
-//! - It ends the ids that it *names*: those of the elements that its node saw, or the context that its client
-//!   read. A log write also ends what the base holds at that place in the log, without naming it.
-//! - Ending an id that is not live *spends* it: the id goes into the table of ids, and an operation that
+//! **The model.** A write first *removes* ids. If it adds something, it then makes its own id live.
+//! - It carries a list of *removed ids*: those of the elements that its node saw, or the context that its
+//!   client read. A log write also removes the matching elements that the base holds at that log position,
+//!   without listing them.
+//! - Removing an id that is not live *spends* it: the id goes into the table of ids, and an operation that
 //!   arrives later with this id adds nothing. So an add and its remove merge in any order.
-//! - An id adds once. If a write was retried at another node, every copy still ends the ids that it names.
+//! - An id adds once. If a write was retried at another node, every copy still removes the ids that it lists.
 //!
 //! A register has no elements: the write with the larger time wins. Each add to a counter takes effect once;
-//! a reset or a delete ends everything folded before its place in the log.
+//! a reset or a delete removes everything folded before its log position.
 //!
 //! Sources: Shapiro, Preguiça, Baquero, Zawirski: *Conflict-free Replicated Data Types* (SSS 2011), for add
 //! wins by unique ids; Almeida, Shoker, Baquero: *Delta State Replicated Data Types* (JPDC 2018).
 //!
-//! **Laws**, each a property test of that name in `tests/laws.rs`: local writes commute; merging a write
-//! again changes nothing; base and deltas read as the base after the fold; a version is the same before and
-//! after the fold; a counter counts each add exactly once; an id that was named never comes back.
+//! **Laws**, each with a property test in `tests/laws.rs`: local writes commute; merging a write again
+//! changes nothing; base and deltas read as the base after the fold; a version is the same before and after
+//! the fold; a counter counts each add exactly once; a removed id never comes back.
 //! `tests/histories` tests them together, with log writes, retries and dropped ids, on random histories.
 //!
 //! **The crate `crdts`:** its `LWWReg` decides registers and map fields; `PNCounter`, `GSet` and `Orswot` are
@@ -32,7 +34,7 @@
 //! operations without gaps. Here single operations arrive from many clients, in any order, more than once,
 //! and through a log. Its `Map` and `MVReg` lose data or diverge.
 //!
-//! Nothing here does I/O, reads a clock, or knows what an overlay or a range is.
+//! This crate does no I/O, reads no clock, and knows nothing of overlays or ranges.
 
 mod content;
 mod gc;

@@ -13,7 +13,7 @@ static EMPTY: Bytes = Bytes::new();
 
 /// The operation of a write on one key.
 ///
-/// The ids of the live elements that it ends are kept separately ([`Write::named`]), because the node that
+/// The ids of the live elements that it removes are kept separately ([`Write::named`]), because the node that
 /// accepts the write determines them, not the client. Only the context of siblings comes from the client.
 ///
 /// The order of the variants is part of the stored format: add new ones at the end.
@@ -21,19 +21,19 @@ static EMPTY: Bytes = Bytes::new();
 /// [`Write::named`]: crate::Write::named
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Op {
-    /// Register: sets the value. Siblings: this value replaces those named.
+    /// Register: sets the value. Siblings: replaces the siblings in the client's context with this value.
     Put {
         /// The value.
         value: Bytes,
     },
-    /// Register: removes the value. Siblings, set, map: ends the named elements, and through the log all that
-    /// the base holds; if siblings are named, only those. Counter, through the log only: removes the value,
-    /// and the next add begins at zero.
+    /// Register: removes the value. Siblings, set, map: removes the listed ids, and as a log write all
+    /// elements in the base; if it lists siblings, only those. Counter, as a log write only: removes the
+    /// value, and the next add begins at zero.
     Delete,
-    /// Register, through the log: sets a new value if the key holds what is expected. Put-if-absent expects
+    /// Register, as a log write: sets a new value if the key matches the condition. Put-if-absent expects
     /// [`Expected::Absent`].
     CompareAndSet {
-        /// What the key must hold.
+        /// The condition.
         expected: Expected,
         /// The new value; `None` removes the key.
         new_value: Option<Bytes>,
@@ -43,8 +43,8 @@ pub enum Op {
         /// The amount; may be negative.
         amount: i64,
     },
-    /// Counter, through the log: adds if the sum is within the bounds at this place in the log. Local adds
-    /// that are folded later may still exceed them.
+    /// Counter, as a log write: adds if the sum stays within the bounds at this log position. Local adds that
+    /// are folded later may still exceed them.
     AddWithin {
         /// The amount; may be negative.
         amount: i64,
@@ -53,14 +53,14 @@ pub enum Op {
         /// The upper bound of the sum.
         most: Option<i64>,
     },
-    /// Counter, through the log: sets the sum to zero. Adds that are folded later count.
+    /// Counter, as a log write: sets the sum to zero. Adds that are folded later still count.
     Reset,
     /// Set: adds the element.
     SetAdd {
         /// The element.
         element: Bytes,
     },
-    /// Set: ends the named ids of the element, and through the log all that the base holds of it.
+    /// Set: removes the listed ids of the element, and as a log write all its ids in the base.
     SetRemove {
         /// The element.
         element: Bytes,
@@ -72,18 +72,18 @@ pub enum Op {
         /// The value.
         value: Bytes,
     },
-    /// Map: ends the named ids of the field, and through the log all that the base holds of it.
+    /// Map: removes the listed ids of the field, and as a log write all its ids in the base.
     MapRemove {
         /// The field.
         field: Bytes,
     },
     /// Flag: turns it on.
     Enable,
-    /// Flag: ends the named ids, and through the log all that the base holds. The flag is off if none is left.
+    /// Flag: removes the listed ids, and as a log write all ids in the base. The flag is off if none is left.
     Disable,
 }
 
-/// What a conditional write expects of the key.
+/// The condition of a conditional write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Expected {
     /// The key does not exist.
@@ -94,7 +94,7 @@ pub enum Expected {
     Version(WriteTime),
 }
 
-/// The operation does not fit the keyspace's type or the level of the request.
+/// An operation is invalid for the keyspace's type or for the level of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Misfit {
     /// The type has no such operation.
@@ -105,9 +105,9 @@ pub enum Misfit {
         /// The keyspace's type.
         value_type: ValueType,
     },
-    /// The operation is decided at its place in the log, but the request's level does not use the log.
+    /// The operation must go through the log, but the request's level does not use the log.
     #[error(
-        "{op:?} on a {value_type} is judged at its place in the log: send it at level strict or sequential"
+        "{op:?} on a {value_type} must go through the Raft log: send it at level strict or sequential"
     )]
     LogOnly {
         /// The operation's name.
@@ -128,7 +128,7 @@ impl From<Misfit> for Error {
 }
 
 impl Op {
-    /// Whether the answer depends on what the key held before.
+    /// Whether the reply depends on the key's previous value.
     pub fn tells_what_it_found(&self) -> bool {
         self.traits().reads_value()
     }
@@ -138,7 +138,7 @@ impl Op {
         self.traits().name
     }
 
-    /// Checks that values of this type have the operation, and that it may be a write of this kind.
+    /// Checks that values of this type support the operation, and that it may be a write of this kind.
     ///
     /// # Errors
     /// [`Misfit`], which becomes the request's error.

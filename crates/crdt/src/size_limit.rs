@@ -1,11 +1,11 @@
 //! The size limit of one key.
 //!
-//! Every answer contains the whole value, and every change writes the whole value again, so the size of a key
-//! is limited. The limit is not an invariant: nodes that cannot reach each other each accept what fits in
-//! their view, and accepted writes are merged even if the total is larger.
+//! Every reply contains the whole value, and every change rewrites the whole value, so the size of a key is
+//! limited. The limit is not an invariant: partitioned nodes each accept the writes that fit in their view,
+//! and accepted writes are merged even if the total is larger.
 //!
-//! Only the copies that readers get count. Several copies of an element or a field may be live
-//! ([`SEEN_KEPT`]). If all of them counted, a key could be too full to change an element that it has.
+//! Several copies of an element or a field may be live ([`SEEN_KEPT`]), but only the one that readers see
+//! counts. If all of them counted, a key could be too full to change one of its own elements.
 //!
 //! [`SEEN_KEPT`]: crate::SEEN_KEPT
 
@@ -18,12 +18,12 @@ use crate::{Element, Op, State, ValueType};
 /// more of them. A key below the limit accepts another one of any length.
 pub const CONTENT_LEN_MAX: usize = 4 << 20;
 
-/// The approximate size of an element's id and place in the log, which add to its name and value.
+/// The approximate size of an element's id and log position, in addition to its name and value.
 const ELEMENT_LEN: usize = 48;
 
 impl State {
-    /// Whether the key has room for what a write adds. The write replaces the siblings that it names, or the
-    /// element or field that it changes.
+    /// Whether the key has room for a write. The write replaces the siblings that it lists, or the element or
+    /// field that it changes.
     ///
     /// Always true for a write that adds nothing, and for one that does not make the key larger.
     pub fn has_room_for(&self, value_type: ValueType, op: &Op, named: &[OperationId]) -> bool {
@@ -41,7 +41,7 @@ impl State {
         left <= CONTENT_LEN_MAX || left + ELEMENT_LEN + added <= shown
     }
 
-    /// The length of what readers get of the selected elements.
+    /// The size of the selected elements as readers see them.
     fn shown_len(&self, value_type: ValueType, of: impl Fn(&Element) -> bool) -> usize {
         let len = |element: &Element| ELEMENT_LEN + element.name.len() + element.value.len();
         let live = self.elements();
@@ -90,8 +90,11 @@ mod tests {
     fn a_full_map_takes_what_makes_it_less_than_full_or_no_longer() {
         let full = state(&[("a", CONTENT_LEN_MAX), ("b", 10), ("c", 20)]);
         assert!(!map_has_room(&full, &put("d", 0)));
-        assert!(map_has_room(&full, &put("a", CONTENT_LEN_MAX)), "then it is less than full");
-        assert!(map_has_room(&full, &put("b", 10)), "it is no longer then");
+        assert!(
+            map_has_room(&full, &put("a", CONTENT_LEN_MAX)),
+            "the other fields are below the limit"
+        );
+        assert!(map_has_room(&full, &put("b", 10)), "the map does not grow");
         assert!(!map_has_room(&full, &put("b", 11)));
         for op in [Op::Delete, Op::MapRemove { field: Bytes::from_static(b"d") }] {
             assert!(map_has_room(&full, &op), "{op:?}");
@@ -139,6 +142,6 @@ mod tests {
         let many = State { version: None, content: many };
         let add = |name: u32| Op::SetAdd { element: Bytes::copy_from_slice(&name.to_be_bytes()) };
         assert!(!many.has_room_for(ValueType::Set, &add(count), &[]));
-        assert!(many.has_room_for(ValueType::Set, &add(0), &[]), "it is in there");
+        assert!(many.has_room_for(ValueType::Set, &add(0), &[]), "the set has this element");
     }
 }

@@ -1,4 +1,4 @@
-//! The value that a reader gets from a state, and the ids that a writer who saw the state names.
+//! Computes a reader's value from a state, and the ids that a write on that state removes.
 
 use bytes::Bytes;
 use crdts::LWWReg;
@@ -8,10 +8,10 @@ use crate::{Content, Element, Ids, MergeError, Op, State, Transient, ValueType, 
 
 /// The number of an element's (or flag's) newest ids that an add leaves live.
 ///
-/// Ending all of them would lose adds. Example: *b* and *c* add the same element. *b* is retried at a node
-/// that sees *c*, and so ends it. A client that knows only the first copy of *b* removes *b*. No remover knew
-/// of *c*, and the element is gone. If the add leaves some ids alone, the remover must have known all of
-/// these but not the older one. The cost is a few ids for an element that is added again and again.
+/// Removing all of them would lose adds. Example: *b* and *c* add the same element. *b* is retried at a node
+/// that sees *c*, and so removes it. A client that knows only the first copy of *b* removes *b*. No remover
+/// knew of *c*, and the element is gone. If the add leaves some ids live, an add is lost only if the remover
+/// knew all of these but not the older one. The cost is a few ids for an element that is added repeatedly.
 ///
 /// In 1,000,000 random histories with many retries (`tests/histories`), about 4,000 lose an add if this is 0,
 /// ten if it is 3, one if it is 5, and none if it is 7.
@@ -96,16 +96,15 @@ impl State {
         }
     }
 
-    /// The ids that a write names, if this state is what its node sees.
+    /// The ids that a write removes, if its node sees this state.
     ///
-    /// - One that removes (remove, delete, disable): everything seen of what it is about.
-    /// - A local one that adds to a set, a map or a flag: what it takes the place of, so that live ids stay
-    ///   few. That is what is seen of the same element or field and older than the write itself, except
-    ///   for the newest ([`SEEN_KEPT`], [`SEEN_KEPT_OF_FIELD`]). What is
-    ///   younger stays: in a map it is the one that readers see.
-    /// - A log write that adds: nothing, it ends what the base holds at its place.
-    /// - A put of siblings: nothing. Its client says what it read. A delete of siblings with a context
-    ///   names that context instead of what is returned here.
+    /// - A remove, delete or disable: all visible ids of its element, field or key.
+    /// - A local add to a set, a map or a flag: the ids that it replaces, so that few ids stay live. These
+    ///   are the visible ids of the same element or field that are older than the write, except for the
+    ///   newest ([`SEEN_KEPT`], [`SEEN_KEPT_OF_FIELD`]). Younger ids stay: in a map, readers see their value.
+    /// - An add through the log: none. It replaces the ids that the base holds at its log position.
+    /// - A put of siblings: none. Its client supplies the context. A delete of siblings with a context also
+    ///   uses that context instead of this result.
     pub fn named_by(&self, id: &OperationId, op: &Op) -> Vec<OperationId> {
         let of_same_name = |element: &&Element| element.name == *op.name_of_element();
         let live = self.elements().iter();
@@ -137,7 +136,7 @@ impl State {
     }
 }
 
-/// As the 64-bit number readers get.
+/// Clamps a sum to the 64 bits that readers get.
 pub(crate) fn saturated(sum: i128) -> i64 {
     i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX })
 }
@@ -146,12 +145,12 @@ fn sibling(element: &Element) -> Sibling {
     Sibling { id: element.id, time: element.time(), value: element.value.clone() }
 }
 
-/// The elements in groups of one name each, which lie together.
+/// Groups the sorted elements by name.
 pub(crate) fn by_name(live: &[Element]) -> impl Iterator<Item = &[Element]> {
     live.chunk_by(|a, b| a.name == b.name)
 }
 
-/// The value of a field: it is a register of the values in it.
+/// The value of a field: the copy with the largest time wins.
 fn winner(of: &[Element]) -> &Bytes {
     let mut field = LWWReg { val: &of[0].value, marker: of[0].time() };
     for element in of {

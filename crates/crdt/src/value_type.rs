@@ -5,27 +5,27 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The type of a keyspace's values; for ever, because it says how they merge.
+/// The type of a keyspace's values. It never changes, because it decides how concurrent writes merge.
 ///
-/// The order of the variants is a format: a new one goes to the end.
+/// The order of the variants is part of the stored format: add new ones at the end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum ValueType {
-    /// A value that is overwritten; the larger time wins.
+    /// A last-writer-wins register: the write with the larger time wins.
     Register,
-    /// A value that is overwritten by who has read it; what was written unseen of each other is all kept.
+    /// A multi-value register: keeps all concurrent values until a client reads and replaces them.
     Siblings,
-    /// A number; every add counts, once.
+    /// A counter: every add counts exactly once.
     Counter,
-    /// Elements; an add wins over a concurrent remove.
+    /// An observed-remove set: an add wins over a concurrent remove.
     Set,
-    /// Fields, each a register; an unseen put survives a remove.
+    /// A map whose fields are registers: a put wins over a concurrent remove.
     Map,
-    /// On or off; an enable wins over a concurrent disable.
+    /// An enable-wins flag: an enable wins over a concurrent disable.
     Flag,
 }
 
 impl ValueType {
-    /// Every type there is.
+    /// All types.
     pub const ALL: [Self; 6] =
         [Self::Register, Self::Siblings, Self::Counter, Self::Set, Self::Map, Self::Flag];
 
@@ -41,7 +41,7 @@ impl ValueType {
         }
     }
 
-    /// Whether its values are kept as elements with the ids that made them ([`Content::Live`]).
+    /// Whether values of this type are stored as elements with the ids that created them ([`Content::Live`]).
     ///
     /// [`Content::Live`]: crate::Content::Live
     pub fn has_elements(self) -> bool {
@@ -55,9 +55,9 @@ impl fmt::Display for ValueType {
     }
 }
 
-/// A type's name was none of the six.
+/// The name of a value type is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no type of values: use register, siblings, counter, set, map or flag")]
+#[error("{0:?} is not a value type: use register, siblings, counter, set, map or flag")]
 pub struct ParseValueTypeError(String);
 
 impl FromStr for ValueType {
@@ -83,7 +83,7 @@ mod tests {
         assert_eq!("Set".parse::<ValueType>(), Err(ParseValueTypeError("Set".into())));
     }
 
-    /// The numbers on disk.
+    /// These numbers are on disk.
     #[test]
     fn the_numbers_of_the_types_never_change() {
         for (number, value_type) in (0..).zip(ValueType::ALL) {

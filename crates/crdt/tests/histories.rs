@@ -5,12 +5,13 @@
 //!     local writes ─▶ streams (per origin in order, to each node at its own pace)
 //!     retries of them, at other nodes
 //!     one log: folds of any length from any origin, log writes in between
-//!     rows of ids and deleted keys are dropped by the rule as time passes
+//!     ids and tombstones are dropped at the horizon as time passes
 //! ```
 //!
-//! The model checks every node now and then, and all of them at the end. A reader's view (base and deltas) must equal
-//! the base after these deltas are folded, in two random orders. It must equal what a direct statement of the rules
-//! gives (`oracle.rs`). No element may be live that a write known to the node had ended.
+//! The model checks each node at random steps, and all nodes at the end. A reader's view (base and deltas)
+//! must equal the base after these deltas are folded, in two random orders. It must also equal the result of
+//! a direct statement of the rules (`oracle.rs`). No element may be live if the node knows a write that
+//! removed it.
 //!
 //! To show that the model finds errors, it also runs with rules that are known to be wrong.
 
@@ -88,7 +89,7 @@ fn wrong(rules: Rules, value_type: ValueType, histories: u32) -> u32 {
     (0..histories).map(play).filter(|wrong| *wrong).count() as u32
 }
 
-/// An add ends the older ids of its element, but not all of them; see `SEEN_KEPT` for the reason.
+/// An add removes the older ids of its element, but not all of them; see `SEEN_KEPT` for the reason.
 #[test]
 fn an_add_that_no_remover_knew_is_not_lost() {
     for value_type in [ValueType::Set, ValueType::Map, ValueType::Flag] {
@@ -121,6 +122,6 @@ fn the_model_finds_out_rules_that_are_known_to_be_wrong() {
     for (rules, value_type, at_least) in cases {
         let found = wrong(rules, value_type, HISTORIES_PER_WRONG_RULE);
         println!("{rules:?} on {value_type}: {found} of {HISTORIES_PER_WRONG_RULE}");
-        assert!(found >= at_least, "{rules:?} on {value_type}: {found}, of at least {at_least}");
+        assert!(found >= at_least, "{rules:?} on {value_type}: {found}, expected {at_least}");
     }
 }

@@ -1,5 +1,5 @@
 //! The laws of merging, as properties of local writes that arrive in any order, in several copies, and before
-//! the writes that they end. `log_writes.rs` tests log writes, and `histories` both together.
+//! the writes that they remove. `log_writes.rs` tests log writes, and `histories` tests both together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ fn types() -> impl Strategy<Value = ValueType> {
     prop::sample::select(ValueType::ALL.to_vec())
 }
 
-/// Writes of one key in two orders. Some are copies, and each copy names random ids.
+/// Writes of one key in two orders. Some are copies, and each copy removes random ids.
 fn two_orders() -> impl Strategy<Value = (ValueType, Vec<Local>, Vec<Local>)> {
     let one = (0u8..10, prop::collection::vec(0u8..10, 0..3));
     (types(), prop::collection::vec(one, 0..14))
@@ -76,7 +76,9 @@ fn two_orders() -> impl Strategy<Value = (ValueType, Vec<Local>, Vec<Local>)> {
 
 fn merge_all(value_type: ValueType, state: &mut State, ids: &mut Table, writes: &[Local]) {
     for write in writes {
-        state.merge(value_type, &write.write(), ids).expect("it fits, and the table cannot fail");
+        state
+            .merge(value_type, &write.write(), ids)
+            .expect("the operation is valid, and the table cannot fail");
     }
 }
 
@@ -98,7 +100,8 @@ proptest! {
         prop_assert_eq!(&one, &other);
         // Replicas compare bytes.
         prop_assert_eq!(postcard::to_stdvec(&one.content), postcard::to_stdvec(&other.content));
-        // An id may have taken effect and then been ended, or the other way round. It is known in both cases.
+        // An id may have taken effect and then been removed, or the other way round. It is known in both
+        // cases.
         prop_assert!(one_ids.keys().eq(other_ids.keys()));
     }
 
@@ -259,7 +262,7 @@ proptest! {
     }
 }
 
-/// Pitfall B7: the first copy of the remove named *a*. Then *b* was added, and the second copy named both.
+/// Pitfall B7: the first copy of the remove listed *a*. Then *b* was added, and the second copy listed both.
 #[test]
 fn of_a_retried_remove_what_every_copy_named_is_gone() {
     let element = Bytes::from_static(b"e");
@@ -322,7 +325,7 @@ fn a_put_of_siblings_takes_the_place_of_its_context_and_of_nothing_else() {
     assert_eq!(values, BTreeSet::from([Bytes::from(vec![2]), Bytes::from(vec![3])]));
 }
 
-/// The number of live ids stays small, and a remover names all of them.
+/// The number of live ids stays small, and a remover lists all of them.
 #[test]
 fn an_element_added_over_and_over_keeps_its_newest_ids() {
     let (mut state, mut ids) = (State::default(), Table::new());
@@ -336,6 +339,6 @@ fn an_element_added_over_and_over_keeps_its_newest_ids() {
     let live: Vec<_> = state.elements().iter().map(|element| element.id).collect();
     assert_eq!(live, (93..=100).map(newest).collect::<Vec<_>>());
     assert_eq!(state.named_by(&newest(101), &Op::Disable), live);
-    // An add that is older than all of them ends none.
+    // An add that is older than all of them removes none.
     assert_eq!(state.named_by(&newest(1), &Op::Enable), []);
 }

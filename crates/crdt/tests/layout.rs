@@ -1,5 +1,5 @@
-//! The bytes of everything that is stored: contents and elements in rows of the base, operations in log
-//! entries and deltas, fates in rows of ids. If one changes, the version byte of its container must change.
+//! Pins the stored encodings: contents and elements in rows of the base, operations in log entries and
+//! deltas, statuses in id rows. If one changes, the version byte of its container must change.
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op};

@@ -1,4 +1,4 @@
-//! Log writes at their place in the log, and the writes that merging refuses.
+//! Log writes at their log position, and the writes that merging refuses.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ impl Base {
         let write = Write::log(&id, at(ms), op, named);
         self.state
             .merge(self.value_type, &write, &mut self.ids)
-            .expect("it fits, and the table cannot fail")
+            .expect("the operation is valid, and the table cannot fail")
     }
 
     /// Folds a delta.
@@ -56,7 +56,7 @@ impl Base {
         let id = local_id(birth_ms);
         self.state
             .merge(self.value_type, &Write::local(&id, op, named), &mut self.ids)
-            .expect("it fits, and the table cannot fail")
+            .expect("the operation is valid, and the table cannot fail")
     }
 
     fn value(&self) -> Value {
@@ -89,7 +89,7 @@ fn a_log_write_counts_with_its_stamp_and_a_local_one_with_its_birth() {
     assert_eq!(base.fold(110, &Op::Delete, &[]), APPLIED);
     assert_eq!(base.value(), Value::Register(None));
     assert_eq!(base.fold(110, &Op::Delete, &[]), Outcome::Duplicate);
-    // The record of the deletion keeps older writes from coming back.
+    // The tombstone keeps older writes from coming back.
     assert_eq!(base.fold(105, &put("older"), &[]), Outcome::Applied { superseded: true });
     assert!(!base.state.exists());
     assert_eq!(base.state.version, Some(WriteTime::of_local_write(&local_id(110))));
@@ -119,7 +119,7 @@ fn a_compare_and_set_is_judged_by_what_the_base_holds() {
         Outcome::Mismatch { found: Some(at(40).time()) }
     );
     assert_eq!(base.log(60, &swap(Expected::Value(bytes("b")), None), &[]), APPLIED);
-    // The key is absent again, and the answer says so, although the deletion has a version.
+    // The key is reported as absent, although its tombstone has a version.
     assert_eq!(
         base.log(70, &swap(Expected::Version(at(60).time()), Some("c")), &[]),
         Outcome::Mismatch { found: None }
@@ -160,7 +160,8 @@ fn a_counter_beyond_64_bits_reads_as_the_end_of_them_and_counts_on() {
     assert_eq!(base.value(), Value::Counter(Some(i64::MIN)));
 }
 
-/// Pitfall 6: a reset ends what the base holds at its place in the log. An add that it has not seen counts.
+/// Pitfall 6: a reset removes the adds that the base holds at its log position. An add that it has not seen
+/// counts.
 #[test]
 fn a_reset_ends_what_was_folded_before_it_and_an_add_folded_later_counts() {
     let mut base = Base::new(ValueType::Counter);
@@ -176,7 +177,7 @@ fn a_reset_ends_what_was_folded_before_it_and_an_add_folded_later_counts() {
     assert_eq!(base.value(), Value::Counter(Some(1)));
 }
 
-/// Pitfall B9, with the add that the resetting session saw named instead of folded first.
+/// Pitfall B9, in the variant where the reset lists the add that its session saw instead of folding it first.
 #[test]
 fn an_add_that_a_reset_names_never_counts() {
     let mut base = Base::new(ValueType::Counter);
@@ -198,7 +199,7 @@ fn a_log_remove_ends_all_the_base_holds_of_the_element_and_nothing_else() {
     assert_eq!(base.fold(4, &add("milk"), &[]), APPLIED, "unseen: it was folded later");
     assert_eq!(base.value(), set(&["bread", "milk"]));
     assert_eq!(base.log(30, &Op::Delete, &[local_id(5)]), APPLIED);
-    assert_eq!(base.fold(5, &add("milk"), &[]), Outcome::Duplicate, "named by the delete");
+    assert_eq!(base.fold(5, &add("milk"), &[]), Outcome::Duplicate, "listed by the delete");
     assert!(!base.state.exists());
 }
 
@@ -249,7 +250,7 @@ fn a_log_delete_of_siblings_ends_its_context_or_without_one_all_there_is() {
     base.log(20, &Op::Delete, &[local_id(1)]);
     let Value::Siblings(siblings) = base.value() else { panic!() };
     let values: Vec<_> = siblings.into_iter().map(|sibling| sibling.value).collect();
-    assert_eq!(values, [bytes("b")], "what was not read stays");
+    assert_eq!(values, [bytes("b")], "the unread sibling stays");
     base.log(30, &Op::Delete, &[]);
     assert!(!base.state.exists());
 }

@@ -24,9 +24,9 @@ pub(super) fn merge<I: Ids>(
             return Ok(Outcome::OutOfBounds { found: saturated(sum) });
         }
     }
-    // An add ends nothing: adds that are counted cannot be subtracted, so adds that end others would not
-    // commute. A reset or a delete has a place in the log. Adds that it names and that are not folded yet
-    // never count.
+    // An add removes no ids: counted adds cannot be subtracted, so adds that removed other adds would not
+    // commute. A reset or a delete has a log position. If it lists adds that are not folded yet, they never
+    // count.
     if write.op.traits().removes_observed.contains(&ValueType::Counter) {
         write.named.iter().try_for_each(|id| spend(id, ids))?;
     }

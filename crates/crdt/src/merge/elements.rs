@@ -36,7 +36,7 @@ pub(super) fn merge<I: Ids>(
     Ok(if is_new { Outcome::Applied { superseded: false } } else { Outcome::Duplicate })
 }
 
-/// Ends the ids that a write names: live ones are removed, the others are spent.
+/// Removes the ids that a write lists: live ones are dropped, and the others are spent.
 ///
 /// A live id needs no new record when it is removed: it has had one since it took effect, or no copy of it can arrive.
 fn end_named<I: Ids>(
@@ -52,10 +52,11 @@ fn end_named<I: Ids>(
     unmet.into_iter().try_for_each(|id| spend(id, ids))
 }
 
-/// Ends what a log write ends without naming it: all that the base holds of the same element, field or key.
+/// Removes the elements that a log write replaces without listing them: all of the same element, field or key
+/// in the base.
 ///
-/// A put of siblings ends only its context, and so does a delete with a context. If the context is old, a
-/// sibling remains, at every level: a write does not end values that its client has not read.
+/// A put of siblings removes only its context, and so does a delete with a context. If the context is stale,
+/// a sibling remains, at every level: a write does not remove values that its client has not read.
 fn end_what_is_here(live: &mut Vec<Element>, value_type: ValueType, write: &Write<'_>) {
     match write.op {
         Op::Put { .. } => {}

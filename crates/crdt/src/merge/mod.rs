@@ -27,25 +27,25 @@ pub struct State {
 /// A write to be merged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Write<'a> {
-    /// Its id, whose kind tells a log write from a local write.
+    /// The write's id. Its kind distinguishes log writes from local writes.
     pub id: &'a OperationId,
-    /// Its place in the log. `None` for a local write, even when the log folds it.
+    /// The write's log position. `None` for a local write, even when the log folds it.
     pub logged: Option<LogPlace>,
     /// The operation.
     pub op: &'a Op,
-    /// The ids that it ends wherever it is merged. Ignored for registers and for adds to counters, which end nothing.
+    /// The ids that the write removes wherever it is merged. Ignored for registers and for adds to counters.
     pub named: &'a [OperationId],
 }
 
 /// The result of merging a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was merged.
+    /// The write was merged.
     Applied {
-        /// A register's value did not change, because one with a larger time is there.
+        /// Whether a register kept its value, because that value has a larger time.
         superseded: bool,
     },
-    /// The write was merged before and adds nothing. The ids that it names were ended all the same.
+    /// The write was merged before and adds nothing. The ids that it lists were still removed.
     Duplicate,
     /// The condition did not hold, and nothing changed.
     Mismatch {
@@ -65,12 +65,12 @@ pub enum MergeError<E> {
     /// The table of ids returned an error.
     #[error(transparent)]
     Ids(E),
-    /// The operation does not fit the type or the level. This is checked before a write is accepted, so in a
-    /// log or an overlay it means damage.
+    /// The operation is invalid for the type or the level. This is checked before a write is accepted, so in
+    /// a log or an overlay it means corruption.
     #[error(transparent)]
     Misfit(#[from] Misfit),
-    /// The content does not match the keyspace's type: damage.
-    #[error("the key's content is not that of a {0}")]
+    /// The content does not match the keyspace's type, which means corruption.
+    #[error("the key's stored content is not a {0}")]
     Content(ValueType),
 }
 
@@ -80,12 +80,12 @@ impl<'a> Write<'a> {
         Self { id, logged: None, op, named }
     }
 
-    /// A log write at its place in the log.
+    /// A log write at its log position.
     pub fn log(id: &'a OperationId, at: LogPlace, op: &'a Op, named: &'a [OperationId]) -> Self {
         Self { id, logged: Some(at), op, named }
     }
 
-    /// The time that decides between writes.
+    /// The time that decides between concurrent writes.
     pub fn time(&self) -> WriteTime {
         self.logged.map_or_else(|| WriteTime::of_local_write(self.id), LogPlace::time)
     }
@@ -103,14 +103,14 @@ impl<'a> Write<'a> {
 }
 
 impl State {
-    /// Merges a write. Local writes commute with each other. A log write must be merged at its place in the
-    /// log, after everything before it.
+    /// Merges a write. Local writes commute with each other. A log write must be merged at its log position,
+    /// after everything before it.
     ///
     /// Records in `ids` every local write that took effect, except those of registers, and every id that was
-    /// ended before its operation arrived. The caller must not merge a log write twice.
+    /// removed before its operation arrived. The caller must not merge a log write twice.
     ///
     /// # Errors
-    /// Errors of `ids`, and damage.
+    /// Errors of `ids`, and corrupt operations or content.
     pub fn merge<I: Ids>(
         &mut self,
         value_type: ValueType,

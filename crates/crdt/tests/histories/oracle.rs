@@ -1,6 +1,6 @@
 //! The expected content of the key once every node has everything, computed without merging. An id is live if
-//! a write added it and no write ended it. A counter is the sum of the adds after the last reset. The largest
-//! time decides a register and every version.
+//! a write added it and no write removed it. A counter is the sum of the adds after the last reset. The
+//! largest time decides a register and every version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 
 use crate::histories::world::{Delta, Entry, Remover, World, Wrong, name_if_adding};
 
-/// Everything that happened to the key, in one order: first the log, then what is not folded.
+/// A write to the key. Events are ordered: first the log, then the unfolded deltas.
 enum Event<'a> {
     Local(&'a Delta),
     Log(CommitTimestamp, OperationId, &'a Op, &'a [OperationId]),
@@ -21,7 +21,7 @@ pub(crate) fn judge_the_end(world: &World) -> Result<(), Wrong> {
     let events = events(world);
     let expected_version = events.iter().map(Event::time).max();
     if !world.nodes[0].base.dropped && shown.version != expected_version {
-        return Err(Wrong::Rules(format!("shown is {shown:?}, and not of {expected_version:?}")));
+        return Err(Wrong::Rules(format!("{shown:?} should have version {expected_version:?}")));
     }
     let right = match (world.value_type, &shown.content) {
         (ValueType::Register, content) => *content == register(&events),
@@ -32,7 +32,7 @@ pub(crate) fn judge_the_end(world: &World) -> Result<(), Wrong> {
         }
     };
     if !right {
-        return Err(Wrong::Rules(format!("shown in the end, and not what was written: {shown:?}")));
+        return Err(Wrong::Rules(format!("the final state differs from the oracle: {shown:?}")));
     }
     let lost = events.iter().any(|event| is_lost(event, &shown, &world.removers));
     if lost { Err(Wrong::LostAdd) } else { Ok(()) }
@@ -115,7 +115,7 @@ fn counter(events: &[Event<'_>]) -> Content {
 }
 
 fn live_ids(events: &[Event<'_>]) -> BTreeSet<OperationId> {
-    // The first place of each id, and the name of its element.
+    // The first position of each id, and the name of its element.
     let mut added: BTreeMap<OperationId, (usize, Bytes)> = BTreeMap::new();
     let mut ended: BTreeSet<OperationId> = BTreeSet::new();
     for (place, event) in events.iter().enumerate() {
@@ -131,7 +131,7 @@ fn live_ids(events: &[Event<'_>]) -> BTreeSet<OperationId> {
             Op::Put { .. } => false,
             Op::SetAdd { element } | Op::SetRemove { element } => name == element,
             Op::MapPut { field, .. } | Op::MapRemove { field } => name == field,
-            // A delete with a context ends only the siblings that it names.
+            // A delete with a context removes only the siblings that it lists.
             Op::Delete if !named.is_empty() => !name.is_empty(),
             _ => true,
         };

@@ -14,11 +14,11 @@ use crate::histories::world::{Delta, Entry, NODES};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rules {
     Right,
-    /// An id that is ended before its operation arrives is not recorded.
+    /// An id that is removed before its operation arrives is not recorded.
     ForgetSpent,
     /// An id that took effect is not recorded.
     ForgetTaken,
-    /// The second copy of a write is skipped entirely, with the ids that it ends (pitfall B7).
+    /// The second copy of a write is skipped entirely, with the ids that it removes (pitfall B7).
     SkipCopies,
     /// The base keeps the elements without their ids (pitfall 5).
     DropDots,
@@ -26,9 +26,9 @@ pub(crate) enum Rules {
     DropIdsEarly,
     /// The horizon ignores the origin that is folded least.
     WithoutIdle,
-    /// Records of deleted keys are dropped at once (pitfall 16).
+    /// Tombstones are dropped at once (pitfall 16).
     DropDeletedEarly,
-    /// An add ends every id of the element that its node sees.
+    /// An add removes every id of the element that its node sees.
     NameAllSeen,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Base {
     pub(crate) ids: BTreeMap<OperationId, Fate>,
     pub(crate) folded: [Timestamp; NODES],
     last_stamp: CommitTimestamp,
-    /// Whether a deleted key's record, and with it the version, was ever dropped.
+    /// Whether a tombstone, and with it the version, was ever dropped.
     pub(crate) dropped: bool,
     row_stamp: CommitTimestamp,
 }
@@ -87,7 +87,8 @@ impl Rules {
 }
 
 impl Base {
-    /// Applies an entry as the range does: the deltas above F, or the write. Then drops what may be dropped.
+    /// Applies an entry as the range does: the deltas above F, or the write. Then drops expired ids and
+    /// tombstones.
     pub(crate) fn apply(&mut self, rules: Rules, value_type: ValueType, entry: &Entry) {
         let before = self.state.clone();
         let stamp = match entry {

@@ -11,20 +11,20 @@ use crate::histories::rules::{Base, Rules};
 
 pub(crate) const NODES: usize = 3;
 
-/// The next step. The numbers select from what exists at that moment.
+/// The next step. The numbers select among the nodes and writes that exist at that moment.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// A client writes at a node. It created the operation `age` seconds ago.
     Local { at: u8, what: u8, name: u8, age: u8 },
     /// A client that lost the reply to a recent write sends the write to another node.
     Retry { which: u8, at: u8 },
-    /// A node receives what another one holds of one origin's stream, or of all streams.
+    /// A node receives another node's deltas of one origin, or of all origins.
     Sync { from: u8, to: u8, streams: u8 },
     /// A node applies the log except for the last `behind` entries.
     Apply { at: u8, behind: u8 },
-    /// The leader folds a share of what it holds of an origin.
+    /// The leader folds a share of the deltas that it holds of an origin.
     Fold { leader: u8, origin: u8, share: u8 },
-    /// The leader receives what all others hold, and folds it.
+    /// The leader receives the deltas of all other nodes, and folds them.
     FoldAll { leader: u8 },
     /// A client that has read from a node, or from none, writes through the log.
     Log { leader: u8, what: u8, name: u8, seen: u8 },
@@ -32,12 +32,12 @@ pub(crate) enum Step {
     Judge { at: u8, order: u64 },
 }
 
-/// What is wrong with a history.
+/// A violation found in a history.
 #[derive(Debug)]
 pub(crate) enum Wrong {
     /// A law is broken.
     Rules(String),
-    /// An add is missing that no remover knew.
+    /// An add is missing although no remover knew of it.
     LostAdd,
 }
 
@@ -83,7 +83,7 @@ impl Entry {
 pub(crate) struct Node {
     pub(crate) base: Base,
     pub(crate) applied: usize,
-    /// The node holds every delta of each origin up to this position.
+    /// The node holds every delta of each origin up to this origin timestamp.
     pub(crate) held: [Timestamp; NODES],
 }
 
@@ -110,7 +110,7 @@ impl World {
     /// Runs a history and checks it.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first violation.
     pub(crate) fn play(
         rules: Rules,
         value_type: ValueType,
@@ -171,7 +171,7 @@ impl World {
 
     /// `streams` is the index of one origin, or all of them if it is not less than the number of nodes.
     fn sync(&mut self, from: usize, to: usize, streams: usize) {
-        // The origin's own frontier is now: it assigns no position below the current time any more.
+        // The origin's frontier is the current time: all its later origin timestamps are above it.
         self.nodes[from].held[from] = self.tick();
         for origin in (0..NODES).filter(|origin| streams == *origin || streams >= NODES) {
             let held = self.nodes[from].held[origin];
@@ -346,7 +346,7 @@ impl World {
         state
     }
 
-    /// Checks the state that a node shows.
+    /// Checks the state that is visible at a node.
     fn judge(&self, at: usize, order: u64) -> Result<(), Wrong> {
         let view = self.view(at, order);
         for order in [order.wrapping_add(1), order.wrapping_add(2)] {
@@ -361,7 +361,7 @@ impl World {
         }
         let ended: BTreeSet<_> = self.met_at(at).flat_map(|(_, named)| named).collect();
         match view.elements().iter().find(|element| ended.contains(&element.id)) {
-            Some(back) => Err(Wrong::Rules(format!("n{at} shows {back:?}, which was ended"))),
+            Some(back) => Err(Wrong::Rules(format!("n{at} shows {back:?}, which was removed"))),
             None => Ok(()),
         }
     }
