@@ -1,7 +1,9 @@
-//! How far the replicas of each range report to have applied its log; and what all of them have applied.
+//! Tracks the applied commit timestamp that each replica of a range reports, and the minimum over all
+//! replicas.
 //!
-//! A token need not name an entry that every replica of its range has applied: every read comes after it. This holds
-//! across restarts, because a replica first notes durably what it reports, and never serves a session below that.
+//! A token can omit an entry that every replica of its range has applied, because every read comes after it.
+//! This holds across restarts: a replica persists each report before it sends it, and never serves a session
+//! from an older state.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +16,21 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// Notes that a replica has applied everything up to this commit timestamp. A late older report has no effect.
+    /// Records that a replica has applied everything up to this commit timestamp. A late older report has no
+    /// effect.
     pub fn hear(&mut self, range: RangeId, node: NodeId, stamp: CommitTimestamp) {
         let known = self.told.entry(range).or_default().entry(node).or_default();
         *known = stamp.max(*known);
     }
 
-    /// The nodes known to have applied a range's log up to here.
+    /// The nodes that have reported applying a range's log up to `at`.
     pub fn have(&self, range: RangeId, at: CommitTimestamp) -> impl Iterator<Item = NodeId> {
         let told = self.told.get(&range).into_iter().flatten();
         told.filter(move |(_, applied)| **applied >= at).map(|(node, _)| *node)
     }
 
-    /// How far all of these nodes, which have a replica of the range, have applied its log; [`CommitTimestamp::ZERO`]
-    /// until each has reported.
+    /// The commit timestamp up to which all these replicas have applied the range's log;
+    /// [`CommitTimestamp::ZERO`] until each has reported.
     pub fn by_all(
         &self,
         range: RangeId,
@@ -38,7 +41,7 @@ impl Applied {
         replicas.into_iter().map(of).min().unwrap_or_default()
     }
 
-    /// Drops the reports about other ranges.
+    /// Drops the reports about ranges that are not on this node.
     pub fn retain(&mut self, is_here: impl Fn(RangeId) -> bool) {
         self.told.retain(|range, _| is_here(*range));
     }
@@ -60,11 +63,11 @@ mod tests {
         let mut applied = Applied::default();
         applied.hear(range, NodeId(1), stamp(9));
         applied.hear(range, NodeId(2), stamp(7));
-        assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "one has told nothing");
+        assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "one has not reported");
         applied.hear(range, NodeId(3), stamp(8));
         assert_eq!(applied.by_all(range, replicas), stamp(7));
         applied.hear(range, NodeId(2), stamp(5));
-        assert_eq!(applied.by_all(range, replicas), stamp(7), "an old word came late");
+        assert_eq!(applied.by_all(range, replicas), stamp(7), "an old report came late");
         assert_eq!(applied.by_all(range, []), CommitTimestamp::ZERO, "no replica is known");
         assert_eq!(applied.by_all(RangeId(2), replicas), CommitTimestamp::ZERO, "another range");
         applied.retain(|_| false);

@@ -1,30 +1,30 @@
-//! The reports of other nodes about a node's stream, and the part of it that is everywhere.
+//! Tracks the reports of other nodes about this node's stream, and derives the stable prefix.
 //!
 //! ```text
 //!   stream of this node:  ───────────●──────●──────●──────▶ D
-//!   n2 has reported              shown    held
-//!   n3 has reported      shown      held
+//!   n2 has reported              visible  held
+//!   n3 has reported      visible    held
 //!                          │          └ held by all: no node needs it from here any more
 //!                          └ Stable: every read at any node sees it, with any token
 //! ```
 //!
-//! A token need not name what is stable: the nodes that share a range with this one have shown it and noted
-//! that durably, and a restarted node serves no session below what it has reported. What a node holds may be
-//! more: it is on its disk.
+//! A token can omit stable writes. They are visible at every node that shares a range with this one, each of
+//! these nodes has persisted its report, and a restarted node serves no session from an older state. A node
+//! may hold more on its disk than is visible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use latitude_types::{NodeId, RangeId, Timestamp};
 
-/// One node's report about another's stream.
+/// A node's report about another node's stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Told {
     /// The ranges that the report is about.
     pub ranges: Arc<BTreeSet<RangeId>>,
-    /// It holds everything of these ranges up to here, durably.
+    /// The node durably holds every delta of these ranges up to this origin timestamp.
     pub held: Timestamp,
-    /// It shows everything up to here, and has noted durably that it has reported this.
+    /// Every delta up to this origin timestamp is visible at the node, and the node has persisted that fact.
     pub shown: Timestamp,
 }
 
@@ -35,8 +35,8 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// Notes a node's report. What a node shows never falls, so a late older report has no effect on it. What
-    /// it holds depends on its current ranges, so the latest report counts.
+    /// Records a node's report. The visible watermark never falls, so a late older report does not change it.
+    /// The held watermark depends on the node's current ranges, so the latest report counts.
     pub fn hear(&mut self, node: NodeId, told: Told) {
         let known = self.told.entry(node).or_default();
         let shown = known.shown.max(told.shown);
@@ -53,17 +53,19 @@ impl Followers {
         self.told.iter().filter(move |(_, told)| holds(told)).map(|(node, _)| *node)
     }
 
-    /// How far all of these nodes hold what they follow.
+    /// The origin timestamp up to which all these nodes hold the stream, each for the ranges that it follows.
     pub fn held_by_all(&self, nodes: impl IntoIterator<Item = NodeId>) -> Timestamp {
         self.least(nodes, |told| told.held)
     }
 
-    /// Stable: how far all of these nodes, which share a range with this one, show the stream.
+    /// The stable timestamp: the stream is visible up to here at all these nodes, which share a range with
+    /// this one.
     pub fn stable(&self, nodes: impl IntoIterator<Item = NodeId>) -> Timestamp {
         self.least(nodes, |told| told.shown)
     }
 
-    /// Without nodes the maximum; a node without a report counts as zero.
+    /// The minimum over `nodes`, or the largest timestamp if there are none. A node without a report counts
+    /// as zero.
     fn least(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -92,13 +94,14 @@ mod tests {
         Told { ranges, held: Timestamp(held), shown: Timestamp(shown) }
     }
 
-    /// Pitfalls 23 and B2: what is held but not shown yet is not stable, nor anything without a report of every node.
+    /// Pitfalls 23 and B2: a write is not stable while it is held but not visible, or while a node has not
+    /// reported.
     #[test]
     fn what_is_stable_is_shown_by_every_node_that_shares_a_range() {
         let mut followers = Followers::default();
         followers.hear(X, told(&[R], 30, 20));
         assert_eq!(followers.stable([X]), Timestamp(20));
-        assert_eq!(followers.stable([X, Y]), Timestamp::ZERO, "one has said nothing yet");
+        assert_eq!(followers.stable([X, Y]), Timestamp::ZERO, "one has not reported yet");
         followers.hear(Y, told(&[R], 9, 7));
         assert_eq!(followers.stable([X, Y]), Timestamp(7));
         assert_eq!(followers.held_by_all([X, Y]), Timestamp(9));

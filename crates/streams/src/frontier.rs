@@ -1,9 +1,9 @@
 //! The durable frontier of a node's own local writes (INV-5).
 //!
 //! ```text
-//!   given, synced │ given, not synced yet │ not given
+//!          synced │ assigned, not synced  │ not assigned
 //!   ──●───●───●───┼────●──────●───────────┼──────────▶ origin timestamps
-//!                 D                       last given
+//!                 D                       last assigned
 //! ```
 
 use std::collections::VecDeque;
@@ -12,20 +12,20 @@ use latitude_types::Timestamp;
 
 /// The origin timestamp up to which every local write of this node is durable.
 ///
-/// The code that gives origin timestamps locks this, takes an origin timestamp and a place in the write queue together,
-/// and writes in the order of the queue: so a sync covers a prefix.
+/// The caller locks the frontier, takes an origin timestamp and a slot in the write queue under that lock,
+/// and writes in queue order. So a sync covers a prefix.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Frontier {
-    /// Origin timestamps given and not synced yet, ascending.
+    /// Origin timestamps that are assigned and not synced yet, ascending.
     in_flight: VecDeque<Timestamp>,
-    /// The last origin timestamp given, or a later time up to which no more are given.
+    /// The last assigned origin timestamp, or a later time up to which no more will be assigned.
     last: Timestamp,
     durable: Timestamp,
 }
 
 impl Frontier {
-    /// Gives an origin timestamp. Returns `false`, and gives nothing, if it is not above all earlier ones: then its
-    /// time was not read under this lock.
+    /// Assigns an origin timestamp. Returns `false`, without effect, if it is not above all earlier ones,
+    /// which means that the clock was not read under this lock.
     #[must_use]
     pub fn give(&mut self, position: Timestamp) -> bool {
         if position <= self.last {
@@ -36,7 +36,7 @@ impl Frontier {
         true
     }
 
-    /// Notes that every delta given up to here is synced.
+    /// Records that every delta up to this origin timestamp is synced.
     pub fn synced(&mut self, up_to: Timestamp) {
         while self.in_flight.front().is_some_and(|first| *first <= up_to) {
             self.in_flight.pop_front();
@@ -44,9 +44,9 @@ impl Frontier {
         self.durable = self.durable.max(up_to.min(self.last));
     }
 
-    /// Guarantees that no origin timestamp at or below `now` will be given, and returns the new frontier: `now` if
-    /// nothing is in flight, otherwise just below the first origin timestamp in flight. `now` must be read from the
-    /// clock under the lock that origin timestamps are given under.
+    /// Promises that no origin timestamp at or below `now` will be assigned, and returns the new frontier:
+    /// `now` if nothing is in flight, otherwise just below the first origin timestamp in flight. `now` must
+    /// be read from the clock under the same lock as origin timestamps.
     pub fn lift(&mut self, now: Timestamp) -> Timestamp {
         self.last = self.last.max(now);
         let lifted = match self.in_flight.front() {
@@ -57,12 +57,13 @@ impl Frontier {
         self.durable
     }
 
-    /// The largest origin timestamp given, or excluded by [`Frontier::lift`]: every later one is above it.
+    /// The largest origin timestamp that is assigned, or excluded by [`Frontier::lift`]. Every later one is
+    /// above it.
     pub fn last(&self) -> Timestamp {
         self.last
     }
 
-    /// D: every delta positioned up to here is synced, and no more will be given.
+    /// D: every delta up to this origin timestamp is synced, and no more will be assigned at or below it.
     pub fn durable(&self) -> Timestamp {
         self.durable
     }
@@ -79,7 +80,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Give,
-        /// The first of the origin timestamps in flight are synced, this many.
+        /// Syncs this many of the oldest origin timestamps in flight.
         Sync(usize),
         Lift,
     }
@@ -102,7 +103,7 @@ mod tests {
                 match step {
                     Step::Give => {
                         prop_assert!(frontier.give(Timestamp(clock)));
-                        prop_assert!(Timestamp(clock) > said, "given at or below what was said");
+                        prop_assert!(Timestamp(clock) > said, "assigned at or below the frontier");
                         unsynced.insert(Timestamp(clock));
                     }
                     Step::Sync(count) => {
@@ -117,20 +118,20 @@ mod tests {
                         prop_assert!(!unsynced.is_empty() || lifted == Timestamp(clock));
                     }
                 }
-                prop_assert!(frontier.durable() >= said, "it went back");
+                prop_assert!(frontier.durable() >= said, "the frontier decreased");
                 said = frontier.durable();
                 prop_assert!(unsynced.first().is_none_or(|first| *first > said));
             }
         }
     }
 
-    /// Pitfall 1: an idle lift overtakes a delta that is being synced.
+    /// Pitfall 1: the frontier of an idle node must not overtake a delta that is being synced.
     #[test]
     fn p1_an_idle_lift_stays_below_what_is_being_synced() {
         let mut frontier = Frontier::default();
         assert!(frontier.give(Timestamp(100)));
         assert_eq!(frontier.lift(Timestamp(110)), Timestamp(99));
-        assert!(!frontier.give(Timestamp(105)), "it was said that none is given up to 110");
+        assert!(!frontier.give(Timestamp(105)), "the frontier was advanced to 110");
         assert!(frontier.give(Timestamp(111)));
         frontier.synced(Timestamp(100));
         assert_eq!(frontier.durable(), Timestamp(100));

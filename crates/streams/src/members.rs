@@ -1,13 +1,13 @@
-//! The nodes that count when something is called stable: the members of the ranges here.
+//! The nodes that must have a write before it is stable: the members of this node's ranges.
 //!
 //! ```text
-//!   log of a range ─▶ configuration, as applied here ─▶ members ─▶ all of them show it, or have applied it
+//!   log of a range ─▶ configuration, as applied here ─▶ members ─▶ visible or applied at all of them
 //!   a replica that is not open, or damaged ──────────────────────▶ nothing is stable
 //! ```
 //!
-//! Members change by the range's log. A new member counts from when the configuration that names it is
-//! applied here. It serves only after every member has confirmed that, and after a fold up to that time. So
-//! everything that was called stable without it is in its base.
+//! Members change through the range's log. A new member counts as soon as this node applies the configuration
+//! that includes it. It serves only after every member has confirmed that, and after a fold up to that time.
+//! So its base has every write that became stable without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub struct Members {
     ranges: BTreeMap<RangeId, Option<Configuration>>,
 }
 
-/// The nodes that a range's log names.
+/// The members according to a range's log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Configuration {
     at: u64,
@@ -28,18 +28,18 @@ struct Configuration {
 }
 
 impl Members {
-    /// The members at a node without replicas.
+    /// Creates an empty table for the node `here`.
     pub fn new(here: NodeId) -> Self {
         Self { here, ranges: BTreeMap::new() }
     }
 
-    /// Notes a replica whose log cannot be read, or not yet: the nodes with the other replicas are unknown.
+    /// Records a replica whose log is unreadable or not open yet, so that the range's members are unknown.
     pub fn expect(&mut self, range: RangeId) {
         self.ranges.insert(range, None);
     }
 
-    /// Notes that the replica here has applied the configuration at this log index, with these nodes. A late
-    /// older one has no effect.
+    /// Records that the replica here has applied the configuration at this log index, with these nodes.
+    /// Returns `false`, without effect, if that configuration or a later one is recorded already.
     pub fn applied(
         &mut self,
         range: RangeId,
@@ -55,19 +55,20 @@ impl Members {
         true
     }
 
-    /// Notes that the replica has left this node.
+    /// Forgets a range whose replica has left this node.
     pub fn forget(&mut self, range: RangeId) {
         self.ranges.remove(&range);
     }
 
-    /// The members of a range; `None` if they are unknown. This node is always one of them, even before and
-    /// after its log names it, because it knows the others only as far as it has applied the log itself.
+    /// The members of a range; `None` if they are unknown. This node always counts, even while the
+    /// configuration does not include it, because it knows the other members only as far as it has applied
+    /// the log itself.
     pub fn of(&self, range: RangeId) -> Option<&BTreeSet<NodeId>> {
         self.ranges.get(&range)?.as_ref().map(|known| &known.nodes)
     }
 
-    /// The other nodes that share a range with this one in which there can be local writes; `None` while the
-    /// members of such a range are unknown.
+    /// The other nodes that share a range with this one, counting only ranges that allow local writes; `None`
+    /// while the members of such a range are unknown.
     pub fn sharers(&self, has_streams: impl Fn(RangeId) -> bool) -> Option<BTreeSet<NodeId>> {
         let mut sharers = BTreeSet::new();
         for (_, known) in self.ranges.iter().filter(|(range, _)| has_streams(**range)) {
@@ -102,7 +103,8 @@ mod tests {
         assert_eq!((members.of(R), members.sharers(|_| true)), (None, Some(BTreeSet::new())));
     }
 
-    /// With a snapshot from before it became a member: others may have applied an entry with another new member.
+    /// Its snapshot predates its membership, and other nodes may have applied an entry with another new
+    /// member.
     #[test]
     fn a_replica_that_is_no_member_yet_counts_too() {
         let mut members = Members::new(HERE);
@@ -116,7 +118,7 @@ mod tests {
         members.applied(R, 3, [HERE, X]);
         members.expect(S);
         assert_eq!((members.of(S), members.sharers(|_| true)), (None, None));
-        assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, X])), "its own log says it");
+        assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, X])), "its own log has the members");
         assert_eq!(members.sharers(|range| range != S), Some(BTreeSet::from([X])));
         members.applied(S, 0, [Y, HERE]);
         assert_eq!(members.sharers(|_| true), Some(BTreeSet::from([X, Y])));

@@ -1,45 +1,45 @@
-//! Which nodes do not hear which, as each of them reports: whether a node is lost to most of the others.
+//! Collects each node's report of unreachable peers, and decides whether a node is lost.
 //!
-//! One node that does not hear a leader may be the one that is cut off. If it stood for election it would depose a
-//! leader that serves the others well. So a leader counts as lost when a majority of the range's voters do not hear it.
+//! A single node that cannot reach a leader may itself be cut off. If it started an election, it would depose
+//! a healthy leader. So a leader counts as lost only when a majority of the range's voters cannot reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use latitude_types::NodeId;
 
-/// The reports of the nodes that were heard lately.
+/// The latest reports of the nodes that are currently reachable.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Silences {
     by: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Silences {
-    /// A node reports all that it does not hear.
+    /// Replaces a node's report with the full set of peers that it cannot reach.
     pub fn report(&mut self, by: NodeId, silent: BTreeSet<NodeId>) {
         self.by.insert(by, silent);
     }
 
-    /// A node is not heard any more: its last report is too old.
+    /// Drops the report of a node that has become unreachable, because that report is stale.
     pub fn forget(&mut self, by: NodeId) {
         self.by.remove(&by);
     }
 
-    /// Whether a node reports that it does not hear another one.
+    /// Whether `by` reports `silent` as unreachable.
     pub fn reports(&self, by: NodeId, silent: NodeId) -> bool {
         self.by.get(&by).is_some_and(|nodes| nodes.contains(&silent))
     }
 
-    /// Whether no node reports another one.
+    /// Whether no node is reported as unreachable.
     pub fn is_empty(&self) -> bool {
         self.by.values().all(BTreeSet::is_empty)
     }
 
-    /// What a node has reported last.
+    /// The unreachable peers in a node's latest report.
     pub fn reported_by(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.by.get(&node).cloned().unwrap_or_default()
     }
 
-    /// Whether most of these voters report that they do not hear a node. It may be one of them itself.
+    /// Whether a majority of these voters report `node` as unreachable. `node` may be one of the voters.
     pub fn is_lost(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let misses = |voter: &&NodeId| {
             **voter != node && self.by.get(voter).is_some_and(|silent| silent.contains(&node))
@@ -68,7 +68,7 @@ mod tests {
         assert!(is_lost(&silences, &[1, 2, 3]));
         assert!(!is_lost(&silences, &[1, 2, 3, 4]), "two of four are no majority");
         assert!(is_lost(&silences, &[2, 3, 4]), "also of a leader that does not vote");
-        // What the lost node itself reports does not count.
+        // The lost node's own report does not count.
         silences.report(NodeId(1), set(&[1, 2, 3]));
         assert!(!is_lost(&silences, &[1, 2, 4, 5]));
         silences.forget(NodeId(3));

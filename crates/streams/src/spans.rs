@@ -61,7 +61,7 @@ impl<T: Clone> Spans<T> {
         None
     }
 
-    /// Gives the keys of `span` this value. Other keys keep theirs.
+    /// Sets the value of the keys of `span`. Other keys keep theirs.
     pub fn set(&mut self, keyspace: KeyspaceId, span: &KeySpan, value: T) {
         self.clear(keyspace, span);
         self.0.entry(keyspace).or_default().insert(span.start().to_vec(), (span.clone(), value));

@@ -1,14 +1,14 @@
-//! How much of each origin's stream a node may show to causal reads (INV-7).
+//! The prefix of each origin's stream that is visible to causal reads at a node (INV-7).
 //!
 //! ```text
-//!   o's stream as held here:   ●────●────●────●────●──────┤ W (least over the ranges here)
-//!                              └ met ────┘    └ it depends on something that is not here yet
+//!   o's stream as held here:   ●────●────●────●────●──────┤ W (minimum over the ranges here)
+//!                              └ visible ┘    └ it has a dependency that is not here yet
 //!                                     V
 //! ```
 //!
-//! A delta of another node is shown once all its dependencies are shown here: so what a session has read from
-//! the overlays of a node never makes it wait at that node (pitfall 18). V is a prefix, one number per origin
-//! and node, over all ranges served here (B13).
+//! A delta of another node becomes visible once all its dependencies are visible here. So data that a session
+//! has read from a node's overlays never makes it wait at that node (pitfall 18). V is a prefix: one
+//! timestamp for each origin and node, over all ranges served here (pitfall B13).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,15 @@ use latitude_types::{Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp}
 
 use crate::watermarks::Watermarks;
 
-/// V of every origin at one node.
+/// The visible watermark V of every origin at one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Visible {
     shown: BTreeMap<NodeId, Timestamp>,
-    /// Deltas that are held and not shown yet, with their dependencies.
+    /// Deltas that are held and not visible yet, with their dependencies.
     waiting: BTreeMap<NodeId, BTreeMap<Timestamp, Waiting>>,
 }
 
-/// A delta that is held and not shown yet.
+/// A delta that is held and not visible yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Waiting {
     range: RangeId,
@@ -34,14 +34,14 @@ struct Waiting {
 /// A missing dependency.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unmet {
-    /// This origin's stream is not shown ...
+    /// The origin whose stream is behind.
     pub origin: NodeId,
-    /// ... up to here.
+    /// The origin timestamp up to which its stream is needed.
     pub up_to: Timestamp,
 }
 
 impl Visible {
-    /// Notes that a delta of another node in this range is held, or about to be.
+    /// Records that a delta of another node in this range is held, or about to be.
     pub fn hold(
         &mut self,
         range: RangeId,
@@ -54,14 +54,14 @@ impl Visible {
         }
     }
 
-    /// Notes that the base of a range has folded an origin up to there: every read sees that.
+    /// Records that a range's base has folded an origin up to `up_to`. Every read sees these deltas.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         if let Some(waiting) = self.waiting.get_mut(&origin) {
             waiting.retain(|position, delta| delta.range != range || *position > up_to);
         }
     }
 
-    /// Notes that a range's log names only these origins: the base has every delta of one that was removed.
+    /// Drops the waiting deltas of origins that a range's log has removed. The base has all their deltas.
     pub fn retain_origins(&mut self, range: RangeId, is_origin: impl Fn(NodeId) -> bool) {
         self.waiting.retain(|origin, waiting| {
             waiting.retain(|_, delta| delta.range != range || is_origin(*origin));
@@ -69,7 +69,8 @@ impl Visible {
         });
     }
 
-    /// Notes that the range is no longer served here: the dependencies of its deltas do not matter any more.
+    /// Drops the waiting deltas of a range that has left this node. Their dependencies do not matter any
+    /// more.
     pub fn forget(&mut self, range: RangeId) {
         self.waiting.retain(|_, waiting| {
             waiting.retain(|_, delta| delta.range != range);
@@ -77,17 +78,17 @@ impl Visible {
         });
     }
 
-    /// Notes this node's own frontier. A local write is accepted only after its dependencies are shown, so it
-    /// is shown as soon as it is durable.
+    /// Advances this node's own stream to its durable frontier. A local write is accepted only after its
+    /// dependencies are visible, so it is visible as soon as it is durable.
     pub fn show_own(&mut self, node: NodeId, durable: Timestamp) {
         let shown = self.shown.entry(node).or_default();
         *shown = (*shown).max(durable);
     }
 
-    /// Shows everything whose dependencies are met. Returns whether that was anything new.
+    /// Makes every delta visible whose dependencies are met. Returns whether any V advanced.
     ///
-    /// - `own`: this node, whose stream is shown by [`Visible::show_own`].
-    /// - `logs_met`: whether every replica here has the log entries that the dependencies name.
+    /// - `own`: this node, whose stream advances through [`Visible::show_own`].
+    /// - `logs_met`: whether every replica here has the log entries in these dependencies.
     pub fn advance(
         &mut self,
         own: NodeId,
@@ -131,8 +132,8 @@ impl Visible {
         Some((*position, delta))
     }
 
-    /// Whether all local writes that a delta depends on are shown. Earlier deltas of its own stream are shown
-    /// if they are checked in order.
+    /// Whether all local writes that a delta depends on are visible. Earlier deltas of its own stream count
+    /// as visible, because deltas are checked in order.
     fn follows_shown(
         &self,
         origin: NodeId,
@@ -144,7 +145,7 @@ impl Visible {
         self.unmet(seen, taking.iter().copied()).all(|unmet| own_is_before(&unmet))
     }
 
-    /// The parts of `seen` that are not shown here, for the streams of these origins.
+    /// The dependencies in `seen` that are not visible here, for the streams of these origins.
     pub fn unmet(
         &self,
         seen: &OriginTimestamps,
@@ -156,11 +157,13 @@ impl Visible {
         })
     }
 
-    /// The first part of `seen` that cannot be read in one range or, without one, in every range here: it is not shown,
-    /// or not held in the range. V alone does not tell the latter: a replica that is opened after V has risen, as at a
-    /// restart, begins with what its base has folded. If an origin is sealed in the range, the base has everything.
+    /// The first dependency in `seen` that is not visible or not held in `range`; for `None`, in any range
+    /// here.
     ///
-    /// `own`: this node. Every range here has all of its stream that is shown.
+    /// V alone does not prove that a range holds a delta: a replica that opens after V has advanced, as at a
+    /// restart, begins with only its base. If an origin is sealed in the range, the base has all its deltas.
+    ///
+    /// `own` is this node. Every range here holds the whole visible part of its stream.
     pub fn unreadable(
         &self,
         own: NodeId,
@@ -185,12 +188,13 @@ impl Visible {
         })
     }
 
-    /// V.
+    /// V: the origin's stream is visible up to this origin timestamp.
     pub fn of(&self, origin: NodeId) -> Timestamp {
         self.shown.get(&origin).copied().unwrap_or_default()
     }
 
-    /// The first delta of each origin that is not shown, and its dependencies. If it is held, they hold back the rest.
+    /// The first invisible delta of each origin, with its dependencies. If it is held, they block the rest of
+    /// the stream.
     pub fn blocked(&self) -> impl Iterator<Item = (NodeId, Timestamp, &Dependencies)> {
         let first = |waiting: &BTreeMap<Timestamp, Waiting>| waiting.keys().next().copied();
         self.waiting.iter().filter_map(move |(origin, waiting)| {
@@ -250,7 +254,7 @@ mod tests {
         assert_eq!(visible.blocked().count(), 0);
     }
 
-    /// Pitfall B13: if a stream arrives by two ways, only what both have brought is shown.
+    /// Pitfall B13: if a stream arrives by two paths, only the prefix that both have delivered is visible.
     #[test]
     fn b13_one_number_for_all_ranges_served_here() {
         let mut visible = Visible::default();
@@ -263,8 +267,8 @@ mod tests {
         );
     }
 
-    /// After a restart one range is open and up to date before the other, and V rises. What a session has
-    /// seen in the other range is not there yet, even if V covers it.
+    /// After a restart one range is open and up to date before the other, and V advances. The other range
+    /// still lacks writes that a session has seen, even if V covers them.
     #[test]
     fn a_range_that_comes_late_is_not_read_below_what_was_seen() {
         let mut visible = Visible::default();
@@ -295,7 +299,8 @@ mod tests {
         assert_eq!(visible.of(Y), Timestamp(30));
     }
 
-    /// A keyspace is dropped while one of its deltas waits here: its causes will not arrive, and no fold includes it.
+    /// A keyspace is dropped while one of its deltas waits here: its dependencies will not arrive, and no
+    /// fold includes it.
     #[test]
     fn a_delta_of_a_range_that_has_left_holds_nothing_back() {
         let mut visible = Visible::default();
@@ -311,7 +316,7 @@ mod tests {
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
-    /// The base was installed by a snapshot from after the removal, so no fold shows that the delta is in it.
+    /// The base came from a snapshot taken after the removal, so no fold reports that the delta is in it.
     #[test]
     fn a_delta_of_a_removed_origin_holds_nothing_back() {
         let mut visible = Visible::default();
@@ -327,7 +332,7 @@ mod tests {
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
-    /// What a session has seen of a sealed origin was accepted in other ranges, or is in the base.
+    /// Any write that a session has seen from a sealed origin is in the base, or belongs to another range.
     #[test]
     fn a_sealed_origin_is_waited_for_only_where_it_is_not_sealed() {
         let mut visible = Visible::default();
@@ -361,8 +366,8 @@ mod tests {
     }
 
     proptest! {
-        /// INV-7 by its definition: for any order of arrival, what is shown includes its causes, and once
-        /// everything is held everything is shown.
+        /// INV-7 by its definition: for any order of arrival, the dependencies of a visible delta are
+        /// visible. Once all deltas are held, all are visible.
         #[test]
         fn what_is_shown_is_closed_over_its_causes(
             // Each delta: its origin, and the earlier ones that it depends on.

@@ -1,4 +1,4 @@
-//! How much of each origin's stream a node holds, range by range (INV-6).
+//! The prefix of each origin's stream that a node holds, for each range (INV-6).
 
 mod column;
 
@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use column::Column;
 use latitude_types::{NodeId, RangeId, Timestamp};
 
-/// W of every range and origin at one node: every delta of the origin in the range positioned up to there is
-/// held durably, in base or overlay.
+/// The watermark W of every range and origin at one node. The node durably holds, in base or overlay, every
+/// delta of the origin in the range up to this origin timestamp.
 ///
-/// A mark rises in two ways: by a stretch of the stream that begins at or below the mark; and by folds,
+/// A watermark advances in two ways: by a stretch of the stream that begins at or below it, and by folds,
 /// because folded deltas are in the base.
 ///
 /// ```text
@@ -20,13 +20,14 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 ///                                  above        streamed
 /// ```
 ///
-/// Deltas from the stream are stored, so they can be relayed; deltas from the log are not. So the part that is stored
-/// completely is tracked separately, and folds do not change it: a fold ahead of the stream, even an empty one, raises
-/// W, and the stream continues from where it was. The log may be ahead for a moment at each fold, and a relay that
-/// forgot its stored part each time would refuse nodes that hear neither the origin nor the range's leader.
+/// Deltas from the stream are stored, so they can be relayed; deltas from the log are not. So the completely
+/// stored part is tracked separately, and folds do not change it. A fold ahead of the stream, even an empty
+/// one, raises W, and the stream continues from where it was. The log may be briefly ahead at each fold. A
+/// relay that forgot its stored part each time would refuse the nodes that can reach neither the origin nor
+/// the range's leader.
 ///
-/// An origin that is sealed in a range accepts nothing there, so no read waits for it there. Its mark still rises: it
-/// may be admitted again, and accept more, before that is known here.
+/// An origin that is sealed in a range accepts nothing there, so no read waits for it there. Its watermark
+/// still advances: it may be admitted again, and accept more writes, before this node learns of that.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Watermarks {
     /// No column is empty.
@@ -41,12 +42,12 @@ struct Mark {
     streamed: Timestamp,
     /// W.
     up_to: Timestamp,
-    /// The base has everything of it.
+    /// Whether the origin is sealed in the range, so that the base has all its deltas.
     sealed: bool,
 }
 
 impl Watermarks {
-    /// Notes that the base of a range has folded an origin up to there. The first call for an origin adds it
+    /// Records that a range's base has folded an origin up to `up_to`. The first call for an origin adds it
     /// to the range.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         let column = self.origins.entry(origin).or_default();
@@ -54,12 +55,13 @@ impl Watermarks {
         column.change(range, |mark| mark.up_to = mark.up_to.max(up_to));
     }
 
-    /// Sets whether an origin that a range knows is sealed there.
+    /// Sets whether an origin of a range is sealed there.
     pub fn seal(&mut self, range: RangeId, origin: NodeId, sealed: bool) {
         self.change(range, origin, |mark| mark.sealed = sealed);
     }
 
-    /// Notes that the store may lack deltas of an origin in a range up to there, because they were folded and dropped.
+    /// Records that the store may lack an origin's deltas in a range up to `up_to`, because they were folded
+    /// and dropped.
     pub fn dropped(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         self.change(range, origin, |mark| {
             // Only deltas that are held can have been dropped.
@@ -68,14 +70,15 @@ impl Watermarks {
         });
     }
 
-    /// Notes that every delta of the origin in the range in (`from`, `to`] is held durably, and stored as far
-    /// as it is above the end of [`Watermarks::kept`]. Returns `false`, without effect, if there is a gap
-    /// between the mark and `from`, or if the range does not know the origin.
+    /// Records that every delta of the origin in the range in (`from`, `to`] is held durably, and stored if
+    /// it is above the end of [`Watermarks::kept`]. Returns `false`, without effect, if there is a gap
+    /// between the watermark and `from`, or if the range does not have the origin.
     pub fn lift(&mut self, range: RangeId, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
         self.change(range, origin, |mark| mark.lift(from, to)).unwrap_or(false)
     }
 
-    /// The same for those of `ranges` that know the origin, in one pass. Returns `false` if one has a gap.
+    /// Advances the watermarks of all `ranges` that have the origin, in one pass. Returns `false` if one has
+    /// a gap.
     pub fn lift_all(
         &mut self,
         ranges: &BTreeSet<RangeId>,
@@ -90,8 +93,8 @@ impl Watermarks {
         whole
     }
 
-    /// Continues a stream from `from`, because its sender no longer has the part from where it ends here. The
-    /// base must have that part. Returns `false`, without effect, if it does not.
+    /// Skips the stream ahead to `from`, because the sender has dropped the part before it. The base must
+    /// have that part. Returns `false`, without effect, if it does not.
     pub fn go_on_from(&mut self, range: RangeId, origin: NodeId, from: Timestamp) -> bool {
         let goes_on =
             self.mark(range, origin).is_some_and(|mark| mark.streamed < from && from <= mark.up_to);
@@ -118,8 +121,8 @@ impl Watermarks {
         self.origins.get_mut(&origin)?.change(range, change)
     }
 
-    /// Notes that a range's log names only these origins. The base has everything of a removed one; its mark
-    /// would not advance, and would limit what is shown of its stream in every range.
+    /// Drops the watermarks of origins that a range's log has removed. The base has all their deltas. Such a
+    /// watermark would never advance, and would limit the visible part of the origin's stream in every range.
     pub fn retain_origins(&mut self, range: RangeId, is_origin: impl Fn(NodeId) -> bool) {
         self.origins.retain(|origin, column| {
             if !is_origin(*origin) {
@@ -129,35 +132,37 @@ impl Watermarks {
         });
     }
 
-    /// Notes that the range is no longer served here.
+    /// Drops the watermarks of a range that has left this node.
     pub fn forget(&mut self, range: RangeId) {
         self.retain_origins(range, |_| false);
     }
 
-    /// W; `None` if the range is not served here, or does not know the origin.
+    /// W; `None` if the range is not served here, or does not have the origin.
     pub fn of(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
         Some(self.mark(range, origin)?.up_to)
     }
 
     /// The part of an origin's stream in a range that is stored completely, and can be relayed: (`above`,
     /// `streamed`] (INV-6: nothing is sent from below a dropped delta). The subscription continues from its
-    /// end. `None` if the range is not here, or does not know the origin.
+    /// end. `None` if the range is not here, or does not have the origin.
     pub fn kept(&self, range: RangeId, origin: NodeId) -> Option<(Timestamp, Timestamp)> {
         let Mark { above, streamed, .. } = *self.mark(range, origin)?;
         Some((above, streamed))
     }
 
-    /// The least mark of an origin over all ranges served here that know it: its stream is complete up to there.
+    /// The lowest watermark of an origin over all ranges here that have it. Its stream is complete up to
+    /// there.
     pub fn least(&self, origin: NodeId) -> Option<Timestamp> {
         self.origins.get(&origin).map(Column::least)
     }
 
-    /// The same for every origin that some range here knows.
+    /// The lowest watermark of every origin of any range here.
     pub fn all_least(&self) -> BTreeMap<NodeId, Timestamp> {
         self.origins.iter().map(|(origin, column)| (*origin, column.least())).collect()
     }
 
-    /// The least mark of an origin in these ranges; `None` if there are none, or one does not know the origin.
+    /// The lowest watermark of an origin in these ranges; `None` if there are none, or one does not have the
+    /// origin.
     pub fn least_in(&self, ranges: &BTreeSet<RangeId>, origin: NodeId) -> Option<Timestamp> {
         let (mut is_named, mut found) = (among(ranges), 0);
         let named = self.of_origin(origin).filter(|(range, _)| is_named(*range));
@@ -165,37 +170,37 @@ impl Watermarks {
         least.filter(|_| found == ranges.len())
     }
 
-    /// The ranges that know an origin, in order, with their marks.
+    /// The ranges that have an origin, in order, with their watermarks.
     pub fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (RangeId, Timestamp)> {
         let marks = self.origins.get(&origin).map(Column::all).unwrap_or_default();
         marks.iter().map(|(range, mark)| (*range, mark.up_to))
     }
 
-    /// The origins that may accept more in some range here.
+    /// The origins that are unsealed in at least one range here.
     pub fn taking(&self) -> BTreeSet<NodeId> {
         let takes = |column: &Column| column.all().iter().any(|(_, mark)| !mark.sealed);
         self.origins.iter().filter(|(_, column)| takes(column)).map(|(origin, _)| *origin).collect()
     }
 
-    /// The origins of a range that may accept more there, with their marks.
+    /// The unsealed origins of a range, with their watermarks.
     pub fn taking_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
         self.marks_in(range)
             .filter(|(_, mark)| !mark.sealed)
             .map(|(origin, mark)| (origin, mark.up_to))
     }
 
-    /// Every origin that some range here knows.
+    /// Every origin of any range here.
     pub fn origins(&self) -> BTreeSet<NodeId> {
         self.origins.keys().copied().collect()
     }
 
-    /// The origins of a range with their marks.
+    /// The origins of a range, with their watermarks.
     pub fn of_range(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
         self.marks_in(range).map(|(origin, mark)| (origin, mark.up_to))
     }
 }
 
-/// Tells whether ranges are in a set, without a search. They must be asked for in order.
+/// Returns a membership test for `ranges` that needs no search. It must be called in ascending order.
 fn among(ranges: &BTreeSet<RangeId>) -> impl FnMut(RangeId) -> bool {
     let mut rest = ranges.iter().copied().peekable();
     move |range| {
@@ -215,7 +220,8 @@ impl Mark {
         follows
     }
 
-    /// The next stored deltas begin there. If that leaves a gap, the part before it is no longer relayed.
+    /// Continues the stored part at `from`. If that leaves a gap, the deltas before the gap cannot be
+    /// relayed.
     fn go_on_from(&mut self, from: Timestamp) {
         if self.streamed < from {
             (self.above, self.streamed) = (from, from);
@@ -275,7 +281,8 @@ mod tests {
                         prop_assert_eq!(goes_on, streamed < at && at <= mark);
                     }
                     Act::Stretch => {
-                        // Deltas that came by the stream before are not stored again; those that came by the log are.
+                        // Deltas that already arrived by the stream are not stored again; those that arrived
+                        // by the log are.
                         let new = |position: &&u64| (at + 1..=to).contains(*position) && **position > streamed;
                         stored.extend(deltas.iter().filter(new));
                         marks.lift(RANGE, ORIGIN, Timestamp(at), Timestamp(to));
@@ -312,7 +319,7 @@ mod tests {
         assert_eq!(marks.of(RANGE, ORIGIN), Some(Timestamp(20)));
     }
 
-    /// Pitfall B16: a relay does not send what it no longer has, or never had.
+    /// Pitfall B16: a relay does not offer deltas that it has dropped or never stored.
     #[test]
     fn b16_what_came_by_the_log_is_not_relayed() {
         let mut marks = Watermarks::default();
@@ -325,13 +332,9 @@ mod tests {
         marks.dropped(RANGE, ORIGIN, Timestamp(15));
         assert_eq!(kept(&marks), (Timestamp(15), Timestamp(30)));
         assert!(marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(35)));
-        assert_eq!(
-            kept(&marks),
-            (Timestamp(15), Timestamp(35)),
-            "what has gone does not come back"
-        );
+        assert_eq!(kept(&marks), (Timestamp(15), Timestamp(35)), "dropped deltas do not come back");
         marks.dropped(RANGE, ORIGIN, Timestamp(36));
-        assert_eq!(kept(&marks), (Timestamp(35), Timestamp(35)), "what is not held is not dropped");
+        assert_eq!(kept(&marks), (Timestamp(35), Timestamp(35)), "only held deltas are dropped");
         assert_eq!(marks.kept(RangeId(6), ORIGIN), None);
     }
 
@@ -351,7 +354,8 @@ mod tests {
         assert_eq!(both(&marks), ((at(10), at(35)), at(40)));
         assert!(marks.lift(RANGE, ORIGIN, at(35), at(50)));
         assert_eq!(both(&marks), ((at(10), at(50)), at(50)));
-        // A stretch that begins where the log is, and not where the stream was: the part before it is incomplete.
+        // This stretch begins at the fold, above the end of the stream. The stored part before it is
+        // incomplete.
         marks.folded(RANGE, ORIGIN, at(70));
         assert!(marks.lift(RANGE, ORIGIN, at(60), at(80)));
         assert_eq!(both(&marks), ((at(60), at(80)), at(80)));
@@ -365,7 +369,7 @@ mod tests {
         marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20));
         marks.folded(RANGE, ORIGIN, Timestamp(40));
         assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(41)), "the base does not have it");
-        assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(20)), "it goes on from there by itself");
+        assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(20)), "the stream is there already");
         let kept = |marks: &Watermarks| marks.kept(RANGE, ORIGIN).unwrap();
         assert_eq!(kept(&marks), (Timestamp(10), Timestamp(20)));
         assert!(marks.go_on_from(RANGE, ORIGIN, Timestamp(30)));
@@ -398,7 +402,7 @@ mod tests {
         assert_eq!(marks.least(ORIGIN), Some(Timestamp(30)));
         assert_eq!(marks.of_range(RANGE).collect::<Vec<_>>(), [(NodeId(2), Timestamp(20))]);
         marks.folded(RANGE, ORIGIN, Timestamp(40));
-        assert_eq!(marks.kept(RANGE, ORIGIN), Some((Timestamp(40), Timestamp(40))), "it is new");
+        assert_eq!(marks.kept(RANGE, ORIGIN), Some((Timestamp(40), Timestamp(40))), "a new origin");
     }
 
     #[test]

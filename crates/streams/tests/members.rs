@@ -1,12 +1,13 @@
 //! No session goes back while the members of ranges change (INV-12).
 //!
 //! ```text
-//!   node that joins:  snapshot ─▶ member ─▶ every member counts it ─▶ all up to now is folded ─▶ origin: it serves
-//!   node that leaves: sealed: it stops serving ─▶ all of it is folded ─▶ every member knows ─▶ no member ─▶ deleted
+//!   node that joins:  snapshot ─▶ member ─▶ every member counts it ─▶ earlier writes folded ─▶ origin: it serves
+//!   node that leaves: sealed: it stops serving ─▶ its writes folded ─▶ every member knows ─▶ no member ─▶ deleted
 //! ```
 //!
 //! Nodes join and leave at random while others lag, restart, write and read. The types of this crate decide
-//! what is held, shown, reported and stable. Then each rule is left out once, and some run must fail.
+//! which writes are held, visible, reported and stable. Then each rule is left out once, and some run must
+//! fail.
 
 mod log;
 mod node;
@@ -34,6 +35,6 @@ fn no_node_serves_below_what_an_origin_has_called_stable() {
 fn each_rule_that_is_left_out_shows() {
     for rule in Rule::ALL {
         let shows = (0..400).any(|seed| World::new(seed, Some(rule)).run().is_err());
-        assert!(shows, "{rule:?} is left out, and nothing shows it");
+        assert!(shows, "{rule:?} is left out, and no run fails");
     }
 }

@@ -1,28 +1,27 @@
-//! Runs the scripts under `tests/scripts`: what a few nodes may report of their local writes, what they hold
-//! of each other's, and what they show.
+//! Runs the scripts under `tests/scripts`, which step through the frontiers, watermarks and visible deltas of
+//! a few nodes.
 //!
 //! A command's prefix is the node, a letter. Origin timestamps and log times are bare numbers.
 //!
 //! ```text
-//! x: give 100 r1 after="y@90 r3@50"  timestamps a write in r1; it depends on y up to 90, and r3's log
-//! x: synced 100                      everything given up to there is on the disk
-//! x: lift 110                        guarantees that nothing at or below 110 will be given
-//! z: base r1 x=40 y=40               the base of r1 here has folded so far; this adds the range and its origins to z
-//! z: log r3 50                       r3's log is applied here up to there
-//! z: hear x from=40 to=100           a stretch of x's stream is stored and synced here; without from: where z would
-//!       ranges="r1 r2" dropped=r1@80 begin; without to: up to D. Of r1 x has dropped what is positioned up to 80
-//! z: hear x via=y                    the same by y, as far as y has it; if y lacks the beginning, z continues from
-//!                                    a later timestamp, if it can
-//! z: kept r1 x                       the part of x's stream in r1 that is stored completely, and W
-//! z: drop r1 x=80                    drops folded deltas up to there from the store
-//! z: leave r1                        the replica has left
-//! z: read r1 seen="x@100"            a causal read by a session that has seen this
-//! z: write seen="x@100"              a causal write: every range here must have it
-//! z: overlay r1                      the deltas held of r1: those that are shown, those that are not
+//! x: assign 100 r1 after="y@90 r3@50"  timestamps a write in r1; it depends on y up to 90, and on r3's log
+//! x: synced 100                        every write up to 100 is on disk
+//! x: advance 110                       promises that nothing at or below 110 will be assigned
+//! z: base r1 x=40 y=40                 z's base of r1 has folded this far; adds the range and its origins to z
+//! z: log r3 50                         z has applied r3's log up to 50
+//! z: receive x from=40 to=100          stores and syncs a stretch of x's stream; by default from z's stored part to D
+//!       ranges="r1 r2" dropped=r1@80   the stretch covers these ranges; x has dropped r1's deltas up to 80
+//! z: receive x via=y                   the same, relayed by y; if y lacks the beginning, z skips ahead if it can
+//! z: stored r1 x                       prints the completely stored part of x's stream in r1, and W
+//! z: drop r1 x=80                      drops folded deltas up to 80 from the store
+//! z: leave r1                          removes z's replica of r1
+//! z: read r1 seen="x@100"              a causal read by a session with these dependencies
+//! z: write seen="x@100"                a causal write: every range here must have the dependencies
+//! z: overlay r1                        prints the visible and the invisible deltas of r1
 //! ```
 //!
-//! Each change of V of an origin is shown, with what holds it back. The runner refuses a stretch beyond D,
-//! which no node would send.
+//! The runner prints each change of an origin's V, with the dependencies that block it. It refuses a stretch
+//! beyond D, which no node would send.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p latitude-streams scripts` rewrites the outputs.
 
@@ -41,7 +40,7 @@ fn every_script_gives_what_it_says() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }
 
-/// The place of a delta.
+/// The range, origin and origin timestamp of a delta.
 type Place = (RangeId, NodeId, Timestamp);
 
 #[derive(Default)]
@@ -49,21 +48,21 @@ struct Runner {
     nodes: BTreeMap<NodeId, Node>,
 }
 
-/// A node, and the local writes it has given origin timestamps to.
+/// A node, and the local writes that it has accepted.
 #[derive(Default)]
 struct Node {
     frontier: Frontier,
     marks: Watermarks,
     visible: Visible,
-    /// How far the logs are applied here.
+    /// The applied commit timestamp of each range.
     logs: BTreeMap<RangeId, Timestamp>,
     /// Its own stream: the range of each write, and its dependencies.
     given: BTreeMap<Timestamp, (RangeId, Dependencies)>,
-    /// What it holds of others and has not folded.
+    /// The unfolded deltas that it holds of other origins.
     overlay: BTreeSet<Place>,
-    /// What its store has of others, folded or not.
+    /// The deltas of other origins in its store, folded or not.
     stored: BTreeMap<Place, Dependencies>,
-    /// V of each origin, as it was last shown.
+    /// The last printed V of each origin.
     told: BTreeMap<NodeId, Timestamp>,
 }
 
@@ -80,11 +79,11 @@ impl goldenscript::Runner for Runner {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String> {
-        let here = node(context.prefix.as_deref().ok_or("at which node?")?)?;
+        let here = node(context.prefix.as_deref().ok_or("missing node prefix")?)?;
         let mut args = command.consume_args();
         let mut out = String::new();
         if command.name == "hear" {
-            let origin = node(args.next_pos().ok_or("whose stream?")?)?;
+            let origin = node(args.next_pos().ok_or("missing origin")?)?;
             let stretch = match args.take_key("via").map(node).transpose()? {
                 Some(relay) => self.relayed(here, origin, relay, &mut out)?,
                 None => Some(self.stretch(here, origin, &mut args)?),
@@ -121,7 +120,7 @@ impl Runner {
         };
         let streamed = ranges.iter().filter_map(|range| Some(marks.kept(*range, origin)?.1)).min();
         let from =
-            args.take_key("from").map(time).transpose()?.or(streamed).ok_or("from where?")?;
+            args.take_key("from").map(time).transpose()?.or(streamed).ok_or("missing from=")?;
         let to = args.take_key("to").map(time).transpose()?.unwrap_or(durable);
         if to > durable {
             return Err(format!("D of {} is {} only", name(origin), durable.0).into());
@@ -138,7 +137,7 @@ impl Runner {
         Ok(Stretch { from, to, ranges, dropped, deltas })
     }
 
-    /// What a relay sends, or `None` if it refuses a part of the request.
+    /// The stretch that a relay sends, or `None` if it refuses a part of the request.
     fn relayed(
         &mut self,
         here: NodeId,
@@ -152,7 +151,7 @@ impl Runner {
                 Some((range, self.at(here).marks.kept(range, origin)?.1))
             })
             .collect();
-        let from = *after.values().min().ok_or("nothing is wanted of it")?;
+        let from = *after.values().min().ok_or("no range here has this origin")?;
         let of_relay = self.at(relay);
         let mut to = None::<Timestamp>;
         let mut refused = BTreeMap::new();
@@ -167,9 +166,9 @@ impl Runner {
         if !refused.is_empty() {
             for (range, above) in refused {
                 let above = above.unwrap_or_default();
-                write!(out, "{} keeps nothing of r{} up to {}: ", name(relay), range.0, above.0)?;
+                write!(out, "{} stores nothing of r{} up to {}: ", name(relay), range.0, above.0)?;
                 let goes_on = self.at(here).marks.go_on_from(range, origin, above);
-                writeln!(out, "{}", if goes_on { "heard from there" } else { "left out" })?;
+                writeln!(out, "{}", if goes_on { "skipped ahead" } else { "refused" })?;
             }
             return Ok(None);
         }
@@ -202,7 +201,7 @@ impl Node {
                     self.given.insert(position, (of, past));
                     writeln!(out, "D={}", self.frontier.durable().0)?;
                 } else {
-                    writeln!(out, "not given: it is not above what was given, or said")?;
+                    writeln!(out, "not assigned: it is not above the last origin timestamp")?;
                 }
             }
             "synced" => {
@@ -224,8 +223,10 @@ impl Node {
                 }
             }
             "kept" => {
-                let (of, origin) = (next_range(args)?, node(args.next_pos().ok_or("of whom?")?)?);
-                let (above, streamed) = self.marks.kept(of, origin).ok_or("it is not known")?;
+                let (of, origin) =
+                    (next_range(args)?, node(args.next_pos().ok_or("missing origin")?)?);
+                let (above, streamed) =
+                    self.marks.kept(of, origin).ok_or("the range does not have this origin")?;
                 let held = self.marks.of(of, origin).unwrap_or_default();
                 writeln!(out, "({}, {}], W={}", above.0, streamed.0, held.0)?;
             }
@@ -259,7 +260,7 @@ impl Node {
                 let held = self.overlay.iter().copied().filter(|(range, ..)| *range == of);
                 let (shown, hidden): (Vec<_>, Vec<_>) =
                     held.partition(|(_, origin, at)| *at <= self.visible.of(*origin));
-                writeln!(out, "shown: {}; not shown: {}", listed(shown), listed(hidden))?;
+                writeln!(out, "visible: {}; not visible: {}", listed(shown), listed(hidden))?;
             }
             other => return Err(format!("unknown command {other}").into()),
         }
@@ -304,7 +305,7 @@ impl Node {
     ) -> Result<()> {
         let seen = past(args.take_key("seen").unwrap_or_default())?.seen;
         match self.visible.unreadable(here, of, &seen, &self.marks) {
-            None => writeln!(out, "goes on")?,
+            None => writeln!(out, "served")?,
             Some(unmet) => {
                 writeln!(out, "waits for {} up to {}", name(unmet.origin), unmet.up_to.0)?;
             }
@@ -327,7 +328,7 @@ impl Node {
             let held = visible.blocked().find(|(blocked, at, _)| {
                 *blocked == origin && marks.least(origin).is_some_and(|held| *at <= held)
             });
-            let why = held.map(|(_, at, past)| format!("; {} follows {}", at.0, followed(past)));
+            let why = held.map(|(_, at, past)| format!("; {} depends on {}", at.0, followed(past)));
             writeln!(out, "V[{}]={}{}", name(origin), now.0, why.unwrap_or_default())?;
         }
         Ok(())
@@ -335,18 +336,18 @@ impl Node {
 }
 
 fn next_time(args: &mut ArgumentConsumer<'_>) -> Result<Timestamp> {
-    time(args.next_pos().ok_or("which time?")?)
+    time(args.next_pos().ok_or("missing time")?)
 }
 
 fn next_range(args: &mut ArgumentConsumer<'_>) -> Result<RangeId> {
-    range(args.next_pos().ok_or("which range?")?)
+    range(args.next_pos().ok_or("missing range")?)
 }
 
 /// A node is named by a letter.
 fn node(name: &str) -> Result<NodeId> {
     match name.as_bytes() {
         [letter @ b'a'..=b'z'] => Ok(NodeId(u32::from(*letter))),
-        _ => Err(format!("{name:?} is no node: a letter is").into()),
+        _ => Err(format!("{name:?} is not a node: use a letter").into()),
     }
 }
 
@@ -355,7 +356,9 @@ fn name(node: NodeId) -> char {
 }
 
 fn range(name: &str) -> Result<RangeId> {
-    let number = name.strip_prefix('r').ok_or_else(|| format!("{name:?} is no range: r1 is"))?;
+    let number = name
+        .strip_prefix('r')
+        .ok_or_else(|| format!("{name:?} is not a range: use a name like r1"))?;
     Ok(RangeId(number.parse()?))
 }
 

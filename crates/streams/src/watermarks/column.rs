@@ -1,7 +1,7 @@
-//! The marks of one origin in all ranges.
+//! The watermarks of one origin in all ranges.
 //!
-//! Each stretch of a stream lifts all of them, so they lie side by side. Each local write asks for the least, so that
-//! is kept.
+//! Each stretch of a stream advances all of them, so they are contiguous in memory. Each local write needs
+//! their minimum, so that is cached.
 
 use latitude_types::{RangeId, Timestamp};
 
@@ -11,7 +11,7 @@ use super::Mark;
 pub(super) struct Column {
     /// Ordered by range.
     marks: Vec<(RangeId, Mark)>,
-    /// The least W, and how many marks have it.
+    /// The lowest W, and the number of ranges that have it.
     least: (Timestamp, usize),
 }
 
@@ -28,7 +28,7 @@ impl Column {
         Some(&self.marks[self.place(range).ok()?].1)
     }
 
-    /// Adds a mark, unless the range has one.
+    /// Adds a watermark, unless the range has one.
     pub(super) fn add(&mut self, range: RangeId, mark: Mark) {
         if let Err(place) = self.place(range) {
             self.marks.insert(place, (range, mark));
@@ -43,7 +43,7 @@ impl Column {
         }
     }
 
-    /// Changes the mark of a range. Its W must not fall.
+    /// Changes the watermark of a range. Its W must not fall.
     pub(super) fn change<T>(
         &mut self,
         range: RangeId,
@@ -62,7 +62,7 @@ impl Column {
         Some(result)
     }
 
-    /// Changes each mark, in the order of the ranges.
+    /// Changes each watermark, in the order of the ranges.
     pub(super) fn change_all(&mut self, mut change: impl FnMut(RangeId, &mut Mark)) {
         self.marks.iter_mut().for_each(|(range, mark)| change(*range, mark));
         self.find_least();

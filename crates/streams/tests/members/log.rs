@@ -11,9 +11,9 @@ pub(crate) enum Entry {
     Members(BTreeSet<NodeId>),
     Admit(NodeId),
     Seal(NodeId),
-    /// Everything of these origins up to here is in the base.
+    /// The base has every delta of these origins up to these origin timestamps.
     Fold(Vec<(NodeId, Timestamp)>),
-    /// The origin has stopped, and all of it is folded.
+    /// The origin has stopped, and all its deltas are folded.
     Sealed(NodeId),
     /// A log write.
     Write,
@@ -38,10 +38,10 @@ pub(crate) struct State {
     /// The commit timestamp of the last entry that has one.
     pub(crate) stamp: CommitTimestamp,
     pub(crate) members: Rc<BTreeSet<NodeId>>,
-    /// The index of the entry that named the members.
+    /// The index of the entry that set the members.
     pub(crate) members_at: usize,
     pub(crate) origins: Rc<BTreeMap<NodeId, Origin>>,
-    /// How far the base has each node that ever was an origin.
+    /// The folded origin timestamp of each node that ever was an origin.
     pub(crate) base: Rc<BTreeMap<NodeId, Timestamp>>,
 }
 
@@ -100,8 +100,12 @@ impl Log {
                 let new = Origin { takes: Takes::Active, folded: stamp.time };
                 origins.entry(node).or_insert(new);
             }
-            Entry::Seal(node) => origins.get_mut(&node).expect("it takes").takes = Takes::Sealing,
-            Entry::Sealed(node) => origins.get_mut(&node).expect("it took").takes = Takes::Sealed,
+            Entry::Seal(node) => {
+                origins.get_mut(&node).expect("it is an origin").takes = Takes::Sealing
+            }
+            Entry::Sealed(node) => {
+                origins.get_mut(&node).expect("it is an origin").takes = Takes::Sealed
+            }
             Entry::Fold(segments) => {
                 let base = Rc::make_mut(&mut state.base);
                 for (node, to) in segments {

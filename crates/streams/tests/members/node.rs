@@ -1,4 +1,4 @@
-//! One node: what it holds, shows, reports and calls stable, according to the types of this crate.
+//! One node of the model. The types of this crate track its held, visible, reported and stable writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ pub(crate) struct Node {
     pub(crate) followers: Followers,
     pub(crate) applied: Applied,
     pub(crate) members: Members,
-    /// What other origins have called stable.
+    /// The stable timestamps that other origins have announced.
     pub(crate) stable: OriginTimestamps,
     pub(crate) noted: Noted,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
-    /// Whether it applies nothing for a while.
+    /// Whether the node has paused applying its logs.
     pub(crate) lags: bool,
 }
 
-/// What a node has reported, and keeps across restarts.
+/// The progress that a node has reported, which survives restarts.
 #[derive(Default)]
 pub(crate) struct Noted {
     /// V.
@@ -38,7 +38,7 @@ pub(crate) struct Replica {
     pub(crate) log_only: bool,
     /// The last applied entry.
     pub(crate) applied: usize,
-    /// The entry that a restart finds at least.
+    /// The last entry that is sure to survive a restart.
     pub(crate) synced: usize,
     pub(crate) is_open: bool,
     /// Whether it takes part in the streams: it is an origin, or leads.
@@ -115,7 +115,7 @@ impl Node {
             self.marks.retain_origins(range, |origin| state.origins.contains_key(&origin));
             self.visible.retain_origins(range, |origin| state.origins.contains_key(&origin));
         }
-        // What an earlier incarnation held is still on the disk.
+        // Deltas that an earlier incarnation held are still on disk.
         let noted = self.noted.held.get(&range).filter(|_| begins);
         for (origin, noted) in noted.into_iter().flatten() {
             let folded = self.marks.of(range, *origin).unwrap_or_default();
@@ -128,7 +128,7 @@ impl Node {
         self.visible.advance(here, &self.marks, |_: &Dependencies| true);
     }
 
-    /// Notes durably what it may report from now on.
+    /// Persists the node's progress, which it may then report.
     pub(crate) fn note(&mut self, states: impl Fn(RangeId, usize) -> CommitTimestamp) {
         for origin in self.marks.origins() {
             self.noted.shown.raise(origin, self.visible.of(origin));
@@ -144,7 +144,7 @@ impl Node {
         }
     }
 
-    /// The memory is lost, and no replica is open yet.
+    /// Restarts the node: its memory is lost, and no replica is open yet.
     pub(crate) fn restart(&mut self, here: NodeId) {
         self.marks = Watermarks::default();
         self.visible = Visible::default();
@@ -168,20 +168,20 @@ impl Node {
         self.noted.held.remove(&range);
     }
 
-    /// How far its own stream is stable, if these nodes share a range with it.
+    /// The stable timestamp of its own stream, if these nodes share a range with it.
     pub(crate) fn own_stable(&self, here: NodeId, sharers: Option<BTreeSet<NodeId>>) -> Timestamp {
         let Some(sharers) = sharers else { return Timestamp::ZERO };
         self.followers.stable(sharers).min(self.visible.of(here))
     }
 
-    /// What tokens may omit, as far as this node knows.
+    /// The origin timestamps up to which tokens may omit writes, as far as this node knows.
     pub(crate) fn unsaid(&self) -> OriginTimestamps {
         let mut unsaid = self.noted.shown.clone();
         unsaid.join(&self.stable);
         unsaid
     }
 
-    /// Whether a session that names nothing is served here, by a replica that may serve.
+    /// Whether a replica that may serve has everything that an empty token omits.
     pub(crate) fn has_unsaid(
         &self,
         here: NodeId,

@@ -6,9 +6,10 @@ pub(crate) enum Rule {
     MembersByTheLog,
     /// While a replica is not open, nothing is stable at its node.
     OpenFirst,
-    /// A node becomes an origin after every other member has applied the configuration that names it (pitfall M13).
+    /// A node becomes an origin after every other member has applied the configuration that includes it
+    /// (pitfall M13).
     WaitBeforeAdmission,
-    /// What was called stable without a new node is folded before it becomes an origin (pitfall M13).
+    /// Writes that became stable without a new node are folded before it becomes an origin (pitfall M13).
     FoldBeforeAdmission,
     /// Only an active origin serves causal operations (pitfall M14).
     SealedServesNothing,
@@ -16,11 +17,12 @@ pub(crate) enum Rule {
     StopBeforeReport,
     /// A sealed origin is removed after every other member has applied its seal (pitfall M15).
     WaitBeforeRemoval,
-    /// The held mark of a removed origin is dropped (pitfall M16).
+    /// The watermark of a removed origin is dropped (pitfall M16).
     MarksGoWithTheOrigin,
-    /// A leader that was never an origin folds everything before a write that ends what its session saw.
+    /// A leader that was never an origin folds everything before a write that removes the writes its session
+    /// saw.
     StrangerFoldsAll,
-    /// Tokens name what they follow of a range without local writes, because every replica serves causal reads there.
+    /// Tokens keep their dependencies on a log-only range, because every replica serves causal reads there.
     LogOnlyIsNamed,
 }
 

@@ -51,15 +51,15 @@ pub(crate) struct World {
     ranges: Vec<Range>,
     /// Messages in flight, each with its receiver and the sender's clock.
     messages: Vec<(NodeId, u64, Message)>,
-    /// These two nodes do not hear each other.
+    /// These two nodes cannot reach each other.
     cut: (NodeId, NodeId),
-    /// The most that each origin has called stable.
+    /// The highest stable timestamp that each origin has announced.
     stable: BTreeMap<NodeId, Timestamp>,
-    /// The record of a range that each node knows.
+    /// The version of each range's directory record that each node knows.
     directories: BTreeMap<(NodeId, RangeId), usize>,
-    /// How often a replica could have served a causal read.
+    /// The number of times that a replica could have served a causal read.
     pub(crate) served: usize,
-    /// A write that ended less than its session saw.
+    /// A violation: a write that removed less than its session saw.
     ended_less: Option<String>,
 }
 
@@ -126,7 +126,8 @@ impl World {
         }
     }
 
-    /// Runs some steps, with a check after each; then finishes everything that was begun, and nothing may be stuck.
+    /// Runs random steps with a check after each. Then finishes all changes in progress, and none may be
+    /// stuck.
     pub(crate) fn run(&mut self) -> Result<(), String> {
         let trouble = TROUBLE.into_iter().filter(|_| self.chance(1, 2));
         let often = |(weight, act)| vec![act; weight];
@@ -155,7 +156,7 @@ impl World {
     }
 
     fn node(&mut self, node: NodeId) -> &mut Node {
-        self.nodes.get_mut(&node).expect("it is one of them")
+        self.nodes.get_mut(&node).expect("the node exists")
     }
 
     fn leaves_out(&self, rule: Rule) -> bool {
@@ -194,7 +195,7 @@ impl World {
         self.directories.insert((node, range.id), range.records.len() - 1);
     }
 
-    /// A node gets a replica that has applied the log so far.
+    /// Gives a node a replica that has applied the log up to `applied`.
     fn place(&mut self, at: usize, node: NodeId, applied: usize) {
         let (id, log_only) = (self.ranges[at].id, self.ranges[at].log_only);
         self.node(node).replicas.insert(id, Replica::new(log_only, applied));
@@ -208,7 +209,7 @@ impl World {
         }
     }
 
-    /// A node applies some of what it lacks.
+    /// A node applies some of its missing entries.
     fn apply(&mut self, node: NodeId) {
         for at in 0..self.ranges.len() {
             let (id, last) = (self.ranges[at].id, self.ranges[at].log.last());
@@ -223,7 +224,7 @@ impl World {
     fn follow_log(&mut self, at: usize, node: NodeId) {
         let marks_stay = self.leaves_out(Rule::MarksGoWithTheOrigin);
         let range = &self.ranges[at];
-        let of_node = self.nodes.get_mut(&node).expect("it is one of them");
+        let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let Some(replica) = of_node.replicas.get(&range.id) else { return };
         let (state, leads) = (range.log.at(replica.applied), range.leader == node);
         of_node.follow_log(node, range.id, state, leads && !range.log_only, marks_stay);

@@ -1,4 +1,4 @@
-//! What leaders do: they fold, and carry out changes of members step by step.
+//! The leaders of the model: they fold, and carry out membership changes step by step.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ use crate::members::rule::Rule;
 pub(super) struct Change {
     node: NodeId,
     joins: bool,
-    /// The members that have applied the log up to that entry and count the members named there.
+    /// A log index, and the members that have confirmed applying it and counting its members.
     answers: (usize, BTreeSet<NodeId>),
-    /// Set when all have answered, and none had a later clock.
+    /// Set when all members have confirmed, to a time at or above all their clocks.
     answered: Option<Timestamp>,
 }
 
@@ -41,7 +41,7 @@ impl World {
         range.admitted.insert(node, range.log.last());
     }
 
-    /// Elects a leader that has applied all of the log. A new one does not know earlier answers.
+    /// Elects a leader that has applied the whole log. A new leader does not know earlier confirmations.
     fn elect(&mut self, at: usize) {
         let range = &self.ranges[at];
         let leaves = range.change.as_ref().filter(|change| !change.joins).map(|change| change.node);
@@ -67,7 +67,7 @@ impl World {
         self.follow_log(at, leader);
     }
 
-    /// The leader folds what it holds of every origin that is not sealed.
+    /// The leader folds the deltas that it holds of every unsealed origin.
     fn fold(&mut self, at: usize) {
         let range = &self.ranges[at];
         let leader = &self.nodes[&range.leader];
@@ -108,7 +108,8 @@ impl World {
         behind.is_empty()
     }
 
-    /// A session that has seen everything stable, but names nothing, clears a set: this must end all it saw.
+    /// A session with an empty token, which has seen every stable write, clears a set. That must remove all
+    /// these writes.
     pub(super) fn clear(&mut self) {
         let at = self.any_range();
         if self.ranges[at].log_only {
@@ -123,7 +124,7 @@ impl World {
             seen.raise(leader, of_leader.frontier.durable());
             self.has_folded(at, |origin| seen.of(origin))
         } else {
-            // The leader does not know what tokens omit, but all of it is below the session's clock.
+            // The leader does not know which writes tokens omit, but all are below the session's clock.
             let clock = self.stable.values().copied().max().unwrap_or_default();
             self.has_folded(at, |_| clock)
         };
@@ -157,7 +158,7 @@ impl World {
             false => others.len() > 1,
         };
         if is_possible {
-            // The directory names a new node late, and drops a leaving one early.
+            // The directory adds a new node late, and drops a leaving one early.
             range.records.push(others);
             let (answers, answered) = Default::default();
             range.change = Some(Change { node, joins, answers, answered });
@@ -206,7 +207,7 @@ impl World {
         }
         let state = self.ranges[at].log.now().clone();
         if !state.members.contains(&node) {
-            // It learns that from the directory at some time.
+            // The node eventually learns of its removal from the directory.
             if self.chance(1, 3) {
                 self.node(node).delete(id);
                 return None;
@@ -242,8 +243,8 @@ impl World {
     /// folded.
     fn seal(&mut self, at: usize, node: NodeId) {
         let (id, leader) = (self.ranges[at].id, self.ranges[at].leader);
-        let of_node = self.nodes.get_mut(&node).expect("it is one of them");
-        let replica = of_node.replicas.get_mut(&id).expect("it was there");
+        let of_node = self.nodes.get_mut(&node).expect("the node exists");
+        let replica = of_node.replicas.get_mut(&id).expect("an origin has a replica");
         let has_stopped = replica.is_open
             && self.ranges[at].log.at(replica.applied).takes(node) == Some(Takes::Sealing);
         if has_stopped || self.without == Some(Rule::StopBeforeReport) {
@@ -256,7 +257,8 @@ impl World {
         }
     }
 
-    /// Asks a member whether it has applied an entry and counts its members. Returns whether all others have.
+    /// Checks that one more member has applied an entry and counts its members. Returns whether all others
+    /// have.
     fn ask(&mut self, at: usize, change: &mut Change, index: usize) -> bool {
         let (id, leader) = (self.ranges[at].id, self.ranges[at].leader);
         if change.answers.0 != index {

@@ -1,4 +1,4 @@
-//! What must hold at every moment, and what must be reached once there are no more faults.
+//! The safety checks after every step, and the liveness checks after the faults have stopped.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,9 @@ impl World {
         let state = range.log.at(applied);
         if state.stamp < range.by_all {
             let id = range.id;
-            return Err(format!("{here} serves {id} without what all are said to have applied"));
+            return Err(format!(
+                "{here} serves {id} without an entry reported as applied everywhere"
+            ));
         }
         for (origin, writes) in range.writes.iter().filter(|(origin, _)| **origin != here) {
             let base = state.base.get(origin).copied().unwrap_or_default();
@@ -56,7 +58,7 @@ impl World {
             let has = base.max(held.min(node.visible.of(*origin)));
             let mut lacks =
                 writes.range(has.next()..).take_while(|(at, _)| **at <= self.stable_of(*origin));
-            // A token names the entry that admitted the origin, unless every replica has applied it.
+            // A token includes the entry that admitted the origin, unless every replica has applied it.
             let unnamed = |admitted: usize| {
                 admitted <= applied || range.log.at(admitted).stamp <= range.by_all
             };
@@ -77,7 +79,7 @@ impl World {
             let base = log.now().base.get(origin).copied().unwrap_or_default();
             let (at, _) = writes.range(base.next()..).next()?;
             let is_stable = *at <= self.stable_of(*origin);
-            is_stable.then(|| format!("a write to {id} does not end that of {origin} at {at}"))
+            is_stable.then(|| format!("a write to {id} misses the write of {origin} at {at}"))
         })
     }
 
@@ -85,7 +87,7 @@ impl World {
         self.stable.get(&origin).copied().unwrap_or_default()
     }
 
-    /// Every change must end, and then each node shows everything, and everything is stable.
+    /// Every change must end, and then every write must become visible at each node, and stable.
     pub(super) fn settle(&mut self) -> Result<(), String> {
         self.nodes.values_mut().for_each(|node| node.lags = false);
         self.cut = (NodeId(0), NodeId(0));
@@ -125,12 +127,12 @@ impl World {
             for (here, node) in &self.nodes {
                 let shown = node.visible.of(origin);
                 if node.marks.taking().contains(&origin) && shown < durable {
-                    return Err(format!("{here} shows {origin} up to {shown} for ever"));
+                    return Err(format!("at {here}, V of {origin} is stuck at {shown}"));
                 }
             }
             let stable = self.conclude(origin);
             if stable < durable {
-                return Err(format!("of {origin} nothing above {stable} gets stable"));
+                return Err(format!("the stable timestamp of {origin} is stuck at {stable}"));
             }
         }
         self.check()

@@ -1,4 +1,4 @@
-//! Local writes, how they spread, and what their origins learn of that.
+//! Local writes in the model: their replication, and the reports that their origins receive.
 
 use latitude_streams::Told;
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
@@ -22,7 +22,7 @@ pub(super) enum Message {
 }
 
 impl World {
-    /// From now on two other nodes do not hear each other, often including one that joins or leaves.
+    /// Partitions a new pair of nodes, often including one that joins or leaves.
     pub(super) fn cut(&mut self) {
         let at = self.any_range();
         let node = self.ranges[at].change.as_ref().map(Change::node);
@@ -40,7 +40,7 @@ impl World {
         if range.log_only {
             return self.append(at, Entry::Write);
         }
-        let of_node = self.nodes.get_mut(&node).expect("it is one of them");
+        let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let Some(replica) = of_node.replicas.get(&range.id).filter(|it| it.is_open) else { return };
         if range.log.at(replica.applied).takes(node) != Some(Takes::Active) {
             return;
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// A node pulls an origin's stream. The answer arrives at once or later.
+    /// A node pulls an origin's stream. The reply arrives at once or later.
     pub(super) fn pull(&mut self, node: NodeId, origin: NodeId, late: bool) {
         if node == origin || !self.hears(node, origin) {
             return;
@@ -97,10 +97,10 @@ impl World {
         }
     }
 
-    /// A node notes its progress and reports it to some others.
+    /// A node persists its progress and reports it to some others.
     pub(super) fn tell(&mut self, from: NodeId) {
         let ranges = &self.ranges;
-        let of_node = self.nodes.get_mut(&from).expect("it is one of them");
+        let of_node = self.nodes.get_mut(&from).expect("the node exists");
         of_node.note(|id, applied| {
             let range = ranges.iter().find(|range| range.id == id).expect("it exists");
             range.log.at(applied).stamp
@@ -148,7 +148,8 @@ impl World {
         self.conclude(node);
     }
 
-    /// Computes what tokens may omit: how far a node's stream is stable, and what all have applied of the logs.
+    /// Computes the limits up to which tokens may omit dependencies: the stable timestamp of a node's stream,
+    /// and the commit timestamps that all replicas have applied.
     pub(super) fn conclude(&mut self, node: NodeId) -> Timestamp {
         let of_node = &self.nodes[&node];
         let mut members = of_node.members.clone();
@@ -168,7 +169,7 @@ impl World {
         let all_omit = self.leaves_out(Rule::LogOnlyIsNamed);
         for range in self.ranges.iter_mut().filter(|range| all_omit || !range.log_only) {
             let Some(members) = members.of(range.id) else { continue };
-            let of_node = self.nodes.get_mut(&node).expect("it is one of them");
+            let of_node = self.nodes.get_mut(&node).expect("the node exists");
             let own = of_node.noted.logs.get(&range.id).copied().unwrap_or_default();
             of_node.applied.hear(range.id, node, own);
             let by_all = of_node.applied.by_all(range.id, members.iter().copied());
