@@ -1,12 +1,12 @@
 //! Measures the metadata of local writes: bytes of base for each key, and bytes of memory for each unfolded delta.
 //!
 //! ```text
-//!   adds from three origins, 1,000 a second of made-up time ─▶ folds ─▶ Range::apply ─▶ base (in memory)
+//!   adds from three origins, 1,000 a simulated second ─▶ folds ─▶ Range::apply ─▶ base (in memory)
 //!                                  SweepCursor, at the same time ───▶ sweeps ──┘
 //! ```
 //!
-//! The code is that of a node, but the time is simulated: twenty minutes pass in less than one. It fails if a
-//! counter keeps more than an integer, a commit timestamp and what is not yet stable.
+//! It runs a node's code in simulated time: twenty minutes pass in less than one. It fails if a counter keeps
+//! more than an integer, a commit timestamp and its unstable dependencies.
 //!
 //!     cargo run --release -p latitude-range --example metadata [counter] [set] [overlay]
 
@@ -37,7 +37,7 @@ const CLIENTS: u64 = 64;
 const ADDS: u64 = 1_000_000;
 const ELEMENTS: u64 = 10_000;
 const UNFOLDED: u64 = 200_000;
-/// The time at which it begins, far from zero, so that encoded times are as long as real ones.
+/// The start time. It is far from zero, so that encoded timestamps are as long as real ones.
 const BEGIN_MS: u64 = 90_000_000_000;
 /// Local writes of each origin folded in one entry.
 const FOLDED_AT_ONCE: u64 = 100;
@@ -254,7 +254,7 @@ impl Site {
         for row in self.engine.scan(Column::Base, Scan::from(span)) {
             let (row_key, row) = row?;
             let bytes = row_key.len() + row.len();
-            match decode(&row_key).ok_or("a key that is none")?.kind {
+            match decode(&row_key).ok_or("invalid row key")?.kind {
                 RowKind::Value => {
                     (rows.values, rows.value_bytes) = (rows.values + 1, rows.value_bytes + bytes);
                 }
@@ -276,8 +276,8 @@ fn stable(meta: &RangeMeta) -> OriginTimestamps {
     stable
 }
 
-/// The nth local write, of a session that has read what others wrote: it names what the session saw of each
-/// origin, and the entry that admitted its own one.
+/// The nth local write. Its session has read from every origin, so it depends on each of them, and on the
+/// entry that admitted its own origin.
 fn delta(n: u64, at_ms: u64, name: &str, op: Op) -> Delta {
     let admitted = CommitTimestamp { time: Timestamp::from_ms(BEGIN_MS + 1), node: NodeId(1) };
     let mut past = Dependencies::default();

@@ -6,11 +6,17 @@
 //!                        └─▶ snapshot ─▶ row, row, row ─▶ Auditor ─▶ Audited { checksum, rows, keys }
 //! ```
 //!
-//! Included: metadata (span, epoch, origins and how far each is folded, last commit timestamp, marks of dropped
-//! records), the answers to log writes, values with their commit timestamps, versions and live ids, records of deleted
-//! keys, and the ids beside keys. Not included, because healthy replicas would then look damaged
-//! (pitfall 25): the dependencies of values (dependencies), which a node may trim by its own knowledge; and
-//! everything outside the base: unfolded deltas, watermarks, closed timestamps, the applied position.
+//! The checksum covers:
+//!
+//! - the metadata: span, epoch, origins with their folded timestamps, last commit timestamp, GC commit
+//!   timestamp;
+//! - the stored results of log writes;
+//! - values with their commit timestamps, versions and live ids, tombstones, and the id rows beside keys.
+//!
+//! It omits data in which healthy replicas may differ (pitfall 25):
+//!
+//! - the dependencies of values, which each node may trim at its own pace;
+//! - everything outside the base: unfolded deltas, watermarks, closed timestamps, the applied position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,18 +32,18 @@ use crate::row::ValueRow;
 /// The format of the checksum. It rises with every change, so that two formats are never compared.
 pub const AUDIT_FORMAT: u32 = 1;
 
-/// Makes every replica compute the checksum of its base at this place in the log. The base does not change.
+/// Makes every replica compute the checksum of its base at this log position. The base does not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Audit {
-    /// The checksum's format: [`AUDIT_FORMAT`] of the node that requested the audit. A replica that knows
-    /// another one reports that, and is not compared.
+    /// The checksum's format: [`AUDIT_FORMAT`] of the node that requested the audit. A replica with a
+    /// different format reports that, and is not compared.
     pub format: u32,
 }
 
 /// The result of an audit of a replica's base.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Audited {
-    /// Over all rows, in their order.
+    /// The checksum of all rows, in order.
     pub checksum: u64,
     /// The number of rows.
     pub rows: u64,
@@ -65,7 +71,7 @@ impl Auditor {
     /// Adds the next row.
     ///
     /// # Errors
-    /// This version does not know the row, or it cannot be read: the base is damaged.
+    /// The row is unknown to this version or unreadable: the base is damaged.
     pub fn add(&mut self, row_key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
         if row_key == key::local::applied(self.range) {
             return Ok(());
@@ -77,7 +83,7 @@ impl Auditor {
             self.take(row_key, row);
         } else {
             let what = "key of a row";
-            let message = || format!("{row_key:02x?} is none of this version's");
+            let message = || format!("{row_key:02x?} has an unknown format");
             let named = key::base::decode(row_key);
             match named.ok_or_else(|| DecodeError::Damaged { what, message: message() })?.kind {
                 RowKind::Id(_) => self.take(row_key, row),
@@ -103,8 +109,8 @@ impl Auditor {
     }
 }
 
-/// The replicas that differ from the majority; all of them, if no content has more replicas than every other
-/// one, because then it is unknown which is right.
+/// The replicas whose result differs from the most common one. Returns all of them on a tie, because the
+/// correct result is then unknown.
 pub fn differing<R: Ord + Copy>(audited: &BTreeMap<R, Audited>) -> BTreeSet<R> {
     let mut holders: BTreeMap<Audited, usize> = BTreeMap::new();
     audited.values().for_each(|content| *holders.entry(*content).or_default() += 1);
@@ -202,7 +208,7 @@ mod tests {
         assert_eq!(format!("{:016x}", audited.checksum), "645bd1414ae9bb55");
     }
 
-    /// Pitfall 25: replicas must not differ by what each trims at its own pace.
+    /// Pitfall 25: data that each replica trims at its own pace must not change the checksum.
     #[test]
     fn pasts_and_how_far_the_log_is_applied_are_not_in_it() {
         let expected = audited(&rows(&meta(), &value()));
@@ -277,7 +283,7 @@ mod tests {
         assert_eq!(of(&[7, 7, 7]), []);
         assert_eq!(of(&[7, 8, 7]), [2]);
         assert_eq!(of(&[7, 8, 7, 9, 7]), [2, 4]);
-        assert_eq!(of(&[7, 8]), [1, 2], "it is unknown which");
+        assert_eq!(of(&[7, 8]), [1, 2], "a tie");
         assert_eq!(of(&[7, 8, 8, 7, 9]), [1, 2, 3, 4, 5]);
     }
 }

@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 /// Bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a newer version, or damaged. The replica stops: if it skipped what it does not understand,
-    /// it would differ from the others.
-    #[error("{what} of version {found}; this version knows {known}")]
+    /// The data was written by a newer version, or is damaged. The replica stops: if it skipped the data, it
+    /// would diverge from the other replicas.
+    #[error("{what} has format version {found}, but this build supports only {known}")]
     Version {
-        /// What was read.
+        /// The name of the structure.
         what: &'static str,
         /// Its version byte.
         found: u8,
@@ -27,17 +27,17 @@ pub enum DecodeError {
     /// An extension that this version does not know, and must not ignore.
     #[error("{what} with unknown extension {kind}")]
     Extension {
-        /// What was read.
+        /// The name of the structure.
         what: &'static str,
         /// The extension's kind.
         kind: u16,
     },
-    /// Cut short or damaged.
+    /// The data is truncated or damaged.
     #[error("{what} cannot be read: {message}")]
     Damaged {
-        /// What was read.
+        /// The name of the structure.
         what: &'static str,
-        /// What the decoder says.
+        /// The decoder's error message.
         message: String,
     },
 }
@@ -82,7 +82,7 @@ pub(crate) fn decode_to_end<T: DeserializeOwned>(
     let (value, rest) =
         postcard::take_from_bytes(bytes).map_err(|error| damaged(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(damaged(format!("{} bytes follow it", rest.len())));
+        return Err(damaged(format!("it has {} trailing bytes", rest.len())));
     }
     Ok(value)
 }

@@ -1,9 +1,9 @@
 //! The durable record of one local write.
 //!
 //! ```text
-//!   ┌─────────┬──────────────────┬──────────┬────────────────────────────────┬──────┬──────────┐
-//!   │ version │ origin, position │ range, m │ keyspace, key, op, id, named … │ past │ checksum │
-//!   └─────────┴──────────────────┴──────────┴────────────────────────────────┴──────┴──────────┘
+//!   ┌─────────┬───────────────────┬──────────┬──────────────────────────────────────┬──────┬──────────┐
+//!   │ version │ origin, origin_ts │ range, m │ keyspace, key, op, id, removed ids … │ deps │ checksum │
+//!   └─────────┴───────────────────┴──────────┴──────────────────────────────────────┴──────┴──────────┘
 //! ```
 //!
 //! The same bytes are written to the store, sent to other nodes and carried by the entry that folds the
@@ -31,7 +31,7 @@ const IN_OVERLAY: usize = 384;
 pub struct Delta {
     /// The node that accepted it.
     pub origin: NodeId,
-    /// Its place in that node's stream.
+    /// Its origin timestamp, which orders that node's stream.
     pub position: Timestamp,
     /// The range that held the key at that node and time. After a split the key decides where it is folded.
     pub range: RangeId,
@@ -47,7 +47,7 @@ pub struct Delta {
     pub id: OperationId,
     /// Causal or eventual.
     pub level: Level,
-    /// The ids of the live elements that it ends.
+    /// The ids of the live elements that it removes.
     pub named: Vec<OperationId>,
     /// For later versions. Must-understand: this version knows none.
     pub extensions: Vec<Extension>,
@@ -56,7 +56,8 @@ pub struct Delta {
 }
 
 impl Delta {
-    /// The time with which it is compared with other writes to a register: its birth, below its origin timestamp.
+    /// The time that decides between writes to a register: the write's birth, which is below its origin
+    /// timestamp.
     pub fn time(&self) -> WriteTime {
         WriteTime::of_local_write(&self.id)
     }
@@ -119,11 +120,11 @@ impl Delta {
     }
 }
 
-/// An encoded delta without its checksum, if that is right.
+/// Verifies the checksum of an encoded delta, and returns the bytes before it.
 fn checked(bytes: &[u8]) -> Result<&[u8], DecodeError> {
     let damaged = |message: &str| DecodeError::Damaged { what: "delta", message: message.into() };
     let (body, sum) =
-        bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(|| damaged("it is cut short"))?;
+        bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(|| damaged("it is truncated"))?;
     if xxh3_64(body) != u64::from_le_bytes(*sum) {
         return Err(damaged("its checksum is wrong"));
     }

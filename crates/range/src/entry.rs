@@ -1,9 +1,9 @@
 //! A log entry: folds and operations under one commit timestamp.
 //!
 //! ```text
-//!   ┌─────────┬──────┬───────┬───────┬───────┬──────────┬───────────────────────────┐
-//!   │ version │ kind │ stamp │ range │ epoch │ keyspace │ body: segments, operations │
-//!   └─────────┴──────┴───────┴───────┴───────┴──────────┴───────────────────────────┘
+//!   ┌─────────┬──────┬───────────┬───────┬───────┬──────────┬────────────────────────────┐
+//!   │ version │ kind │ commit_ts │ range │ epoch │ keyspace │ body: segments, operations │
+//!   └─────────┴──────┴───────────┴───────┴───────┴──────────┴────────────────────────────┘
 //! ```
 //!
 //! The kind is must-understand: a replica stops at a kind it does not know. A kind is enabled by the range's
@@ -37,19 +37,20 @@ pub enum EntryKind {
     /// An origin has stopped, at this origin timestamp.
     Sealed = 4,
 
-    /// The range is cut in two.
+    /// The range splits in two.
     Split = 8,
 
-    /// In a part of the range, drops rows that are kept against late copies of writes and are no longer needed.
+    /// Drops expired ids and tombstones in a part of the range.
     Sweep = 13,
-    /// Every replica computes the checksum of its base, at this place in the log.
+    /// Every replica computes the checksum of its base at this log position.
     Audit = 14,
 }
 
 /// A log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its place in the one total order; above the commit timestamp of every entry before it in this log.
+    /// Its commit timestamp, which places it in the total order. It is above that of every earlier entry in
+    /// this log.
     pub stamp: CommitTimestamp,
     /// The range it was proposed in.
     pub range: RangeId,
@@ -68,13 +69,13 @@ pub enum Body {
     Write(Write),
     /// Kind [`EntryKind::Admit`]: this node, which was never admitted, may accept local writes from here on.
     Admit(NodeId),
-    /// The same kind: an origin that was sealed may accept them again.
+    /// Also kind [`EntryKind::Admit`]: a sealed origin may accept local writes again.
     AdmitAgain(Admission),
     /// Kind [`EntryKind::Seal`]: this origin must stop.
     Seal(Admission),
     /// Kind [`EntryKind::Sealed`]: this origin has stopped, and accepted nothing above this origin timestamp.
     Sealed(Admission, Timestamp),
-    /// Kind [`EntryKind::Sweep`]: drops what is no longer needed of these keys.
+    /// Kind [`EntryKind::Sweep`]: collects the garbage of these keys.
     Sweep(Sweep),
     /// Kind [`EntryKind::Audit`]: changes nothing; every replica audits its base.
     Audit(Audit),
@@ -82,8 +83,8 @@ pub enum Body {
     Split(Split),
 }
 
-/// A node's admission as an origin. Entries that change an origin name it, so that a late entry has no effect
-/// on an origin that has been admitted again since.
+/// A node's admission as an origin. Entries that change an origin carry it, so that a late entry has no
+/// effect on an origin that has been admitted again since.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Admission {
     /// The node.
@@ -106,9 +107,9 @@ pub struct Write {
 pub struct Segment {
     /// The node that accepted the local writes.
     pub origin: NodeId,
-    /// The segment holds every delta of the origin in the span with an origin timestamp above this ...
+    /// The exclusive start. The segment holds every delta of the origin in the span in (`from`, `to`].
     pub from: Timestamp,
-    /// ... up to and including this.
+    /// The inclusive end, an origin timestamp like `from`.
     pub to: Timestamp,
     /// The keys it covers.
     pub span: KeySpan,
@@ -130,8 +131,8 @@ pub enum Carried {
 pub struct Operation {
     /// The id with which the write takes effect at most once.
     pub id: OperationId,
-    /// The client has final answers to all its sequences below this one, or has given them up: it sends none
-    /// of them again, and copies still in flight need not take effect.
+    /// The client has received final replies to all its sequences below this one, or has abandoned them. It
+    /// sends none of them again, and copies still in flight need not take effect.
     pub answered_below: u64,
     /// The level it was sent at; strict and sequential writes are applied alike.
     pub level: Level,
@@ -139,14 +140,14 @@ pub struct Operation {
     pub key: Key,
     /// The operation.
     pub op: Op,
-    /// The ids of the live elements that it ends (sets, maps, flags, siblings).
+    /// The ids of the live elements that it removes (sets, maps, flags, siblings).
     pub named: Vec<OperationId>,
-    /// What must have been folded before it: the session's own local writes.
+    /// The local writes that must be folded before it, such as the session's own.
     pub need: OriginTimestamps,
     /// The session's dependency set.
     pub past: Dependencies,
-    /// For later versions (expiry, transaction, result wish). Must-understand: a replica stops at an entry
-    /// with an extension that this version does not know.
+    /// For later versions (expiry, transaction, requested result). Must-understand: a replica stops at an
+    /// entry with an extension that this version does not know.
     pub extensions: Vec<Extension>,
 }
 
@@ -169,7 +170,7 @@ impl Operation {
     }
 }
 
-/// An addition of a later version to an operation or a value.
+/// Data that a later version adds to an operation or a value.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Extension {
     /// The kind.
@@ -251,7 +252,7 @@ impl Entry {
                         let (of, last) = codec::decode_to_end("log entry", rest)?;
                         Body::Sealed(of, last)
                     }
-                    // A node that was never admitted has no admission to name.
+                    // A first admission carries only the node id.
                     _ => match postcard::take_from_bytes::<NodeId>(rest).map_err(damaged)? {
                         (node, []) => Body::Admit(node),
                         _ => Body::AdmitAgain(codec::decode_to_end("log entry", rest)?),
@@ -267,8 +268,8 @@ impl Entry {
         }
     }
 
-    /// The entry that a replica applies under the configuration at this log index: a split that was proposed under
-    /// another one does nothing.
+    /// The entry to apply under the configuration at this log index. A split that was proposed under a
+    /// different configuration becomes an empty write.
     #[must_use]
     pub fn under(self, members_at: u64) -> Self {
         match &self.body {

@@ -1,4 +1,4 @@
-//! Decides what the leader of a range folds next.
+//! Chooses the deltas that the leader of a range folds next.
 //!
 //! ```text
 //!   stream of o:  ──────F──────────●────●──────●────W──▶
@@ -19,22 +19,22 @@ use crate::entry::{Carried, Segment};
 use crate::meta::{Origin, OriginState};
 use crate::overlay::Overlay;
 
-/// How far one leadership has proposed to fold each origin.
+/// The origin timestamp up to which one leadership has proposed to fold each origin.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FoldCursor {
     proposed: BTreeMap<NodeId, Timestamp>,
-    /// The origin to begin with next time, so that none waits behind another for ever.
+    /// The origin to begin with next time, so that no origin starves.
     turn: usize,
 }
 
 impl FoldCursor {
-    /// Call this when no entry in flight will be applied any more.
+    /// Forgets all proposals. Call this when no entry in flight can be applied any more.
     pub fn reset(&mut self) {
         self.proposed.clear();
     }
 
-    /// The first of these origins that is neither folded nor proposed as far as needed. An origin that has
-    /// stopped for good is only needed up to its last origin timestamp.
+    /// The first of these origins that is neither folded nor proposed as far as required. A sealed or lost
+    /// origin is required only up to its last origin timestamp.
     pub fn behind(&self, origins: &[Origin], need: &OriginTimestamps) -> Option<NodeId> {
         let is_behind = |origin: &&Origin| {
             let proposed = self.proposed.get(&origin.node).copied().unwrap_or_default();
@@ -44,9 +44,9 @@ impl FoldCursor {
         origins.iter().find(is_behind).map(|origin| origin.node)
     }
 
-    /// Returns the next segments, beginning with another origin each time, and advances the cursor.
+    /// Returns the next segments, beginning with a different origin each time, and advances the cursor.
     ///
-    /// - `marks`: W of an origin in this range.
+    /// - `watermarks`: W of an origin in this range.
     /// - `need`: fold at least up to here, with an empty segment if there are no deltas.
     /// - `bytes_max`: the approximate limit: no delta is added once the segments have this size.
     pub fn next(
@@ -95,13 +95,14 @@ impl FoldCursor {
     }
 }
 
-/// Whether a base has folded all that is needed of these origins. An origin that has stopped for good is only
-/// needed up to its last origin timestamp.
+/// Whether a base has folded each of these origins as far as required. A sealed or lost origin is required
+/// only up to its last origin timestamp.
 pub fn has_folded(origins: &[Origin], need: &OriginTimestamps) -> bool {
     origins.iter().all(|origin| origin.folded >= origin.capped(need.of(origin.node)))
 }
 
-/// The origins that have stopped for good below the given origin timestamps, each with its last origin timestamp.
+/// The origins that were sealed or lost below the given origin timestamps, each with its last origin
+/// timestamp.
 pub fn capped<'a>(
     origins: &'a [Origin],
     positions: &'a OriginTimestamps,

@@ -1,7 +1,9 @@
-//! The versions of registers that were folded lately, so that the next fold of one need not read its row.
+//! Caches the versions of recently folded registers, so that the next fold of such a register need not read
+//! its row.
 //!
-//! A fold that wins replaces the value, and needs only the old version and dependencies. This is a cache: apply writes
-//! the same rows with it and without it (INV-9). All replicas of a node share one table, where a key has one bucket.
+//! A fold that wins replaces the value, and needs only the old version and dependencies. Apply writes the
+//! same rows with and without the cache (INV-9). All replicas of a node share one table, in which each key
+//! hashes to one bucket.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -10,9 +12,9 @@ use latitude_types::{Dependencies, WriteTime};
 use xxhash_rust::xxh3::xxh3_64;
 
 const BUCKETS: usize = 1 << 14;
-/// The registers of a bucket. With one, a seventh of 10,000 keys would displace each other.
+/// The number of registers in a bucket. With one, a seventh of 10,000 keys would evict each other.
 const WAYS: usize = 4;
-/// A register whose key and dependencies take more is not kept. So the table stays below 32 MiB.
+/// The size limit of a cached register's key and dependencies. It keeps the table below 32 MiB.
 const BYTES_MAX: usize = 256;
 
 /// Registers with the hashes of their keys, the newest first.
@@ -34,20 +36,20 @@ pub struct RecentTable {
 
 /// The part of the table that one replica sees.
 ///
-/// HAZARD: every write to the replica's base must go through a [`Staged`](crate::Staged) that has this, and be stored.
-/// After any other change, such as a snapshot, the replica needs a new one.
+/// HAZARD: every write to the replica's base must go through a [`Staged`](crate::Staged) that has this cache,
+/// and must then be stored. After any other change, such as a snapshot, the replica needs a new cache.
 pub struct Recent {
     table: Arc<RecentTable>,
     owner: u64,
 }
 
 impl Recent {
-    /// Knows no register.
+    /// Creates an empty cache in `table`.
     pub fn new(table: &Arc<RecentTable>) -> Self {
         Self { table: Arc::clone(table), owner: table.owners.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Forgets a row, and returns its version and dependencies if they were known.
+    /// Removes a row from the cache, and returns its version and dependencies if it was cached.
     pub(crate) fn take(&self, key: &[u8]) -> Option<(WriteTime, Dependencies)> {
         let (buckets, hash) = (self.table.buckets.get()?, xxh3_64(key));
         let (_, found) = bucket(buckets, hash).iter_mut().find_map(|slot| {
@@ -56,7 +58,7 @@ impl Recent {
         Some((found.version, found.past))
     }
 
-    /// Notes a row that has just been [taken](Self::take).
+    /// Caches a row that has just been [taken](Self::take).
     pub(crate) fn insert(&self, key: &[u8], version: WriteTime, past: &Dependencies) {
         if key.len() + past.size() <= BYTES_MAX {
             let buckets =

@@ -1,4 +1,5 @@
-//! Entries, local writes and rows as another node may send them, or a damaged store.
+//! Fuzzes the decoding of entries, deltas and rows, which come from other nodes or from a store that may be
+//! damaged.
 
 use bytes::Bytes;
 use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op, ValueType};
@@ -37,7 +38,7 @@ fn past() -> Dependencies {
     past
 }
 
-/// One of each kind.
+/// One operation of each kind.
 fn ops() -> Vec<Op> {
     let (name, value) = (Bytes::from_static(b"f"), Bytes::from_static(b"v"));
     let version = WriteTime::of_log_write(stamp(10), 0);
@@ -99,7 +100,7 @@ fn write(operations: Vec<Operation>) -> Body {
     Body::Write(Write { segments: vec![], operations })
 }
 
-/// Every kind of entry, stamped above those of [`written`].
+/// Every kind of entry, with commit timestamps above those of [`written`].
 fn entries() -> Vec<Entry> {
     let deltas = (1..).zip(ops()).map(|(at, op)| Carried::Whole(delta(at, op).encode()));
     let segment = Segment {
@@ -129,7 +130,7 @@ fn entries() -> Vec<Entry> {
     bodies.into_iter().map(|body| entry(1_000, body)).collect()
 }
 
-/// A range of this type in which something of everything is written.
+/// A range of this type to which every operation has been applied.
 fn written(value_type: ValueType) -> (MemoryEngine, Range) {
     let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
     let mut meta = RangeMeta::new(RANGE, KEYSPACE, KeySpan::all(), 1024, false);
@@ -158,7 +159,7 @@ fn apply(engine: &MemoryEngine, range: &mut Range, entry: &Entry) -> bool {
     applied
 }
 
-/// What a client or a node can put into a log must not stop the replicas that apply it.
+/// No entry that a client or a node can put into a log may stop the replicas that apply it.
 #[test]
 fn entries_of_a_log() {
     fuzz(entries().iter().map(Entry::encode), |bytes| {

@@ -1,5 +1,5 @@
-//! The rows beside a key with the ids of local writes that have taken effect in the base, or were ended
-//! before they arrived.
+//! The id rows beside a key. They hold the ids of local writes that have taken effect in the base, or were
+//! removed before they arrived.
 
 use latitude_crdt::{Fate, Ids};
 use latitude_probe::Mark;

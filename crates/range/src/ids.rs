@@ -1,4 +1,4 @@
-//! The ids of log writes that have taken effect, with their answers.
+//! Deduplicates log writes: stores the ids that have taken effect, with their results.
 //!
 //! ```text
 //!   client ─▶ window:   answered_below = 4        5 ─▶ Written      7 ─▶ Mismatch
@@ -7,15 +7,15 @@
 //! ```
 //!
 //! There is one window per client, in one row of the base, so that an entry with many operations of one
-//! client writes one row. A window is dropped once the range's last commit timestamp is ten minutes after the newest
-//! birth in it: from then on apply refuses every id it could hold. The window of a client that continues to
-//! write stays, but whenever it is written it drops the answers to ids that are already refused: a client
-//! that never confirms its answers costs ten minutes of answers, not all of them. What is dropped depends
-//! only on the base and the entry, so all replicas drop the same (INV-9).
+//! client writes one row. A window is dropped once the range's last commit timestamp is ten minutes after the
+//! newest birth in it: from then on apply refuses every id it could hold. The window of a client that keeps
+//! writing stays, but each write drops the results of expired ids. So a client that never confirms its
+//! replies costs only ten minutes of results. Dropping depends only on the base and the entry, so all
+//! replicas drop the same results (INV-9).
 //!
 //! Copies may arrive in any order. A sequence below `answered_below` is refused even if no copy of it was
-//! seen before: its client has confirmed that it sends none again, so this one is a late copy of a write that
-//! failed elsewhere or was given up.
+//! seen before. Its client has confirmed that it will not send it again, so this is a late copy of a write
+//! that failed elsewhere or was abandoned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,7 @@ fn expires_at(birth: Timestamp) -> Timestamp {
     birth.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }
 
-/// The answer to a write.
+/// The stored result of a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Answer {
     /// The result of the write.
@@ -73,9 +73,9 @@ pub struct Answer {
 pub enum Lookup {
     /// It has not taken effect here.
     New,
-    /// It has, with this answer.
+    /// It has taken effect, with this result.
     Known(Answer),
-    /// The client has its answer, which is no longer kept.
+    /// The client has confirmed its reply, so the result was dropped.
     Retired,
 }
 
@@ -92,14 +92,14 @@ impl IdTable {
         }
     }
 
-    /// Notes that `id` has taken effect with this answer, and that the client has its answers to every
+    /// Records that `id` has taken effect with this result, and that the client has its replies to every
     /// sequence below `answered_below`.
     pub fn record(&mut self, id: &OperationId, answered_below: u64, answer: Answer) {
         let window = self.windows.entry(id.client).or_default();
         self.by_expiry.remove(&(window.expires_at(), id.client));
         window.newest_birth = window.newest_birth.max(id.birth);
         window.answers.insert(id.sequence, Kept { birth: id.birth, answer });
-        // Never past this operation itself, which is answered only now.
+        // Never retire this operation itself: its client has no reply yet.
         window.answered_below = window.answered_below.max(answered_below.min(id.sequence));
         while let Some(first) = window.answers.first_entry()
             && *first.key() < window.answered_below
@@ -110,7 +110,7 @@ impl IdTable {
         self.dirty.insert(id.client);
     }
 
-    /// Drops the windows whose ids an entry stamped `now` would all refuse.
+    /// Drops the windows whose ids have all expired at the commit timestamp `now`.
     pub fn expire(&mut self, now: Timestamp) {
         while let Some((expires_at, client)) = self.by_expiry.first().copied() {
             if now <= expires_at {
@@ -122,8 +122,8 @@ impl IdTable {
         }
     }
 
-    /// The rows that changed since the last call, without answers to ids that entries stamped `now` or later
-    /// refuse; `None`: the row is deleted.
+    /// The rows that changed since the last call, without the results of ids that have expired at `now`.
+    /// `None` means that the row is deleted.
     pub(crate) fn take_dirty(
         &mut self,
         now: Timestamp,
@@ -137,7 +137,7 @@ impl IdTable {
         })
     }
 
-    /// The same ids for a range that has no rows of them yet.
+    /// A copy for a new range, with every window marked as dirty.
     pub(crate) fn copied(&self) -> Self {
         Self { dirty: self.windows.keys().copied().collect(), ..self.clone() }
     }
@@ -150,15 +150,14 @@ impl IdTable {
         Ok(())
     }
 
-    /// The windows: for each client the sequence below which it has its answers, and the sequences that are
-    /// still known.
+    /// The windows: each client with its `answered_below` and the sequences whose results are stored.
     pub fn kept(&self) -> impl Iterator<Item = (ClientId, u64, impl Iterator<Item = u64>)> {
         self.windows.iter().map(|(client, window)| {
             (*client, window.answered_below, window.answers.keys().copied())
         })
     }
 
-    /// How many clients have a window.
+    /// The number of clients that have a window.
     pub fn clients(&self) -> usize {
         self.windows.len()
     }

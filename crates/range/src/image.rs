@@ -1,6 +1,6 @@
-//! A range's base as rows: sent to a replica that is too far behind for the log.
+//! A range's base as rows, for a snapshot to a replica that is too far behind for the log.
 //!
-//! It depends only on the base at one place in the log. Overlay and streams are not part of it: unfolded
+//! The image depends only on the base at one log position. Overlay and streams are not part of it: unfolded
 //! local writes stay when a base is installed (pitfall 10).
 
 use latitude_storage::key::{self, Span};

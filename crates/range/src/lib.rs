@@ -2,20 +2,20 @@
 //!
 //! ```text
 //!   client ─▶ leader: Operation ─┐
-//!                                ├─ Entry (stamp, operations) ─▶ log ─▶ Range::apply ─▶ Batch, replies
-//!                    Segment ────┘                                          │
-//!                                                             Reader ◀── base rows
+//!                                ├─ Entry (commit_ts, body) ─▶ log ─▶ Range::apply ─▶ Batch, replies
+//!                    Segment ────┘                                        │
+//!                                                           Reader ◀── base rows
 //! ```
 //!
 //! The invariants it keeps (`docs/spec.md`, section 2):
 //!
-//! * INV-3: applied commit timestamps strictly rise; an entry whose commit timestamp does not is refused, by every
-//!   replica alike, and has no effect.
+//! * INV-3: applied commit timestamps strictly rise. Every replica refuses an entry whose commit timestamp
+//!   does not, and that entry has no effect.
 //! * INV-8: an operation id takes effect once, at one index.
 //! * INV-9: the base is a function of the log alone: nothing here reads a clock, a random number or
 //!   anything that is not in the log or in the base.
 //!
-//! This crate knows nothing of Raft, RocksDB, who leads, or the time. Other crates decide what depends on them.
+//! This crate knows nothing of Raft, RocksDB, leadership or the current time.
 
 mod audit;
 mod codec;

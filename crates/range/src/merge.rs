@@ -1,4 +1,4 @@
-//! Merges writes into the rows of a key: log writes at their place, and folded deltas.
+//! Merges writes into the rows of a key: log writes at their log position, and folded deltas.
 
 use latitude_crdt::{
     Content, Element, Ids, LogPlace, MergeError, Op, Outcome, Returns, State, Value, ValueType,
@@ -16,7 +16,7 @@ use crate::range::{ApplyError, Done, Refusal};
 use crate::row::ValueRow;
 use crate::staged::Staged;
 
-/// The place in the log of a merge, and the type of its value.
+/// The log position of a merge, and the keyspace and type of its value.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) keyspace: KeyspaceId,
@@ -28,17 +28,17 @@ pub(crate) struct Place {
 enum Merged {
     /// The key's new row.
     Into(ValueRow),
-    /// The condition did not hold; `past` has the dependencies of what was found.
+    /// The condition did not hold. Carries the dependencies of the value that was found.
     Mismatch { found: Option<WriteTime>, past: Dependencies },
-    /// The sum would have been out of bounds; `past` has the dependencies of what was found.
+    /// The sum would have been out of bounds. Carries the dependencies of the value that was found.
     OutOfBounds { found: i64, past: Dependencies },
     /// The key is full.
     Full,
 }
 
 impl Place {
-    /// Applies a log write whose id is new and whose key is in the range. Returns its result, and the
-    /// dependencies of what the result tells about the previous value.
+    /// Applies a log write whose id is new and whose key is in the range. Returns its result and, if the
+    /// result reveals the previous value, that value's dependencies.
     pub(crate) fn log_write(
         &self,
         operation: &Operation,
@@ -85,12 +85,12 @@ impl Place {
         Ok(())
     }
 
-    /// Whether the new row does not depend on the old one: a log write to a register without a condition.
+    /// Whether the new row does not depend on the old one: an unconditional log write to a register.
     ///
-    /// It always wins. Earlier log writes have lower places (INV-3), and a folded write was born below its origin
-    /// timestamp, which is below the commit timestamp of its fold. The dependencies of the old value are dropped,
-    /// because a reader of the new one is above the entry. Other types still hold, or may show again, something of what
-    /// was merged before.
+    /// Such a write always wins. Earlier log writes have lower positions (INV-3), and a folded write was born
+    /// below its origin timestamp, which is below the commit timestamp of its fold. The dependencies of the
+    /// old value are dropped, because a reader of the new value is past the entry. Other types keep data from
+    /// earlier writes, or may expose it again.
     fn overwrites(&self, write: &Write<'_>) -> bool {
         let replaces_value = match write.op {
             Op::Put { .. } | Op::Delete => true,
@@ -164,7 +164,7 @@ impl Place {
         let row = ValueRow {
             stamp: self.at.stamp,
             ordinal: self.at.ordinal,
-            // It has a version from the first write on.
+            // The state has a version from the first write on.
             version: state.version.unwrap_or_else(|| write.time()),
             content: state.content,
             extensions: Vec::new(),

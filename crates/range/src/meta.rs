@@ -29,19 +29,19 @@ pub struct RangeMeta {
     pub value_type: ValueType,
     /// The longest value, in bytes.
     pub value_len_max: u32,
-    /// Whether local writes are excluded for ever.
+    /// Whether local writes are permanently excluded.
     pub log_only: bool,
     /// The commit timestamp of the last entry applied; [`CommitTimestamp::ZERO`] before the first.
     pub last_stamp: CommitTimestamp,
-    /// Every commit timestamp given in the range is above this: the commit timestamp of the split that made it.
+    /// The commit timestamp of the split that created the range. Every entry of the range is above it.
     pub floor: CommitTimestamp,
     /// Never set. Stored metadata has a byte for it.
     pub freeze: Option<Timestamp>,
     /// The nodes that accept local writes, and how far each is folded.
     pub origins: Vec<Origin>,
-    /// The largest commit timestamp of a deletion whose record has been dropped.
+    /// The largest commit timestamp of a dropped tombstone.
     pub gc_stamp: CommitTimestamp,
-    /// The dependencies of those deletions.
+    /// The dependencies of the dropped tombstones.
     pub gc_past: Dependencies,
     /// Determines which entry kinds may be proposed.
     pub feature_level: u32,
@@ -56,7 +56,7 @@ pub struct Origin {
     pub state: OriginState,
     /// The commit timestamp that admitted it: its first possible origin timestamp.
     pub admitted: CommitTimestamp,
-    /// Every delta of it up to here is in the base.
+    /// F: the base has all its deltas up to this origin timestamp.
     pub folded: Timestamp,
     /// For a sealed or lost origin: it has no delta above this origin timestamp.
     pub last: Option<Timestamp>,
@@ -76,7 +76,7 @@ pub enum OriginState {
 }
 
 impl Origin {
-    /// The admission that it has this state under.
+    /// The origin's current admission.
     pub fn admission(&self) -> Admission {
         Admission { node: self.node, stamp: self.admitted }
     }
@@ -86,7 +86,7 @@ impl Origin {
         (self.admitted, self.state)
     }
 
-    /// Limits `needed` to the last origin timestamp of an origin that has stopped for good.
+    /// Limits `needed` to the last origin timestamp of a sealed or lost origin.
     pub fn capped(&self, needed: Timestamp) -> Timestamp {
         self.last.map_or(needed, |last| needed.min(last))
     }

@@ -1,17 +1,17 @@
 //! The deltas of one range that a replica holds and its base does not include.
 //!
 //! ```text
-//!   origin ─▶ deltas by position      what the leader folds, in order
-//!   key ──▶ deltas of the key         what a local read merges with the base
+//!   origin ─▶ deltas by origin timestamp   the leader folds them in this order
+//!   key ──▶ deltas of the key              a local read merges them with the base
 //! ```
 //!
-//! The index by key is the dearest, and only reads need it. So a delta enters it at the next read, and a delta that is
-//! folded before that never does.
+//! The index by key is the most expensive, and only reads need it. So a delta enters it at the next read, and
+//! a delta that is folded before that never does.
 //!
-//! It is in memory: a quota bounds it, and its deltas are durable elsewhere (in the column `Stream`). A
-//! reader first reads the overlay and then takes its snapshot of the base, and a delta is removed here only
-//! after the batch that folds it can be read. So a delta is always in at least one of them, and it is counted
-//! once, because a reader leaves out what its snapshot has folded.
+//! The overlay is in memory: a quota bounds it, and its deltas are durable in the column `Stream`. A reader
+//! first reads the overlay and then takes its snapshot of the base. A delta is removed here only after the
+//! batch that folds it is readable. So a delta is always in at least one of the two. It counts once, because
+//! a reader skips the deltas that its snapshot has folded.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +23,7 @@ use latitude_types::{Key, KeySpan, NodeId, OperationId, Timestamp};
 use crate::delta::Delta;
 use crate::meta::Origin;
 
-/// So many deltas of an origin wait for the index at most. This bounds the work of a first read.
+/// The most unindexed deltas of an origin. This bounds the work of a first read.
 const UNINDEXED_MAX: usize = 4096;
 
 /// For each origin the number of deltas, and their highest origin timestamp.
@@ -61,7 +61,7 @@ impl Shown {
     }
 }
 
-/// Whether a base has a delta, or will never have it: deltas of a node that is no origin do not count.
+/// Whether a base has a delta, or will never have it because its node is not an origin.
 pub(crate) fn is_folded(delta: &Delta, origins: &[Origin]) -> bool {
     origins
         .iter()
@@ -72,14 +72,14 @@ pub(crate) fn is_folded(delta: &Delta, origins: &[Origin]) -> bool {
 /// The deltas of one origin.
 #[derive(Clone, Debug, Default)]
 struct Held {
-    /// By position. Nearly all enter at the back and leave at the front.
+    /// Sorted by origin timestamp. Nearly all enter at the back and leave at the front.
     deltas: VecDeque<Arc<Delta>>,
-    /// So many of the first are in the index by key.
+    /// The length of the prefix that is in the index by key.
     indexed: usize,
 }
 
 impl Held {
-    /// The number of deltas up to a position.
+    /// The number of deltas up to an origin timestamp.
     fn count_up_to(&self, position: Timestamp) -> usize {
         match self.deltas.back() {
             Some(last) if last.position <= position => self.deltas.len(),
@@ -126,7 +126,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Adds a delta. Returns `false` if it is there already.
+    /// Adds a delta. Returns `false` if the overlay has it already.
     pub fn insert(&mut self, delta: Arc<Delta>) -> bool {
         let held = self.by_origin.entry(delta.origin).or_default();
         let at = held.count_up_to(delta.position);
@@ -174,7 +174,7 @@ impl Overlay {
         }
     }
 
-    /// Removes the deltas of an origin that the range's log no longer names: the base has all of them.
+    /// Removes the deltas of an origin that the range's log has removed. The base has all of them.
     pub fn remove_origin(&mut self, node: NodeId) {
         if let Some(last) = self.by_origin.get(&node).and_then(|held| held.deltas.back()) {
             self.drop_up_to(node, last.position);
@@ -202,7 +202,7 @@ impl Overlay {
         }
     }
 
-    /// The first copy of a write that arrived, while it is here.
+    /// The first copy of a write that arrived, until it is folded.
     pub fn of_id(&self, id: &OperationId) -> Option<&Arc<Delta>> {
         self.by_id.get(id)
     }
@@ -212,7 +212,7 @@ impl Overlay {
         Some(self.by_origin.get(&origin)?.deltas.front()?.position)
     }
 
-    /// The deltas that a read of these keys may show: those of each origin up to the origin timestamp that `limit`
+    /// The visible deltas of these keys: those of each origin up to the origin timestamp that `limit`
     /// returns.
     pub fn shown(&self, span: &KeySpan, limit: impl Fn(NodeId) -> Timestamp) -> Shown {
         // Most reads have one key.
@@ -243,14 +243,14 @@ impl Overlay {
         Shown(shown)
     }
 
-    /// Whether it proves that an origin has no delta with an origin timestamp in (`from`, `to`]. It proves nothing
-    /// about deltas that it has dropped: a base that has folded only up to `from` may lack them.
+    /// Whether the overlay proves that an origin has no delta in (`from`, `to`]. It proves nothing about
+    /// deltas that it has dropped: a base that has folded only up to `from` may lack them.
     pub fn has_none(&self, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
         let dropped = self.dropped.get(&origin).copied().unwrap_or_default();
         dropped <= from && self.of_origin(origin, from, to).next().is_none()
     }
 
-    /// The deltas of an origin positioned in (`from`, `to`], in order.
+    /// The deltas of an origin with origin timestamps in (`from`, `to`], in order.
     pub fn of_origin(
         &self,
         origin: NodeId,

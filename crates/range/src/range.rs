@@ -24,17 +24,17 @@ use crate::sweep::{self, Change, Sweep};
 
 /// One key range, replayed identically on every replica.
 ///
-/// Holds in memory what every entry needs (the metadata and the ids). Both are also rows of the base, written
-/// in the same batch as the effects of the entry.
+/// Holds the metadata and the ids in memory, because every entry needs them. Both are also rows of the base,
+/// written in the same batch as the effects of the entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Range {
     meta: RangeMeta,
     ids: IdTable,
-    /// Applying an entry failed, perhaps half-way: the state in memory is useless now.
+    /// The error of an entry that failed, perhaps half-way. The state in memory is then invalid.
     failed: Option<ApplyError>,
 }
 
-/// The answer to an entry's proposer: one reply for each operation, in order.
+/// The result of an entry for its proposer: one reply for each operation, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
     /// In the order of the entry's operations.
@@ -46,49 +46,49 @@ pub struct Applied {
 /// The reply to one operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
-    /// Its result, or why it had no effect.
+    /// Its result, or the reason why it had no effect.
     pub result: Result<Done, Refusal>,
-    /// The id was known: `result` is the answer to the first copy.
+    /// Whether the id was known, so that `result` is the result of the first copy.
     pub duplicate: bool,
-    /// The dependencies of what `result` tells about the previous value; not kept for later copies.
+    /// The dependencies of the previous value, if `result` reveals it. They are not stored for later copies.
     pub follows: Dependencies,
 }
 
 /// The result of a log write.
 ///
-/// The order of the variants is part of the format: new ones go to the end.
+/// The order of the variants is part of the stored format: add new ones at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Done {
-    /// The key was written, or deleted; this is the version it has now.
+    /// The key was written or deleted.
     Written {
         /// The new version.
         version: WriteTime,
     },
-    /// The condition did not hold; this is the version found, if the key exists.
+    /// The condition did not hold.
     Mismatch {
-        /// The version found.
+        /// The key's current version, if the key exists.
         found: Option<WriteTime>,
     },
-    /// The sum would have been out of bounds; this is the one found.
+    /// The sum would have been out of bounds.
     OutOfBounds {
-        /// The sum found.
+        /// The current sum.
         found: i64,
     },
-    /// A counter was added to.
+    /// The amount was added to the counter.
     Added {
-        /// The version it has now.
+        /// The new version.
         version: WriteTime,
-        /// The new sum, limited to the ends of its integer type.
+        /// The new sum, clamped to 64 bits.
         sum: i64,
     },
 }
 
-/// Why an operation had no effect. The log alone decides this, so every replica refuses the same.
+/// The reason why an operation had no effect. The log alone decides this, so all replicas agree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The entry's commit timestamp is not above the last one (INV-3): propose again with a new commit timestamp.
     Restamp,
-    /// The key is not in the range at the entry's place in the log.
+    /// The key is not in the range at the entry's log position.
     Moved,
     /// The entry belongs to another keyspace.
     KeyspaceChanged,
@@ -96,7 +96,7 @@ pub enum Refusal {
     IdExpired,
     /// The id's birth is after the commit timestamp.
     IdFromFuture,
-    /// The client has the answer to this id, which is no longer kept.
+    /// The client has confirmed the reply to this id, so its result was dropped.
     IdRetired,
 
     /// Local writes that the operation needs in the base are not folded yet.
@@ -111,53 +111,55 @@ impl Refusal {
     /// Converts the refusal into a client's error.
     pub fn into_error(self) -> Error {
         match self {
-            Self::Restamp => {
-                Error::new(Reason::LeaderChanged, "the write lost its place in the log: retry")
-            }
+            Self::Restamp => Error::new(
+                Reason::LeaderChanged,
+                "the write was not applied because its commit timestamp is out of order: retry",
+            ),
             Self::Moved => Error::new(
                 Reason::RangeMoved,
-                "the key moved to another range: learn the ranges again",
+                "the key moved to another range: refresh the range map and retry",
             ),
             Self::KeyspaceChanged => Error::new(
                 Reason::KeyspaceChanged,
-                "the keyspace is another one than the request was routed by",
+                "the keyspace was dropped or recreated after the request was routed",
             ),
-            // An earlier copy may have taken effect. That is no longer known, which is why it is refused.
+            // An earlier copy may have taken effect. The range cannot know, which is why it refuses this one.
             Self::IdExpired => Error::unknown(
                 Reason::IdExpired,
-                "the write's id is more than ten minutes old, so it is no longer known whether an earlier \
-                 copy of the write took effect: read, and write again with a new id if it did not",
+                "the write's id is more than ten minutes old, so it is unknown whether an earlier \
+                 copy took effect: read the key, and write again with a new id if it did not",
             ),
             Self::IdFromFuture => Error::new(
                 Reason::IdFromFuture,
-                "the write's id was born after this cluster's clock: make births from the clock in replies",
+                "the write id's birth is ahead of the cluster's clock: derive births from the clock in replies",
             ),
 
             Self::NotFolded => Error::new(
                 Reason::NotFolded,
-                "local writes of the session are not in the range's log yet: try again",
+                "the session's local writes are not folded into the range's log yet: retry",
             ),
             Self::Full => Error::new(
                 Reason::ValueTooLarge,
                 format!(
-                    "the key holds more than {CONTENT_LEN_MAX} bytes already, and takes no more: remove some of it, or \
-                     spread it over several keys"
+                    "the key already holds more than {CONTENT_LEN_MAX} bytes: remove some elements, or \
+                     spread them over several keys"
                 ),
             ),
             Self::Misfit => Error::new(
                 Reason::TypeMismatch,
-                "values of the keyspace's type have no such operation",
+                "the keyspace's value type does not support this operation",
             ),
-            // Its answer is gone, whether the write happened or was refused.
+            // The result was dropped, so it is unknown whether the write happened or was refused.
             Self::IdRetired => Error::unknown(
                 Reason::IdRetired,
-                "the write was answered before and its answer is no longer kept",
+                "the client already confirmed the reply to this write id, so its result was dropped",
             ),
         }
     }
 }
 
-/// Applying failed for a reason outside of the log: this replica must stop, or it would differ from the others.
+/// Applying failed for a reason outside of the log. This replica must stop, or it would diverge from the
+/// others.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// The store failed.
@@ -167,7 +169,7 @@ pub enum ApplyError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
     /// The entry uses a feature that this version does not know.
-    #[error("the entry uses {0}, which this version does not know")]
+    #[error("the entry uses {0}, which this version does not support")]
     Unsupported(&'static str),
     /// The base has no such range.
     #[error("the store holds no base of range {0}")]
@@ -270,7 +272,7 @@ impl Range {
                 Body::Sealed(of, last) => self.sealed(*of, *last, entry.stamp),
                 Body::Sweep(sweep) => self.sweep(sweep, staged)?,
                 Body::Split(split) => {
-                    // A retry finds its first answer in either range.
+                    // Both ranges keep the ids, so that a retry finds its first result in either.
                     let with_ids = |meta| Self { meta, ids: self.ids.copied(), failed: None };
                     child = split.divide(&mut self.meta).map(with_ids).map(Box::new);
                 }
@@ -292,8 +294,8 @@ impl Range {
         Place { keyspace, value_type, at: LogPlace { stamp, ordinal } }
     }
 
-    /// The node may accept local writes from here on, above this commit timestamp. No effect on a node that is an
-    /// origin already, or was one and has stopped.
+    /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is
+    /// listed as an origin already, even a sealed one.
     fn admit(&mut self, node: NodeId, stamp: CommitTimestamp) {
         if self.meta.log_only {
             return;
@@ -310,8 +312,8 @@ impl Range {
         }
     }
 
-    /// A sealed origin may accept local writes again, above this commit timestamp. All its earlier writes are folded,
-    /// and it has accepted none since.
+    /// Admits a sealed origin again, above this commit timestamp. All its earlier writes are folded, and it
+    /// has accepted none since.
     fn admit_again(&mut self, of: Admission, stamp: CommitTimestamp) {
         if let Some(origin) = self.origin_in(of, OriginState::Sealed) {
             let state = OriginState::Active;
@@ -319,15 +321,15 @@ impl Range {
         }
     }
 
-    /// The origin must stop once it has applied this.
+    /// Orders an origin to stop accepting writes once it has applied this entry.
     fn seal(&mut self, of: Admission) {
         if let Some(origin) = self.origin_in(of, OriginState::Active) {
             origin.state = OriginState::Sealing;
         }
     }
 
-    /// The origin has stopped and accepted nothing above `last`. No effect while that is not folded: the base
-    /// must have all its deltas before other nodes stop waiting for more.
+    /// Records that an origin has stopped and accepted nothing above `last`. No effect until `last` is
+    /// folded: the base must have all its deltas before other nodes stop waiting for more.
     fn sealed(&mut self, of: Admission, last: Timestamp, stamp: CommitTimestamp) {
         let Some(origin) = self.origin_in(of, OriginState::Sealing) else { return };
         if last <= origin.folded && last < stamp.time {
@@ -335,10 +337,12 @@ impl Range {
         }
     }
 
-    /// The log names the nodes that have a replica from here on, in any role; for a joint configuration those
-    /// of both sets. Sealed origins that are not among them are removed: all their writes are in the base, no
-    /// more can follow, and the mark of their streams here would never advance. A node that comes back is
-    /// admitted as if for the first time.
+    /// Applies a membership change. `members` are the nodes that have a replica from here on, in any role;
+    /// for a joint configuration, those of both sets.
+    ///
+    /// Sealed origins that are not members are removed: all their writes are in the base, no more can follow,
+    /// and the watermarks of their streams would never advance. A node that comes back is admitted as if for
+    /// the first time.
     ///
     /// Must be called in the order of the log, between entries. The commit timestamp does not change.
     ///
@@ -365,14 +369,16 @@ impl Range {
         origins.find(|origin| origin.admission() == of && origin.state == state)
     }
 
-    /// Drops what is no longer needed of a part of the range, as its base and the entry's commit timestamp decide.
+    /// Collects the garbage in a part of the range. The result depends only on the base and the entry's
+    /// commit timestamp.
     fn sweep(&mut self, sweep: &Sweep, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
         let looked = sweep::look(&self.meta, self.meta.last_stamp.time, sweep, staged)?;
         for change in looked.into_changes() {
             match change {
                 Change::Id { row } => staged.delete(row),
                 Change::Deleted { row, stamp, past } => {
-                    // A client that finds no value now depends on what the record had.
+                    // A client that finds the key absent inherits the tombstone's dependencies from the
+                    // metadata.
                     self.meta.gc_stamp = self.meta.gc_stamp.max(stamp);
                     self.meta.gc_past.join(&past);
                     staged.delete(row);
@@ -384,8 +390,8 @@ impl Range {
         Ok(())
     }
 
-    /// Folds deltas into the base: exactly those of the segment that are positioned above what is folded, in order. A
-    /// segment that begins above that is skipped as a whole, because the deltas between would be lost.
+    /// Folds the segment's deltas above F into the base, in order. A segment that begins above F is skipped
+    /// entirely, because the deltas in the gap would be lost.
     fn apply_segment(
         &mut self,
         stamp: CommitTimestamp,
@@ -399,7 +405,7 @@ impl Range {
         };
         let Origin { folded, last, .. } = meta.origins[at];
         let to = last.map_or(segment.to, |last| segment.to.min(last));
-        // A segment of a part of the range does not tell how far all of it is folded.
+        // A segment that covers only a part of the range cannot advance F for the whole range.
         let covers = segment.span.intersection(&meta.span).as_ref() == Some(&meta.span);
         if segment.from < folded && folded < to {
             Mark::SegmentFoldedInPart.hit();
@@ -413,14 +419,15 @@ impl Range {
         }
         for carried in &segment.deltas {
             let Carried::Whole(bytes) = carried else {
-                return Err(ApplyError::Unsupported("a delta that is not there"));
+                return Err(ApplyError::Unsupported("a stripped delta"));
             };
             let delta = Delta::decode(bytes)?;
             let is_folded = delta.position <= folded && !InjectedBug::FoldTwice.is_on();
             if is_folded || delta.position > to {
                 continue;
             }
-            // No origin accepts an operation that does not fit the type; if one did, it must not stop every replica.
+            // No origin accepts an operation that is invalid for the type. If one did, that must not stop
+            // every replica.
             let fits = delta.op.check(meta.value_type, OperationKind::Local).is_ok();
             if fits && meta.span.contains(delta.key.as_bytes()) {
                 self.place(stamp, FOLDED).fold(&delta, staged)?;
@@ -453,11 +460,11 @@ impl Range {
         if let Some(refusal) = refuse_id(id.birth, id.expires_at(), stamp.time) {
             return Ok(Reply::refused(refusal));
         }
-        // The span decides, not the entry's epoch. The epoch is the state in which the proposer saw the range, and a
-        // split may have come in between. But the owner of a key is determined at this place in the log. A
-        // write inside the span belongs here even if its proposer saw another span: conditions and ids are checked here
-        // and now, the ids moved together with the keys, and the commit timestamp is above that of the change (INV-3).
-        // A refusal because of the epoch would only reject writes to keys that stayed.
+        // The span decides, not the entry's epoch. A split may have been applied since the proposal, but the
+        // owner of a key is determined at this log position. A write inside the span belongs here even if its
+        // proposer saw a different span: conditions and ids are checked here, the ids moved together with the
+        // keys, and the commit timestamp is above that of the split (INV-3). Checking the epoch would only
+        // reject writes to keys that stayed.
         if !self.meta.span.contains(operation.key.as_bytes()) {
             return Ok(Reply::refused(Refusal::Moved));
         }
@@ -472,14 +479,15 @@ impl Range {
             Err(refusal) => return Ok(Reply::refused(refusal)),
         };
         if operation.op.traits().reads_value() {
-            // The record of a missing key may have been dropped; such commit timestamps are below the entry's.
+            // The key's tombstone may have been dropped. The commit timestamps of such tombstones are below
+            // the entry's.
             follows.join(&self.meta.gc_past);
         }
         self.ids.record(id, operation.answered_below, Answer { done: done.clone() });
         Ok(Reply { result: Ok(done), duplicate: false, follows })
     }
 
-    /// Stages the metadata and the answers that have changed; for a new child, all of them.
+    /// Stages the metadata and the id windows that have changed; for a new child, all of them.
     pub fn stage(&mut self, staged: &mut Staged<'_>) {
         let range = self.meta.id;
         for (client, row) in self.ids.take_dirty(self.meta.last_stamp.time) {
@@ -499,7 +507,7 @@ impl Reply {
     }
 }
 
-/// Ids are accepted while `birth ≤ stamp ≤ birth + 10 min`.
+/// Ids are accepted while `birth ≤ commit timestamp ≤ birth + 10 min`.
 fn refuse_id(birth: Timestamp, expires_at: Timestamp, stamp: Timestamp) -> Option<Refusal> {
     if birth > stamp {
         Some(Refusal::IdFromFuture)
@@ -536,7 +544,7 @@ mod tests {
         fn get(&self, _: Column, key: &[u8]) -> latitude_storage::Result<Option<Bytes>> {
             if key == key::base::value_key(KeyspaceId(16), &Key::new(b"bad").unwrap()) {
                 let kind = latitude_storage::Kind::Io;
-                return Err(latitude_storage::Error::new(kind, "the disk says no"));
+                return Err(latitude_storage::Error::new(kind, "injected read failure"));
             }
             Ok((key == key::local::meta(RangeId(4))).then(|| self.0.clone()))
         }
@@ -591,8 +599,8 @@ mod tests {
         assert_eq!(range.apply(&next, &mut staged), Err(error));
     }
 
-    /// Pitfall B5, first half: a log write wins by its commit timestamp, not by its client's clock; and one that
-    /// was born above its commit timestamp is refused.
+    /// Pitfall B5, first half: a log write wins by its commit timestamp, not by its client's clock. A write
+    /// that was born above its commit timestamp is refused.
     #[test]
     fn b5_a_birth_wins_nothing_in_the_log() {
         let view = one_range();
@@ -609,7 +617,7 @@ mod tests {
             Ok(Done::Written { version }) => *version,
             other => panic!("{other:?}"),
         };
-        assert!(version(&second) > version(&first), "born earlier, stamped later: it wins");
+        assert!(version(&second) > version(&first), "the later commit timestamp wins");
         let ahead = range.apply(&entry(150, vec![put(3, 500)]), &mut staged).unwrap();
         assert_eq!(ahead.replies[0].result, Err(Refusal::IdFromFuture));
     }
@@ -664,7 +672,7 @@ mod tests {
             span: KeySpan::all(),
             deltas: vec![Carried::Stripped(Timestamp::from_ms(4), 7)],
         });
-        let what_folds = "a delta that is not there";
+        let what_folds = "a stripped delta";
         for (entry, what) in [(entry(5, vec![extended]), "an extension"), (folding, what_folds)] {
             let mut range = Range::open(RangeId(4), &view).unwrap();
             range

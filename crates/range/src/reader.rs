@@ -18,8 +18,8 @@ use crate::row::ValueRow;
 use crate::staged::Staged;
 use crate::sweep::{self, Looked, Sweep};
 
-/// A range's base in one snapshot. All its answers are from the same place in the log: right after the entry
-/// stamped [`RangeMeta::last_stamp`].
+/// A range's base in one snapshot. All reads see the same log position: right after the entry with the commit
+/// timestamp [`RangeMeta::last_stamp`].
 pub struct Reader<'a> {
     view: &'a dyn View,
     meta: Arc<RangeMeta>,
@@ -88,18 +88,18 @@ impl<'a> Reader<'a> {
         Ok(Self::with_meta(Arc::new(read_meta(id, view)?), view))
     }
 
-    /// The same for a caller that knows the range's metadata in `view`.
+    /// Creates a reader from the range's metadata in `view`, which the caller already has.
     pub fn with_meta(meta: Arc<RangeMeta>, view: &'a dyn View) -> Self {
         Self { view, meta, shown: Shown::default() }
     }
 
-    /// Merges these deltas into what is read, unless the snapshot has folded them. They must have been looked
-    /// up before the snapshot was taken.
+    /// Merges these deltas into all reads, unless the snapshot has folded them. They must have been looked up
+    /// before the snapshot was taken.
     pub fn with_deltas(self, shown: Shown) -> Self {
         Self { shown, ..self }
     }
 
-    /// The bug `TwoSnapshots` of `latitude-probe`: takes the metadata of another snapshot.
+    /// Replaces the metadata with that of another snapshot. Only for the injected bug `TwoSnapshots`.
     #[doc(hidden)]
     pub fn stand_where(&mut self, other: &dyn View) -> Result<(), ApplyError> {
         self.meta = Arc::new(read_meta(self.meta.id, other)?);
@@ -124,7 +124,8 @@ impl<'a> Reader<'a> {
         self.merged(key, row.as_deref().map(ValueRow::decode).transpose()?)
     }
 
-    /// A row of the base with the key's deltas merged into it. It depends on the deltas and on their dependencies.
+    /// Merges the key's deltas into its row of the base. The result depends on the deltas and on their
+    /// dependencies.
     fn merged(&self, key: &Key, row: Option<ValueRow>) -> Result<Option<ValueRow>, ApplyError> {
         let origins = &self.meta.origins;
         let mut deltas =
@@ -149,8 +150,8 @@ impl<'a> Reader<'a> {
         Ok(Some(ValueRow { stamp, ordinal, version, content: state.content, extensions, past }))
     }
 
-    /// Whether a local write with this id has taken effect in the base, or no longer can. For a register this
-    /// is known only while the write is the winning one: its version is its id.
+    /// Whether a local write with this id has taken effect in the base, or is spent. For a register this is
+    /// known only while the write is the winning one: its version is its id.
     pub fn knows(&self, key: &Key, id: &OperationId) -> Result<bool, ApplyError> {
         if self.meta.value_type == ValueType::Register {
             let row =
@@ -162,7 +163,8 @@ impl<'a> Reader<'a> {
         Ok(ids.fate(id)?.is_some())
     }
 
-    /// What a sweep of the snapshot's rows would find at this time. A later one drops at least as much.
+    /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least
+    /// as much.
     pub fn look(&self, now: Timestamp, sweep: &Sweep) -> Result<Looked, ApplyError> {
         sweep::look(&self.meta, now, sweep, &Staged::new(self.view))
     }
@@ -175,7 +177,7 @@ impl<'a> Reader<'a> {
         let work_max = request.bytes_max.max(WORK_BYTES_MIN).saturating_mul(WORK_PER_BYTE);
         for found in self.rows(&span, request.reverse) {
             let (user_key, row) = found?;
-            // At least one key, or the next page would begin at the same place.
+            // Read at least one key, or the next page would begin at the same key.
             if page.reached.is_some() && work >= work_max {
                 page.more = true;
                 break;
@@ -205,7 +207,7 @@ impl<'a> Reader<'a> {
         Ok(page)
     }
 
-    /// The keys of a span that have a row in the base or deltas to show, in order, with their rows.
+    /// The keys of a span that have a row in the base or visible deltas, in order, with their rows.
     fn rows(
         &self,
         span: &KeySpan,
@@ -278,15 +280,15 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// How many bytes a scan may read for each byte it may return, and the least number assumed for the latter.
+/// The bytes that a scan may read for each byte that it may return, and the minimum assumed for the latter.
 const WORK_PER_BYTE: usize = 8;
 const WORK_BYTES_MIN: usize = 1 << 10;
 /// The cost of a row in addition to its bytes, in bytes.
 const ROW_WORK: usize = 64;
-/// How many id rows of a key are skipped one by one before a new scan is cheaper.
+/// The number of a key's id rows to skip one by one before a new scan is cheaper.
 const IDS_STEPPED_MAX: u32 = 16;
 
-/// The approximate size of a value in an answer, in bytes.
+/// The approximate size of a value in a reply, in bytes.
 fn size(content: &Content) -> usize {
     match content {
         Content::Deleted => 0,
@@ -344,7 +346,7 @@ mod tests {
 
     /// Two counters with many ids beside the first, and many deleted keys between them.
     fn filled() -> (RangeMeta, MemoryEngine) {
-        let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is open only here");
+        let engine = MemoryEngine::open(&MemoryDisk::new()).expect("the disk is not in use");
         let keyspace = KeyspaceId::DEFAULT;
         let meta = RangeMeta::new(RangeId(7), keyspace, KeySpan::all(), 1 << 20, false);
         let meta = RangeMeta { value_type: ValueType::Counter, ..meta };
@@ -369,14 +371,14 @@ mod tests {
         (meta, engine)
     }
 
-    /// A scan reads about as much as it may return; pages follow each other to the end.
+    /// A scan reads about as much as it may return, and consecutive pages reach the end.
     #[test]
     fn a_page_looks_at_few_rows_however_many_ids_and_deleted_keys_there_are() {
         let (meta, engine) = filled();
         for reverse in [false, true] {
             let rows = Arc::new(AtomicUsize::new(0));
             let counted = Counted { engine: &engine, rows: Arc::clone(&rows) };
-            let reader = Reader::new(meta.id, &counted).expect("it is there");
+            let reader = Reader::new(meta.id, &counted).expect("the range exists");
             let (limit, bytes_max, keys_only) = (2, 10_000, false);
             let mut request =
                 ScanRequest { span: KeySpan::all(), reverse, limit, bytes_max, keys_only };
@@ -386,17 +388,18 @@ mod tests {
                 rows.store(0, Ordering::Relaxed);
                 let page = reader.scan(&request).expect("it can be read");
                 let looked = rows.load(Ordering::Relaxed);
-                assert!(looked < 2_000, "a page of {} rows looked at {looked}", page.rows.len());
+                assert!(looked < 2_000, "a page of {} rows read {looked}", page.rows.len());
                 found.extend(page.rows.into_iter().map(|row| row.key));
                 pages += 1;
                 if !page.more {
                     break;
                 }
-                let reached = page.reached.expect("it looked at one");
+                let reached = page.reached.expect("a page reads at least one key");
                 let reached = reached.as_bytes();
                 request.span = match reverse {
                     true => KeySpan::new(b"", Some(reached)).expect("there are keys below"),
-                    false => KeySpan::new(&[reached, &[0]].concat(), None).expect("there may be"),
+                    false => KeySpan::new(&[reached, &[0]].concat(), None)
+                        .expect("the span is unbounded"),
                 };
             }
             let expected = if reverse { ["z", "a"] } else { ["a", "z"] };

@@ -13,13 +13,13 @@ const VERSION: u8 = 1;
 /// The ordinal of a row that was last changed by a fold.
 pub const FOLDED: u32 = u32::MAX;
 
-/// A key's row. A deleted key keeps one, with its commit timestamp and dependencies, until no old write can bring it
-/// back.
+/// A key's row. A deleted key keeps one as a tombstone, with its commit timestamp and dependencies, until no
+/// old write can bring the key back.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ValueRow {
     /// The commit timestamp of the entry that last changed it.
     pub stamp: CommitTimestamp,
-    /// The operation of that entry; [`FOLDED`] if it folded a local write.
+    /// The index of the operation in that entry; [`FOLDED`] if the entry folded a local write.
     pub ordinal: u32,
     /// The time of the write that won; also the value's version.
     pub version: WriteTime,
@@ -28,8 +28,8 @@ pub struct ValueRow {
     /// For later versions (expiry, codec). Must-understand: this version knows none, and does not read a row
     /// that has one.
     pub extensions: Vec<Extension>,
-    /// The causal dependencies of the value. The last field, and not compared between replicas: each may know
-    /// of a different part that it is stable.
+    /// The causal dependencies of the value. The last field, and not compared between replicas, because each
+    /// may have trimmed a different stable part.
     pub past: Dependencies,
 }
 

@@ -7,8 +7,8 @@ use crate::meta::RangeMeta;
 
 /// The keys from `at` on become a new range.
 ///
-/// The proposer has checked that the range may split. The entry names the state that it checked, and has no effect in
-/// another one.
+/// The proposer has checked that the range may split. The entry carries the epoch and configuration of that
+/// check, and has no effect if either has changed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Split {
     /// The first key of the child.

@@ -23,7 +23,7 @@ impl<'a> Staged<'a> {
         Self { view, writes: BTreeMap::new(), recent: None }
     }
 
-    /// Lets folds use and update what the replica knows of its registers.
+    /// Lets folds use and update the replica's fold cache.
     pub fn with(self, recent: &'a Recent) -> Self {
         Self { recent: Some(recent), ..self }
     }

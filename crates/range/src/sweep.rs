@@ -1,20 +1,21 @@
-//! Drops rows that are kept only against late copies of writes, once none can arrive; and stable parts of dependencies.
+//! Garbage collection. A sweep drops ids and tombstones once no late copy of a write can arrive, and trims
+//! the stable parts of dependencies.
 //!
 //! ```text
-//!   ‹key› value          deleted long enough ago? dropped; its stamp and past go to the range (gc_stamp, gc_past)
-//!                        else the stable part of its past is dropped
+//!   ‹key› value          an old tombstone: dropped; its commit timestamp and dependencies go to the metadata
+//!                        any other row: the stable part of its dependencies is dropped
 //!   ‹key› id id id│id …  oldest births first: dropped, up to the first that must stay; then the next key
 //! ```
 //!
-//! A sweep is an entry of the log, so that every replica drops the same at the same place (INV-9). It is
-//! bounded, because a key may have very many ids. [`Horizon`] decides what may be dropped, from the entry's
-//! commit timestamp and how far the origins are folded there.
+//! A sweep is a log entry, so that every replica drops the same rows at the same log position (INV-9). Its
+//! work is bounded, because a key may have very many ids. [`Horizon`] decides which rows may be dropped, from
+//! the entry's commit timestamp and the origins' folded timestamps at that position.
 //!
-//! Ids and records of deleted keys are dropped independently: an id says that no copy of its write may have
-//! an effect, a record says what was deleted and when. Neither depends on the other.
+//! Ids and tombstones are dropped independently. An id keeps copies of its write from taking effect, and a
+//! tombstone records the time of a deletion. Neither depends on the other.
 //!
-//! A sweep never changes the commit timestamp of a row, nor its version or value. No read at any level can notice it,
-//! except by the version of a key that does not exist, which no client is told.
+//! A sweep never changes the commit timestamp, version or value of a row. No read at any level can notice it,
+//! except by the version of a deleted key, which no client receives.
 
 use std::collections::BTreeMap;
 
@@ -32,25 +33,25 @@ use crate::range::ApplyError;
 use crate::row::ValueRow;
 use crate::staged::Staged;
 
-/// A row counts once, and once more for each of this many bytes. What an entry drops depends on it, so it is
-/// part of the format.
+/// A row counts as one unit of work, plus one for each of this many bytes. The rows that an entry drops
+/// depend on this value, so it is part of the format.
 const BYTES_OF_WORK: usize = 1024;
 
-/// The rows of a range to sweep, and their number.
+/// The keys to sweep, and the limit of the work.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sweep {
     /// The keys.
     pub span: KeySpan,
-    /// For the first key only ids born at or after this: its other rows were swept before.
+    /// For the first key, sweep only ids born at or after this time. Its other rows were swept before.
     pub ids_from: Option<Timestamp>,
-    /// The number of rows, where larger ones count more; at least one.
+    /// The limit in rows, where large rows count more than once. 0 counts as 1.
     pub work_max: u32,
-    /// What every node shows of each origin's stream: this is dropped from the dependencies of values. If it
-    /// is empty, they do not change.
+    /// The stable timestamp of each origin's stream. Dependencies up to these are dropped from values. If
+    /// this is empty, dependencies do not change.
     pub stable: OriginTimestamps,
 }
 
-/// The result of a sweep.
+/// The changes that a sweep makes, and the garbage that it must leave.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Looked {
     changes: Vec<Change>,
@@ -58,24 +59,25 @@ pub struct Looked {
     next: Option<(Key, Option<Timestamp>)>,
 }
 
-/// What must stay for now of the rows that were swept.
+/// A summary of the garbage that a sweep could not drop yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Kept {
-    /// Once every origin is folded up to here, and the last commit timestamp is there, something more may be dropped.
+    /// More rows can be dropped once every origin is folded up to this time, and the last commit timestamp
+    /// has reached it.
     pub due: Option<Timestamp>,
-    /// For each origin the least origin timestamp in the dependencies: once it is stable, something more may be
-    /// dropped.
+    /// The lowest origin timestamp of each origin in the dependencies. Once it is stable, more can be
+    /// trimmed.
     pub seen: BTreeMap<NodeId, Timestamp>,
 }
 
 /// A change of a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    /// No copy of the operation can arrive any more.
+    /// Drops an id. No copy of its operation can arrive any more.
     Id { row: Vec<u8> },
-    /// No write that is older than the deletion can arrive any more.
+    /// Drops a tombstone. No write that is older than the deletion can arrive any more.
     Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Dependencies },
-    /// The same row, with fewer dependencies.
+    /// Rewrites a row with fewer dependencies.
     Shortened { row: Vec<u8>, value: Vec<u8> },
 }
 
@@ -85,12 +87,12 @@ impl Looked {
         self.changes.len()
     }
 
-    /// What must stay for now.
+    /// The garbage that cannot be dropped yet.
     pub fn kept(&self) -> &Kept {
         &self.kept
     }
 
-    /// Where to continue, if there was more than allowed: with this key, or with its ids from that birth.
+    /// The resume point if the sweep hit its limit: a key and, to resume within its ids, a birth.
     pub fn next(&self) -> Option<&(Key, Option<Timestamp>)> {
         self.next.as_ref()
     }
@@ -106,7 +108,7 @@ impl Looked {
 }
 
 impl Kept {
-    /// Adds what the other one keeps.
+    /// Merges the summary of another sweep into this one.
     pub fn join(&mut self, other: &Self) {
         other.due.iter().for_each(|due| self.note_due(*due));
         other.seen.iter().for_each(|(node, position)| self.note_seen(*node, *position));
@@ -124,13 +126,13 @@ impl Kept {
 
 /// The horizon of a range, if its last commit timestamp has this time.
 fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
-    // Everything of a sealed origin is folded, and nothing more can come.
+    // All deltas of a sealed origin are folded, and no more can arrive.
     let origins = meta.origins.iter().filter(|origin| origin.state != OriginState::Sealed);
     let last = CommitTimestamp { time: now, ..meta.last_stamp };
     Horizon::new(last, origins.map(|origin| origin.folded))
 }
 
-/// Checks the rows that a sweep names, in a base with this metadata, at this time.
+/// Computes the changes of a sweep, in a base with this metadata, at this time.
 pub(crate) fn look(
     meta: &RangeMeta,
     now: Timestamp,
@@ -153,7 +155,7 @@ pub(crate) fn look(
             let base::Row { key, kind, .. } =
                 base::decode(&row_key).ok_or_else(|| DecodeError::Damaged {
                     what: "key of a row",
-                    message: "it is none of this version's".into(),
+                    message: "it has an unknown format".into(),
                 })?;
             let birth = match kind {
                 RowKind::Value => None,
@@ -185,7 +187,7 @@ pub(crate) fn look(
     Ok(looked)
 }
 
-/// When a row that is kept because of this time may be dropped.
+/// The horizon at which an id born at `time`, or a tombstone written then, may be dropped.
 fn may_go_at(time: Timestamp) -> Timestamp {
     time.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }

@@ -1,11 +1,11 @@
-//! Decides what the leader of a range sweeps next.
+//! Schedules the sweeps of a range's leader.
 //!
 //! ```text
-//!   pass ─▶ look, look, look … (some thousand rows each; an entry only if rows are dropped) ─▶ pass is whole
+//!   pass ─▶ scan, scan, scan … (some thousand rows each; an entry only if rows change) ─▶ pass is complete
 //!     ▲                                                                                            │
-//!     └── more can be dropped: time has passed, origins are folded further, more is stable ◀ rest ─┘
+//!     └── more can be dropped: time has passed, origins are folded further, more is stable ◀ idle ─┘
 //!                                     ▲
-//!             idle origins lifted ────┘  only if nothing else holds it back
+//!             idle origins folded ────┘  only if nothing else delays the sweep
 //! ```
 //!
 //! A range without writes is swept until nothing is left to drop, and then never again.
@@ -17,27 +17,27 @@ use latitude_types::{
 use crate::meta::{Origin, OriginState};
 use crate::sweep::{Kept, Looked, Sweep};
 
-/// The least time between the beginnings of two passes, and between two lifts of the same origin.
+/// The shortest time between the starts of two passes, and between two forced folds of the same origin.
 const EVERY_MS: u64 = 120_000;
-/// Rows of one look.
+/// The number of rows in one step of a pass.
 const WORK_MAX: u32 = 2048;
 
 /// The next step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Sweeping {
-    /// Nothing, for now.
+    /// There is nothing to do yet.
     Rest,
     /// Fold these origins up to here, even without deltas: only they delay the sweep.
     Lift(OriginTimestamps),
-    /// Check this part of the base, propose it as an entry if it finds anything, and call
-    /// [`SweepCursor::looked`] once that is applied.
+    /// Scan this part of the base, propose it as an entry if any row changes, and call
+    /// [`SweepCursor::looked`] once that entry is applied.
     Look(Sweep),
 }
 
-/// How far one leadership has swept its range.
+/// The progress of one leadership in sweeping its range.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SweepCursor {
-    /// When the last pass, or the leadership, began.
+    /// The start time of the last pass, or of the leadership.
     began: Option<Timestamp>,
     lifted: Timestamp,
     under_way: Option<Pass>,
@@ -47,7 +47,7 @@ pub struct SweepCursor {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Pass {
-    /// The last commit timestamp when it began: it may have missed anything stamped later.
+    /// The last commit timestamp when the pass began. The pass may have missed later entries.
     saw: CommitTimestamp,
     kept: Kept,
     rest: KeySpan,
@@ -61,16 +61,16 @@ struct Whole {
 }
 
 impl SweepCursor {
-    /// Whether a pass is in progress: then it should continue soon.
+    /// Whether a pass is in progress, so that the next step should follow soon.
     pub fn is_in_pass(&self) -> bool {
         self.under_way.is_some()
     }
 
     /// Returns the next step.
     ///
-    /// - `now`: a time of this leader's clock; it stamps later entries above it.
-    /// - `last_stamp`, `origins`: of the base, as it is applied here.
-    /// - `stable`: what every node shows of each origin's stream.
+    /// - `now`: a reading of this leader's clock. Its later entries have commit timestamps above it.
+    /// - `last_stamp`, `origins`: from the base, as applied here.
+    /// - `stable`: the stable timestamp of each origin's stream.
     pub fn next(
         &mut self,
         now: Timestamp,
@@ -105,7 +105,7 @@ impl SweepCursor {
         }
     }
 
-    /// The part in [`Sweeping::Look`] has been checked, and the entry is applied if there was one.
+    /// Completes a [`Sweeping::Look`] step, after its entry is applied if there was one.
     pub fn looked(&mut self, looked: &Looked) {
         let Some(pass) = &mut self.under_way else { return };
         pass.kept.join(looked.kept());
@@ -117,7 +117,7 @@ impl SweepCursor {
         }
     }
 
-    /// A proposal failed: the pass ends here, and a new one follows.
+    /// Abandons the pass after a failed proposal. A new pass follows.
     pub fn failed(&mut self) {
         self.under_way = None;
         self.whole = None;
@@ -135,13 +135,13 @@ impl SweepCursor {
         let folded = waited_for(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
         let is_due = whole.kept.due.is_some_and(|due| due <= folded);
         let is_stable = |(node, position): (&NodeId, &Timestamp)| *position <= stable.of(*node);
-        // Writes since then can be dropped ten minutes later, and hardly any earlier.
+        // The garbage of later writes can hardly be dropped until ten minutes have passed.
         let age = self.began.unwrap_or_default().plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64);
         let is_written = last_stamp > whole.saw && now >= age;
         is_due || is_written || whole.kept.seen.iter().any(is_stable)
     }
 
-    /// Lifts origins that are not folded far enough, if they are all that delays a sweep.
+    /// Requests folds of origins that are not folded far enough, if nothing else delays a sweep.
     fn lift(&mut self, now: Timestamp, origins: &[Origin]) -> Sweeping {
         let due = self.whole.as_ref().and_then(|whole| whole.kept.due);
         let Some(due) = due.filter(|due| *due <= now) else { return Sweeping::Rest };
@@ -163,7 +163,7 @@ impl SweepCursor {
     }
 }
 
-/// The origins of which more deltas may come.
+/// The origins that may still send deltas.
 fn waited_for(origins: &[Origin]) -> impl Iterator<Item = &Origin> {
     origins.iter().filter(|origin| origin.state != OriginState::Sealed)
 }
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(
             cursor.next(at(2), stamp(1), &[], &OriginTimestamps::default()),
             look,
-            "not looked yet"
+            "the step is not completed yet"
         );
         cursor.looked(&Looked::for_tests(kept, None));
         assert!(!cursor.is_in_pass());
@@ -256,7 +256,7 @@ mod tests {
         assert!(matches!(next, Sweeping::Look(sweep) if sweep.stable == stable));
     }
 
-    /// Pitfall 16c: an idle origin would keep everything.
+    /// Pitfall 16c: an idle origin would block all garbage collection.
     #[test]
     fn p16_idle_origins_are_lifted_where_only_they_are_waited_for_and_not_all_the_time() {
         let mut cursor = after_a_pass(kept(Some(11)));
@@ -265,14 +265,14 @@ mod tests {
             origin(2, OriginState::Active, 5),
             origin(3, OriginState::Lost, 5),
         ];
-        assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest, "time is waited for");
+        assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest, "nothing is due yet");
         let mut need = OriginTimestamps::default();
         need.raise(NodeId(2), at(11));
         assert_eq!(next(&mut cursor, 11, 1, &origins), Sweeping::Lift(need));
-        assert_eq!(next(&mut cursor, 12, 1, &origins), Sweeping::Rest, "it is under way");
+        assert_eq!(next(&mut cursor, 12, 1, &origins), Sweeping::Rest, "the fold is in flight");
         assert!(
             matches!(next(&mut cursor, 13, 1, &origins), Sweeping::Lift(_)),
-            "it was not reached"
+            "the origin was unreachable"
         );
         origins[1].folded = at(13);
         // No more deltas of a lost origin can be folded: only forgetting it helps.
@@ -287,7 +287,9 @@ mod tests {
         assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
         let key = Key::new(b"k").unwrap();
         cursor.looked(&Looked::for_tests(kept(Some(20)), Some((key.clone(), Some(at(4))))));
-        let Sweeping::Look(sweep) = next(&mut cursor, 5, 1, &[]) else { panic!("it is under way") };
+        let Sweeping::Look(sweep) = next(&mut cursor, 5, 1, &[]) else {
+            panic!("the pass is in progress")
+        };
         assert_eq!((sweep.span.start(), sweep.ids_from), (&b"k"[..], Some(at(4))));
         cursor.looked(&Looked::for_tests(kept(Some(30)), None));
         assert_eq!(next(&mut cursor, 14, 1, &[]), Sweeping::Rest);
@@ -300,7 +302,7 @@ mod tests {
         assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
         cursor.failed();
         assert_eq!(next(&mut cursor, 6, 1, &[]), Sweeping::Rest);
-        let Sweeping::Look(sweep) = next(&mut cursor, 7, 1, &[]) else { panic!("it is time") };
+        let Sweeping::Look(sweep) = next(&mut cursor, 7, 1, &[]) else { panic!("a pass is due") };
         assert_eq!(sweep.span, KeySpan::all());
     }
 }

@@ -1,8 +1,9 @@
-//! An entry that names deltas instead of carrying them, for a follower that has them from their origins' streams.
+//! A thin entry refers to deltas instead of carrying them, for a follower that has them from their origins'
+//! streams.
 //!
 //! ```text
 //!   entry:  header, segment n1 (16, 20]  δ17 δ18 δ19   δ20, operations
-//!   named:  header, segment n1 (16, 20]  "n1 (16, 19]"  δ20, operations      + length and hash of the entry
+//!   thin:   header, segment n1 (16, 20]  "n1 (16, 19]"  δ20, operations      + length and hash of the entry
 //! ```
 //!
 //! This form exists only in messages. The follower restores the entry, byte for byte, before Raft sees it. So every log
@@ -18,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{Carried, Delta, Entry};
 
-/// A longer entry is not named. This bounds the memory that a message can make its receiver take.
+/// A longer entry is sent whole. This bounds the memory that a message can make its receiver allocate.
 const LEN_MAX: usize = 4 << 20;
 
 /// An encoded entry without some of its deltas.
@@ -50,7 +51,8 @@ enum Borrowed<'a> {
 }
 
 impl NamedEntry {
-    /// Leaves out the deltas of each origin up to the origin timestamp that `held` returns. `None`: there are none.
+    /// Omits the deltas of each origin up to the origin timestamp that `held` returns. Returns `None` if
+    /// there are no such deltas.
     pub fn of(entry: &Bytes, held: impl Fn(NodeId) -> Timestamp) -> Option<Self> {
         let body = Entry::body_of_write(entry).filter(|_| entry.len() <= LEN_MAX)?;
         let (segments, mut rest) = take_from_bytes::<usize>(body).ok()?;
@@ -83,8 +85,8 @@ impl NamedEntry {
         })
     }
 
-    /// The whole entry. `held` returns the range's deltas of an origin in (`from`, `to`]. `None`: they are not those
-    /// that were left out.
+    /// Restores the whole entry. `held` returns the range's deltas of an origin in (`from`, `to`]. Returns
+    /// `None` if these differ from the omitted deltas.
     pub fn restore(
         &self,
         held: impl Fn(NodeId, Timestamp, Timestamp) -> Vec<Arc<Delta>>,
@@ -107,7 +109,7 @@ impl NamedEntry {
         (xxh3_128(&entry) == self.hash).then(|| entry.into())
     }
 
-    /// The number of bytes that it leaves out.
+    /// The number of omitted bytes.
     pub fn saved(&self) -> usize {
         self.pieces.iter().fold(self.len, |saved, piece| match piece {
             Piece::Bytes(bytes) => saved.saturating_sub(bytes.len()),
@@ -125,7 +127,7 @@ mod tests {
     use crate::fuzz::{delta, entry, operation};
     use crate::{Body, Segment, Write};
 
-    /// Origins 1 and 2 have one at 21, 22 and 23 ms.
+    /// Origins 1 and 2 each have deltas at 21, 22 and 23 ms.
     fn deltas() -> Vec<Delta> {
         let of = |origin, at| Delta {
             origin: NodeId(origin),

@@ -113,7 +113,7 @@ fn log() -> impl Strategy<Value = Vec<Entry>> {
     })
 }
 
-/// Gives every put of a log a unique value, so that a value tells which copy wrote it.
+/// Gives every put of a log a unique value, so that a value identifies the copy that wrote it.
 fn with_unique_values(mut log: Vec<Entry>) -> Vec<Entry> {
     let mut counter = 0u64;
     for entry in &mut log {
@@ -160,7 +160,7 @@ proptest! {
         let (before, after) = log.split_at(cut.min(log.len()));
         let neighbours = [(KeyspaceId(15), key("k1")), (KeyspaceId(17), key("k1"))];
         let (mut one, _) = Replica::replay(&meta, &neighbours, before, 3, false).unwrap();
-        // From any earlier state: behind, or quite different.
+        // The receiver may be in any earlier state: behind, or entirely different.
         let (mut two, _) = Replica::replay(&meta, &neighbours, &other, 3, false).unwrap();
         two.take(&one).unwrap();
         prop_assert_eq!(two.base().unwrap(), one.base().unwrap());
@@ -219,7 +219,7 @@ proptest! {
                                 Op::Put { value } => Some(value.clone()),
                                 Op::Delete => None,
                                 Op::CompareAndSet { new_value, .. } => new_value.clone(),
-                                other => panic!("{other:?} is none of a register's"),
+                                other => panic!("{other:?} is not a register operation"),
                             };
                             values.insert(operation.key.clone(), (value, version));
                         }
@@ -270,7 +270,7 @@ fn any_span() -> impl Strategy<Value = KeySpan> {
 }
 
 /// A replica that has put (`Some`) or deleted these keys, one entry each; those outside its span belong to
-/// neighbours. Also returns what a scan may find.
+/// neighbours. Also returns the pairs that a scan should find.
 fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap<Vec<u8>, Bytes>) {
     let inside = |key: &Key| span.contains(key.as_bytes());
     let mut neighbours: Vec<_> =
@@ -314,8 +314,8 @@ fn filled(span: &KeySpan, writes: &[(Key, Option<Bytes>)]) -> (Replica, BTreeMap
             None => model.remove(key.as_bytes()),
         };
     }
-    let (replica, _) =
-        Replica::replay(&meta(span.clone()), &neighbours, &log, 5, false).expect("all is well");
+    let (replica, _) = Replica::replay(&meta(span.clone()), &neighbours, &log, 5, false)
+        .expect("a store in memory does not fail");
     (replica, model)
 }
 
@@ -332,7 +332,7 @@ fn everything(span: &KeySpan, reverse: bool) -> ScanRequest {
 fn pairs(rows: &[ScanRow]) -> Vec<(Vec<u8>, Bytes)> {
     let bytes = |row: &ScanRow| match &row.value {
         Some(Value::Register(Some(value))) => value.clone(),
-        other => panic!("{other:?} is no value of a register"),
+        other => panic!("{other:?} is not a register value"),
     };
     rows.iter().map(|row| (row.key.to_vec(), bytes(row))).collect()
 }
@@ -380,7 +380,7 @@ proptest! {
             if !page.more {
                 break;
             }
-            let last = last.expect("a page that is not the last has looked at a key");
+            let last = last.expect("a page that is not the last has read a key");
             request.span = if reverse {
                 KeySpan::new(b"", Some(&last)).unwrap()
             } else {
@@ -557,7 +557,7 @@ fn range_meta() -> impl Strategy<Value = RangeMeta> {
     )
 }
 
-/// Decodes the bytes as every type. It only must not panic.
+/// Decodes the bytes as every type. Errors are allowed, panics are not.
 fn decode_all(bytes: &[u8]) {
     let _ = Entry::decode(bytes);
     let _ = Entry::stamp_of(bytes);

@@ -3,37 +3,42 @@
 //! ```text
 //! range span=a..m floor=5        a range that has applied nothing; id=, keyspace=, epoch=, type= have defaults
 //!       neighbours="b 15/c"      keys of other ranges in the same store, of this keyspace or of another
-//! entry 10 "put a=1" "delete b"  applies one entry of two operations, stamped 10 ms by node 1 (10@2: node 2)
+//! entry 10 "put a=1" "delete b"  applies one entry of two operations, at 10 ms by node 1 (10@2: node 2)
 //!       epoch= keyspace= range=  the values it was proposed with, if not the range's
-//! local 2 10 "put a=1"           a local write that node 2 accepted at position 10 ms
+//! local 2 10 "put a=1"           a local write that node 2 accepted at origin timestamp 10 ms
 //! fold 20 2 from=5 to=15         an entry that folds node 2's local writes in (5, 15]
 //! admit 10 2                     an entry that admits node 2 as an origin
-//! admit 40 2 again               the same for a sealed origin; at=10: names an earlier admission, so it is too late
+//! admit 40 2 again               the same for a sealed origin; at=10 refers to an earlier admission
 //! seal 20 2                      an entry that makes node 2 stop; at=10 as above
-//! sealed 30 2 25                 an entry that says that node 2 accepted nothing above 25; at=10 as above
+//! sealed 30 2 25                 an entry that records that node 2 accepted nothing above 25; at=10 as above
 //! members 1 3                    from here on these nodes have a replica
 //! sweep 30m a..c work=2 from=1m stable="2=10"
-//!                                an entry that sweeps; what it dropped and shortened
+//!                                a sweep entry; prints the dropped and trimmed rows
 //! audit 10                       an audit entry; the audit of the base right after it
-//! rows                           values and ids as the base has them, and what the range knows of dropped ones
+//! rows                           the values and ids in the base, and the metadata of dropped tombstones
 //! origins                        the origins, and how far each is folded
 //! get a                          the key's row
 //! scan span=b..d reverse limit=2 bytes=9 keys
-//! ids                            what is remembered of log writes, by client
-//! meta                           what the log decided about the range
-//! reopen                         opens the range from its store: must be what it is in memory
+//! ids                            the stored ids of log writes, by client
+//! meta                           the range's metadata
+//! reopen                         opens the range from its store: must equal the range in memory
 //! replay batch=2 reopen          applies all entries so far on a new replica: must give the same base
 //! ```
 //!
-//! An operation is `[id] put key=value` or `[id] delete key`, `add key=5` of a counter, `insert key=x` or `remove
-//! key=x` of a set; then in any order `named=c1/7,c2/1` (ids of local writes), `if absent`, `if value=1`, `if
-//! version=10@1#0` (which make it conditional), `need=2:40` (own writes at node 2 up to 40), `birth=` (default: the
-//! commit timestamp's time) and `below=` (the client has its answers to all sequences below it; default 0). An id is
-//! `c1/7`: client and sequence. Without one the operation has an id that is never retried, and whose client is not
-//! shown.
+//! An operation is `[id] put key=value`, `[id] delete key`, `add key=5` for a counter, or `insert key=x` or
+//! `remove key=x` for a set. These options follow in any order:
 //!
-//! A time is `7` (ms), `7s`, `7m`, and `7m.1` is the next instant after `7m`. A version is the commit timestamp and the
-//! place in the entry: `10@1#0`.
+//! - `removes=c1/7,c2/1`: the ids of local writes that it removes.
+//! - `if absent`, `if value=1`, `if version=10@1#0`: a condition.
+//! - `must_fold=2:40`: the writes of node 2 up to 40 must be folded first.
+//! - `birth=`: the id's birth; by default the commit timestamp's time.
+//! - `below=`: the client has its replies to all sequences below this; by default 0.
+//!
+//! An id is `c1/7`: client and sequence. An operation without one gets an id that is never retried, and whose
+//! client is not printed.
+//!
+//! A time is `7` (ms), `7s`, `7m`, and `7m.1` is the next instant after `7m`. A version is the commit
+//! timestamp and the index in the entry: `10@1#0`.
 //!
 //! At the end of every script its entries are applied again in batches of every size, each on a new
 //! replica: base and replies must be the same (INV-9).
@@ -112,13 +117,13 @@ impl goldenscript::Runner for Runner {
                     "audit" => script.audit(&mut args)?,
                     "rows" => script.rows()?,
                     "origins" => script.origins(),
-                    "get" => script.get(args.next_pos().ok_or("which key?")?)?,
+                    "get" => script.get(args.next_pos().ok_or("missing key")?)?,
                     "scan" => script.scan(&mut args)?,
                     "ids" => script.ids()?,
                     "meta" => script.meta()?,
                     "reopen" => script.reopen()?,
                     "replay" => {
-                        let batch = args.take_key("batch").ok_or("batch=?")?.parse()?;
+                        let batch = args.take_key("batch").ok_or("missing batch=")?.parse()?;
                         let reopen = args.next_pos().map(|flag| flag == "reopen");
                         script.replay(batch, reopen.unwrap_or(false))?
                     }
@@ -149,7 +154,7 @@ impl Script {
         meta.epoch = Epoch(args.take_key("epoch").map_or(Ok(1), str::parse)?);
         if let Some(name) = args.take_key("type") {
             let of_name = |value_type: &ValueType| value_type.to_string() == name;
-            meta.value_type = ValueType::ALL.into_iter().find(of_name).ok_or("which type?")?;
+            meta.value_type = ValueType::ALL.into_iter().find(of_name).ok_or("unknown type")?;
         }
         meta.floor = args.take_key("floor").map_or(Ok(CommitTimestamp::ZERO), parse_stamp)?;
         let neighbours = args.take_key("neighbours").unwrap_or_default().split_whitespace();
@@ -172,7 +177,7 @@ impl Script {
         let epoch = args.take_key("epoch").map_or(Ok(meta.epoch), |e| e.parse().map(Epoch))?;
         let keyspace =
             args.take_key("keyspace").map_or(Ok(meta.keyspace), |k| k.parse().map(KeyspaceId))?;
-        let stamp = parse_stamp(args.next_pos().ok_or("an entry needs a stamp")?)?;
+        let stamp = parse_stamp(args.next_pos().ok_or("missing commit timestamp")?)?;
         let mut operations = Vec::new();
         while let Some(text) = args.next_pos() {
             operations.push(self.parse_operation(text, stamp)?);
@@ -202,28 +207,28 @@ impl Script {
     }
 
     fn admit(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
-        let node = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let body = match args.next_pos() {
             Some("again") => Body::AdmitAgain(self.admission(node, args)?),
-            Some(word) => return Err(format!("what is {word}?").into()),
+            Some(word) => return Err(format!("unknown argument {word}").into()),
             None => Body::Admit(node),
         };
         self.apply(self.entry_of(stamp, body)?)
     }
 
     fn seal(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
-        let node = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let body = Body::Seal(self.admission(node, args)?);
         self.apply(self.entry_of(stamp, body)?)?;
         Ok(self.origins())
     }
 
     fn sealed(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
-        let node = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
-        let last = parse_time(args.next_pos().ok_or("at which position?")?)?;
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let node = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
+        let last = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
         let body = Body::Sealed(self.admission(node, args)?, last);
         self.apply(self.entry_of(stamp, body)?)?;
         Ok(self.origins())
@@ -238,7 +243,7 @@ impl Script {
         Ok(self.origins())
     }
 
-    /// The admission that an entry names: the current one by default.
+    /// The admission that an entry refers to: the current one by default.
     fn admission(&self, node: NodeId, args: &mut ArgumentConsumer<'_>) -> Result<Admission> {
         let mut origins = self.replica.range().meta().origins.iter();
         let holds = origins.find(|origin| origin.node == node).map(|origin| origin.admitted);
@@ -247,10 +252,10 @@ impl Script {
     }
 
     fn local(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let origin = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
-        let position = parse_time(args.next_pos().ok_or("at which position?")?)?;
+        let origin = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
+        let position = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
         let stamp = CommitTimestamp { time: position, node: origin };
-        let taken = self.parse_operation(args.next_pos().ok_or("what?")?, stamp)?;
+        let taken = self.parse_operation(args.next_pos().ok_or("missing operation")?, stamp)?;
         let mut past = Dependencies::default();
         // Its session has seen a write that another node accepted a millisecond before.
         past.seen.raise(NodeId(9), Timestamp::from_ms(position.ms().saturating_sub(1)));
@@ -272,10 +277,10 @@ impl Script {
     }
 
     fn fold(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
-        let origin = NodeId(args.next_pos().ok_or("which node?")?.parse()?);
-        let from = parse_time(args.take_key("from").ok_or("from=?")?)?;
-        let to = parse_time(args.take_key("to").ok_or("to=?")?)?;
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
+        let origin = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
+        let from = parse_time(args.take_key("from").ok_or("missing from=")?)?;
+        let to = parse_time(args.take_key("to").ok_or("missing to=")?)?;
         let span = args.take_key("span").map_or(Ok(KeySpan::all()), parse_span)?;
         let is_in = |delta: &&Delta| {
             delta.origin == origin && delta.position > from && delta.position <= to
@@ -290,7 +295,7 @@ impl Script {
     }
 
     fn sweep(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
         let mut stable = OriginTimestamps::default();
         for word in args.take_key("stable").unwrap_or_default().split_whitespace() {
             let (node, position) = word.split_once('=').ok_or("stable is like 2=10")?;
@@ -314,20 +319,20 @@ impl Script {
             writeln!(out, "+ {line}")?;
         }
         if out.is_empty() {
-            writeln!(out, "nothing goes")?;
+            writeln!(out, "nothing dropped")?;
         }
         if let Some((key, birth)) = looked.next() {
             let birth = birth.map(|birth| format!(", ids from {}", show_time(birth)));
             writeln!(out, "there is more: {key}{}", birth.unwrap_or_default())?;
         }
         if let Some(due) = looked.kept().due {
-            writeln!(out, "more may go at {}", show_time(due))?;
+            writeln!(out, "more is due at {}", show_time(due))?;
         }
         Ok(out)
     }
 
     fn audit(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
-        let stamp = args.next_pos().ok_or("an entry needs a stamp")?;
+        let stamp = args.next_pos().ok_or("missing commit timestamp")?;
         self.apply(self.entry_of(stamp, Body::Audit(Audit { format: AUDIT_FORMAT }))?)?;
         let Audited { checksum, rows, keys } = self.replica.audited()?;
         Ok(format!("{checksum:016x} of {rows} rows, {keys} keys"))
@@ -346,7 +351,7 @@ impl Script {
                     let row = ValueRow::decode(&row)?;
                     let what = if row.exists() { "value" } else { "deleted" };
                     let stamp = show_stamp(row.stamp);
-                    writeln!(out, "{key} {what} {stamp} follows {}", show_past(&row.past))?;
+                    writeln!(out, "{key} {what} {stamp} depends on {}", show_past(&row.past))?;
                 }
             }
         }
@@ -354,7 +359,7 @@ impl Script {
         if *gc_stamp > CommitTimestamp::ZERO {
             writeln!(
                 out,
-                "dropped up to {} follows {}",
+                "dropped up to {} depends on {}",
                 show_stamp(*gc_stamp),
                 show_past(gc_past)
             )?;
@@ -415,13 +420,15 @@ impl Script {
                 typed = Some(Op::SetRemove { element: bytes(element) });
                 (key, None)
             }
-            _ => return Err(format!("{text}: what is that to do?").into()),
+            _ => return Err(format!("{text}: unknown operation").into()),
         };
         let (mut expected, mut named) = (None, Vec::new());
         let mut need = OriginTimestamps::default();
         while let Some(word) = words.next() {
             match (word, word.split_once('=')) {
-                ("if", _) => expected = Some(parse_expected(words.next().ok_or("if what?")?)?),
+                ("if", _) => {
+                    expected = Some(parse_expected(words.next().ok_or("missing condition")?)?)
+                }
                 (_, Some(("birth", time))) => id.birth = parse_time(time)?,
                 (_, Some(("need", positions))) => {
                     for position in positions.split(',') {
@@ -433,7 +440,7 @@ impl Script {
                     named = ids.split(',').map(|id| self.local_id(id)).collect::<Result<_>>()?;
                 }
                 (_, Some(("below", sequence))) => answered_below = sequence.parse()?,
-                _ => return Err(format!("{text}: what is {word}?").into()),
+                _ => return Err(format!("{text}: unknown argument {word}").into()),
             }
         }
         let op = match (expected, value) {
@@ -460,7 +467,7 @@ impl Script {
         let is_it =
             |id: &OperationId| format!("{}/{}", show_client(id.client), id.sequence) == text;
         let found = self.locals.iter().map(|delta| delta.id).find(is_it);
-        Ok(found.ok_or_else(|| format!("no node took {text}"))?)
+        Ok(found.ok_or_else(|| format!("no node accepted {text}"))?)
     }
 
     fn get(&self, key: &str) -> Result<String> {
@@ -489,7 +496,7 @@ impl Script {
             match flag {
                 "reverse" => request.reverse = true,
                 "keys" => request.keys_only = true,
-                flag => return Err(format!("a scan cannot be {flag}").into()),
+                flag => return Err(format!("unknown scan flag {flag}").into()),
             }
         }
         let page = self.replica.reader()?.scan(&request)?;
@@ -540,17 +547,17 @@ impl Script {
 
     fn reopen(&self) -> Result<String> {
         let same = self.replica.reopened()? == *self.replica.range();
-        if same { Ok("the same".into()) } else { Err("the store gives another range".into()) }
+        if same { Ok("the same".into()) } else { Err("the reopened range differs".into()) }
     }
 
     fn replay(&self, batch_len: usize, reopen: bool) -> Result<String> {
         let (other, applied) =
             Replica::replay(&self.meta, &self.neighbours, &self.log, batch_len, reopen)?;
         if other.base()? != self.replica.base()? || other.range() != self.replica.range() {
-            return Err(format!("batches of {batch_len}: another base").into());
+            return Err(format!("batches of {batch_len}: the base differs").into());
         }
         if applied != self.applied {
-            return Err(format!("batches of {batch_len}: other replies").into());
+            return Err(format!("batches of {batch_len}: the replies differ").into());
         }
         let batches = self.log.len().div_ceil(batch_len);
         let (entries, rows) = (self.log.len(), other.base()?.len());
@@ -588,7 +595,7 @@ fn parse_expected(text: &str) -> Result<Expected> {
             let (stamp, ordinal) = version.split_once('#').ok_or("a version is like 10@1#0")?;
             Expected::Version(WriteTime::of_log_write(parse_stamp(stamp)?, ordinal.parse()?))
         }
-        _ => return Err(format!("expected {text}?").into()),
+        _ => return Err(format!("unknown condition {text}").into()),
     })
 }
 

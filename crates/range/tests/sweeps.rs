@@ -7,7 +7,7 @@
 //!                 └─▶ the same log without ────▶ replicas that do not ──┴─▶ every read, reply and decision the same
 //! ```
 //!
-//! Horizons that are known to be wrong show that the property notices errors.
+//! The test also runs with wrong horizons, to show that the property detects errors.
 
 #[allow(dead_code, reason = "each test binary uses its part of it")]
 mod world;
@@ -68,7 +68,7 @@ fn retry() -> impl Strategy<Value = Step> {
     (any::<u8>(), 0u8..3).prop_map(|(which, at)| Step::Retry { which, at })
 }
 
-/// `least`: the least value of `what`; the larger half removes more often than it writes.
+/// `least` is the lowest value of `choice`. The upper half of the choices removes more often than it writes.
 fn log(least: u8) -> impl Strategy<Value = Step> {
     (0u8..3, 0u8..32, least..8, 0u8..4, 0u8..6).prop_map(|(leader, eights, what, name, seen)| {
         Step::Log { leader, what: eights * 8 + what, name, seen }
@@ -117,7 +117,7 @@ fn chapter(seals: Seals) -> BoxedStrategy<Vec<(u8, Step)>> {
     if seals == Seals::No {
         return without.boxed();
     }
-    // A node stops and continues: records that were kept because of it are dropped.
+    // A node is sealed and admitted again. Rows that were kept because of it are dropped in between.
     let leave = (
         (moment(), local(0..25)),
         (moment(), seal(2..3)),
@@ -153,7 +153,7 @@ proptest! {
     }
 }
 
-/// How many of the same histories, of one type, a wrong rule fails.
+/// The number of histories of one type that fail under a wrong rule. The histories are the same in every run.
 fn wrong(rule: Rule, value_type: ValueType) -> u32 {
     let mut runner = TestRunner::deterministic();
     // The bounds below were found without seals.
@@ -184,6 +184,6 @@ fn horizons_that_are_known_to_be_wrong_are_found_out() {
     for (rule, value_type, at_least) in cases {
         let found = wrong(rule, value_type);
         println!("{rule:?} on {value_type}: {found} of {HISTORIES_PER_WRONG_RULE}");
-        assert!(found >= at_least, "{rule:?} on {value_type}: {found}, of at least {at_least}");
+        assert!(found >= at_least, "{rule:?} on {value_type}: {found}, expected {at_least}");
     }
 }

@@ -1,4 +1,4 @@
-//! Folding: for any proposed stretches, every delta enters the base once, in one place.
+//! Folding: for any proposed stretches, every delta enters the base once, at one log position.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -161,8 +161,8 @@ proptest! {
         }
     }
 
-    /// Folding does not change what a local read sees, at any progress of the fold: base and deltas merged before equal
-    /// the base after. With registers, and with counters whose adds are retried at the other origin.
+    /// A fold never changes the result of a local read: base and deltas merged before it equal the base after
+    /// it. Tested with registers, and with counters whose adds are retried at the other origin.
     #[test]
     fn folding_changes_nothing_for_a_local_read(
         is_counter in any::<bool>(),
@@ -207,7 +207,8 @@ proptest! {
         for (i, (origin, to)) in cuts.iter().chain(&ends).enumerate() {
             let from = folded(&replica)[&NodeId(*origin)].ms();
             replica.apply(&[fold(300 + i as u64, vec![segment(*origin, from, *to, &deltas)])]).unwrap();
-            // Before and after the overlay drops what is folded, because a reader may come at either moment.
+            // Check before and after the overlay drops the folded deltas, because a reader may come at either
+            // moment.
             prop_assert_eq!(&seen(&replica, &overlay), &before);
             overlay.prune(&replica.range().meta().origins);
             prop_assert_eq!(&seen(&replica, &overlay), &before);
@@ -296,7 +297,7 @@ proptest! {
     }
 }
 
-/// Pitfall 3, both executions: a leader that folds from what it has applied while an entry of its predecessor
+/// Pitfall 3, both executions: a leader that folds from its applied state while an entry of its predecessor
 /// is in flight, and a leader whose first entry of two failed.
 #[test]
 fn p3_overlapping_folds_count_once_and_a_gap_folds_nothing() {
@@ -312,8 +313,7 @@ fn p3_overlapping_folds_count_once_and_a_gap_folds_nothing() {
     assert_eq!(folded(&replica)[&NodeId(1)], ms(160), "(160, 170] would be lost");
 }
 
-/// Pitfall 19: an operation that needs local writes in the base has them, or is refused; it never silently
-/// runs without.
+/// Pitfall 19: an operation that needs local writes in the base is refused until they are folded.
 #[test]
 fn p19_an_operation_is_refused_unless_what_it_needs_is_folded() {
     let deltas = [delta(2, 110, 109, "a", put(1))];
@@ -323,7 +323,7 @@ fn p19_an_operation_is_refused_unless_what_it_needs_is_folded() {
         entry(200, Body::Write(Write { segments: vec![], operations: vec![operation.clone()] }));
     let refused = replica.apply(&[alone]).unwrap().remove(0);
     assert_eq!(refused.replies[0].result, Err(Refusal::NotFolded));
-    // The refusal does not use up the id: with the segment before it, in one entry, the same operation is done.
+    // The refusal does not use up the id: the same operation succeeds after the segment, in one entry.
     let segments = vec![segment(2, 2, 110, &deltas)];
     let together = entry(201, Body::Write(Write { segments, operations: vec![operation] }));
     let done = replica.apply(&[together]).unwrap().remove(0);
@@ -346,13 +346,13 @@ fn a_local_write_born_before_a_log_write_loses_to_it_wherever_it_is_folded() {
     replica.apply(&[fold(200, vec![segment(1, 1, 120, &deltas)])]).unwrap();
     let kept = row(&replica, "a").unwrap();
     assert_eq!(kept.version, WriteTime::of_log_write(stamp(150), 0));
-    assert_eq!(kept.stamp, stamp(200), "the row has changed: what its value follows grew");
+    assert_eq!(kept.stamp, stamp(200), "the row's dependencies changed");
     replica.apply(&[fold(201, vec![segment(2, 2, 170, &deltas)])]).unwrap();
     assert_eq!(row(&replica, "a").unwrap().version, deltas[1].time());
 }
 
-/// A reader's snapshot is older than the overlay that it checks: what was folded between the two is in
-/// neither, and the overlay must not report that as "there is none" (own check).
+/// A reader's snapshot is older than the overlay that it checks. Deltas that were folded in between are in
+/// neither, so the overlay must not report that there are none.
 #[test]
 fn an_overlay_does_not_vouch_for_what_it_has_dropped() {
     let mut overlay = Overlay::default();
@@ -372,7 +372,7 @@ fn an_overlay_does_not_vouch_for_what_it_has_dropped() {
     assert!(none(&overlay, 100, 120));
 }
 
-/// Large deltas of several origins are not put into one entry, and no origin waits for ever behind another.
+/// Large deltas of several origins are not put into one entry, and no origin starves.
 #[test]
 fn a_fold_stays_small_and_takes_turns() {
     let large = |origin, at| {
@@ -392,7 +392,7 @@ fn a_fold_stays_small_and_takes_turns() {
         for segment in segments {
             *folded.get_mut(&segment.origin.0).unwrap() += segment.deltas.len();
         }
-        // As if nothing of it were applied: the next leader starts over.
+        // Act as if no segment were applied: the next leader starts over.
         if at % 4 == 3 {
             cursor.reset();
         }
@@ -407,7 +407,7 @@ fn an_origin_begins_at_the_stamp_of_its_admission() {
     let mut replica = replica();
     assert_eq!(folded(&replica)[&NodeId(2)], ms(2));
     replica.apply(&[entry(50, Body::Admit(NodeId(2)))]).unwrap();
-    assert_eq!(folded(&replica)[&NodeId(2)], ms(2), "it is one already");
+    assert_eq!(folded(&replica)[&NodeId(2)], ms(2), "it is an origin already");
     let meta = RangeMeta::new(RANGE, KEYSPACE, KeySpan::all(), 1024, true);
     let mut log_only = Replica::create(&meta, &[]).unwrap();
     log_only.apply(&[entry(1, Body::Admit(NodeId(1)))]).unwrap();

@@ -60,7 +60,7 @@ impl Replica {
     }
 
     /// A replica that has applied the whole log in batches of `batch_len` entries and, if `reopen` is set,
-    /// was reopened before each batch. Also returns its answers.
+    /// was reopened before each batch. Also returns its replies.
     pub(crate) fn replay(
         meta: &RangeMeta,
         neighbours: &[(KeyspaceId, Key)],

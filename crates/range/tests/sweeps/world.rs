@@ -33,40 +33,41 @@ pub(crate) enum Rule {
     WithoutIdle,
     /// Considers only origins.
     WithoutLastStamp,
-    /// Leaves no commit timestamp and no dependencies of dropped rows behind.
+    /// Keeps neither the commit timestamp nor the dependencies of dropped tombstones.
     WithoutMarks,
 }
 
-/// The next step. Numbers choose among what exists at that moment.
+/// The next step. The numbers select among the nodes and writes that exist at that moment.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// A client writes at a node; by `age` its operation is new or about to expire.
     Local { at: u8, what: u8, name: u8, age: u8 },
     /// A client that lost the reply to one of the last writes sends it to another node.
     Retry { which: u8, at: u8 },
-    /// A node gets from another one what that holds of one origin's stream, or of all.
+    /// A node receives another node's deltas of one origin, or of all origins.
     Sync { from: u8, to: u8, streams: u8 },
     /// A node applies the log up to this far from its end.
     Apply { at: u8, behind: u8 },
-    /// A leader folds a part of what it holds of an origin.
+    /// A leader folds a part of the deltas that it holds of an origin.
     Fold { leader: u8, origin: u8, share: u8 },
-    /// A leader gets everything of one origin or of all, and folds it.
+    /// A leader receives all deltas of one origin or of all origins, and folds them.
     Lift { leader: u8, origins: u8 },
-    /// A log write of a client that has seen what a node shows, or nothing.
+    /// A log write by a client that has read from a node, or from none.
     Log { leader: u8, what: u8, name: u8, seen: u8 },
     /// A log write is retried.
     RetryLog { leader: u8, which: u8 },
     /// A node is admitted, for the first time or again.
     Admit { origin: u8 },
-    /// A node is told to stop, has stopped, and all its writes are folded: the first `so_far` of these steps.
+    /// The first `so_far` steps of a seal: the node is ordered to stop, it stops, and all its writes are
+    /// folded.
     Seal { leader: u8, origin: u8, so_far: u8 },
-    /// Minutes pass; a leader gets everything except that of one origin, folds it, and sweeps everything.
+    /// Minutes pass. A leader receives and folds the deltas of all origins but one, and sweeps all keys.
     Settle { minutes: u8, leader: u8, without: u8 },
     /// Some keys, or all, are swept: with one entry of this much work, or as many as needed.
     Sweep { leader: u8, keys: u8, work: u8, stable: bool },
 }
 
-/// One node: how far it has applied the log, and what it holds of each stream.
+/// One node: its applied log position, and its watermark of each stream.
 struct Node {
     swept: Replica,
     plain: Replica,
@@ -91,7 +92,7 @@ pub(crate) struct World {
 type Played = Result<(), String>;
 
 impl World {
-    /// Plays a history and checks it; an error describes what is wrong.
+    /// Runs a history and checks it. An error describes the violation.
     pub(crate) fn play(
         rule: Rule,
         value_type: ValueType,
@@ -213,7 +214,7 @@ impl World {
                 Replica::replay(&self.meta, &[], &self.log, batch_len, reopen).map_err(fault)?;
             if other.base().map_err(fault)? != base || other.range() != self.nodes[0].swept.range()
             {
-                return Err(format!("in batches of {batch_len} the base is another"));
+                return Err(format!("in batches of {batch_len} the base differs"));
             }
         }
         Ok(())
@@ -226,9 +227,9 @@ impl World {
 
     // ── Streams ─────────────────────────────────────────────────────────────────────────────────────
 
-    /// `streams` is the number of an origin; from the number of nodes on it means all.
+    /// `streams` is the index of one origin, or means all of them if it is not less than the number of nodes.
     fn sync(&mut self, from: usize, to: usize, streams: usize) {
-        // The origin's own frontier is now: it will not use a position below it.
+        // The origin's frontier is the current time: all its later origin timestamps are above it.
         self.nodes[from].held[from] = self.tick();
         for origin in (0..NODES).filter(|origin| streams == *origin || streams >= NODES) {
             let held = self.nodes[from].held[origin];
@@ -288,7 +289,7 @@ impl World {
         }
         let node_ = &self.nodes[at];
         let knows = |replica: &Replica| reader(replica)?.knows(&key, &id).map_err(fault);
-        let known = same("what is known of an id", knows(&node_.swept)?, knows(&node_.plain)?)?;
+        let known = same("the status of an id", knows(&node_.swept)?, knows(&node_.plain)?)?;
         if known {
             return Ok(());
         }
@@ -298,7 +299,9 @@ impl World {
         };
         let named = match context {
             Some(context) => context,
-            None => same("what a write names", named(&node_.swept)?, named(&node_.plain)?)?,
+            None => {
+                same("the ids that a write removes", named(&node_.swept)?, named(&node_.plain)?)?
+            }
         };
         // Its session has read something from another range, and from some stream.
         let mut past = Dependencies::default();
@@ -353,7 +356,7 @@ impl World {
                 let judged = matches!(self.rule, Rule::Right);
                 if judged && !self.is_followed(&plain, &swept) {
                     return Err(format!(
-                        "a reply follows {swept:?}, and {plain:?} is to be followed"
+                        "a reply depends on {swept:?}, which does not cover {plain:?}"
                     ));
                 }
             }
@@ -408,7 +411,7 @@ impl World {
         origins.find(|known| known.node == node(origin)).cloned()
     }
 
-    /// `share`: of 192, or more for everything up to the frontier.
+    /// `share` is in 192ths of the held deltas. 192 or more folds everything up to the frontier.
     fn fold(&mut self, leader: usize, origin: usize, share: usize) -> Played {
         self.apply(leader, self.log.len())?;
         let Node { swept, held, .. } = &self.nodes[leader];
@@ -475,7 +478,7 @@ impl World {
         let mut sweep = Sweep { span, ids_from: None, work_max: work.max(1).into(), stable };
         let mut kept = Kept::default();
         loop {
-            // Like a leader: checks first, and proposes what it has checked.
+            // Like a leader, plan the sweep first and then propose it.
             let now = self.tick();
             let look = |replica: &Replica, now, sweep: &Sweep| {
                 reader(replica)?.look(now, sweep).map_err(fault)
@@ -488,7 +491,7 @@ impl World {
                 let narrower = Sweep { work_max: looked.changes() as u32, ..sweep.clone() };
                 let left = look(&self.nodes[leader].swept, now, &narrower)?.changes();
                 if looked.next().is_none() && after.changes() > 0 || left > looked.changes() {
-                    return Err(format!("a sweep leaves what it could drop: {after:?}"));
+                    return Err(format!("a sweep left rows that it could drop: {after:?}"));
                 }
             }
             // Either one entry, or all of them.
@@ -502,7 +505,7 @@ impl World {
         }
     }
 
-    /// What every node shows of each stream.
+    /// The stable timestamp of each stream.
     fn stable(&self) -> OriginTimestamps {
         let mut stable = OriginTimestamps::default();
         for origin in 0..NODES {
@@ -565,7 +568,7 @@ impl World {
         overlay
     }
 
-    /// What a node's causal readers see of a key.
+    /// The row of a key as a node's causal readers see it.
     fn view(&self, at: usize, key: &Key) -> Result<Option<ValueRow>, String> {
         get(&self.nodes[at].plain, key, Some(&self.overlay(at)))
     }
@@ -575,7 +578,7 @@ impl World {
         let Node { swept, plain, .. } = &self.nodes[at];
         let overlay = self.overlay(at);
         for overlay in [None, Some(&overlay)] {
-            let what = format!("what n{at} shows");
+            let what = format!("the rows at n{at}");
             let (swept_rows, _) = scan(swept, overlay)?;
             let (plain_rows, _) = scan(plain, overlay)?;
             same(&what, swept_rows, plain_rows)?;
@@ -594,7 +597,7 @@ impl World {
     }
 
     /// Pitfalls 16a and B14: a client that reads a deleted key, or a value written after the deletion,
-    /// depends on the deletion and its dependencies, with or without a record of it.
+    /// depends on the deletion and its dependencies, even if the tombstone was dropped.
     fn judge_what_follows(
         &self,
         at: usize,
@@ -615,20 +618,20 @@ impl World {
         let Some(row) = plain else { return Ok(()) };
         if stamp < row.stamp {
             return Err(format!(
-                "a reader at n{at} follows {stamp}, and {} is to be followed",
+                "a reader at n{at} depends on {stamp}, which does not cover {}",
                 row.stamp
             ));
         }
         if !self.is_followed(&row.past, &past) {
             return Err(format!(
-                "a reader at n{at} follows {past:?}, and {:?} is to be followed",
+                "a reader at n{at} depends on {past:?}, which does not cover {:?}",
                 row.past
             ));
         }
         Ok(())
     }
 
-    /// Whether `past` includes everything in `wanted`, except for what all nodes show.
+    /// Whether the dependencies include everything in `wanted` that is not stable.
     fn is_followed(&self, wanted: &Dependencies, past: &Dependencies) -> bool {
         let stable = self.stable();
         let has = |(node, position): &(NodeId, Timestamp)| {
@@ -689,7 +692,7 @@ fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Dependenc
     let rows = page.rows.into_iter();
     let row = |row: latitude_range::ScanRow| {
         let key = Key::new(&row.key).expect("it is a key");
-        (key, row.version, row.value.expect("values were asked for"))
+        (key, row.version, row.value.expect("the scan requested values"))
     };
     Ok((rows.map(row).collect(), page.past))
 }
