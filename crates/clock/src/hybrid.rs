@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_saturated_counter_moves_the_millisecond_on() {
+    fn a_saturated_counter_advances_the_millisecond() {
         let (_, clock) = clock_at(START_MS);
         clock.raise_bound(HORIZON);
         clock.merge(Timestamp(Timestamp::from_ms(START_MS + 1).0 - 1)).unwrap();
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_ends_at_its_horizon_without_harm() {
+    fn the_clock_stops_at_its_horizon() {
         let (_, clock) = clock_at(START_MS);
         clock.raise_bound(Timestamp::MAX);
         assert_eq!(clock.merge(Timestamp::MAX), Err(ClockError::BeyondHorizon));
@@ -442,7 +442,7 @@ mod tests {
     fn threads_never_share_a_timestamp() {
         let (_, clock) = clock_at(START_MS);
         clock.raise_bound(HORIZON);
-        let mut given: Vec<Timestamp> = std::thread::scope(|scope| {
+        let mut timestamps: Vec<Timestamp> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..4)
                 .map(|_| {
                     scope.spawn(|| (0..1000).map(|_| clock.now().unwrap()).collect::<Vec<_>>())
@@ -450,9 +450,9 @@ mod tests {
                 .collect();
             threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
         });
-        given.sort_unstable();
-        given.dedup();
-        assert_eq!(given.len(), 4000);
+        timestamps.sort_unstable();
+        timestamps.dedup();
+        assert_eq!(timestamps.len(), 4000);
     }
 
     #[derive(Debug, Clone)]
@@ -488,10 +488,10 @@ mod tests {
                     Step::Now => {
                         let before = clock.peek();
                         match clock.now() {
-                            Ok(given) => {
-                                prop_assert!(given > highest);
-                                prop_assert!(given.counter() <= COUNTER_MAX);
-                                highest = given;
+                            Ok(timestamp) => {
+                                prop_assert!(timestamp > highest);
+                                prop_assert!(timestamp.counter() <= COUNTER_MAX);
+                                highest = timestamp;
                             }
                             Err(ClockError::BeyondBound { needed }) => {
                                 prop_assert!(needed > disk);
@@ -517,7 +517,7 @@ mod tests {
                         disk = bound;
                         clock.raise_bound(bound);
                         // With the reserve in place the clock returns timestamps.
-                        prop_assert!(clock.now().is_ok_and(|given| given > highest));
+                        prop_assert!(clock.now().is_ok_and(|timestamp| timestamp > highest));
                         highest = clock.peek();
                     },
                     Step::Restart => {

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_the_round_trip_is_taken_off_and_the_shortest_one_is_believed() {
+    fn the_offset_comes_from_the_shortest_round_trip() {
         let mut quorum = OffsetQuorum::default();
         quorum.observe_round_trip(NodeId(2), 1_000, 2_100, 1_200);
         assert_eq!(quorum.offset(NodeId(2)), Some(Offset { ahead_us: 1_000, uncertainty_us: 100 }));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_estimate_gives_way_at_last() {
+    fn an_old_estimate_is_eventually_evicted() {
         let mut quorum = OffsetQuorum::default();
         quorum.observe_round_trip(NodeId(2), 0, 500, 2);
         for _ in 0..OffsetQuorum::OFFSETS_KEPT {

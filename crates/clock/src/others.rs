@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_says_whether_the_wall_clock_is_right() {
+    fn a_majority_decides_whether_the_wall_clock_is_correct() {
         let judge = |others: &[i64], size| {
             let others: Vec<_> = others.iter().copied().map(wall).collect();
             judge_wall(&others, size, LIMIT)
@@ -90,10 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_ahead_moves_no_other_clock_and_a_majority_does() {
+    fn only_a_majority_moves_the_cluster_time_ahead() {
         let time = |others: &[i64], own, size| {
-            let told = |ahead: &i64| OtherClocks { time_ahead_us: *ahead, ..wall(0) };
-            majority_time(&others.iter().map(told).collect::<Vec<_>>(), own, size)
+            let peer = |ahead: &i64| OtherClocks { time_ahead_us: *ahead, ..wall(0) };
+            majority_time(&others.iter().map(peer).collect::<Vec<_>>(), own, size)
         };
         assert_eq!(time(&[3, HOUR], Some(5), 3), Some(5));
         assert_eq!(time(&[3, 4], Some(HOUR), 3), Some(4));

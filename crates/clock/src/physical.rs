@@ -149,14 +149,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_moves_the_wall_side_only() {
+    fn a_step_moves_only_the_wall_clock() {
         let clock = SkewedClock::new(ManualClock::new(1_000_000));
         clock.set_offset_us(-300);
         assert_eq!((clock.wall_us(), clock.monotonic_us()), (999_700, 0));
     }
 
     #[test]
-    fn a_leap_moves_both_sides() {
+    fn a_leap_moves_both_clocks() {
         let clock = SkewedClock::new(ManualClock::new(1_000_000));
         clock.leap(Duration::from_micros(300));
         assert_eq!((clock.wall_us(), clock.monotonic_us()), (1_000_300, 300));

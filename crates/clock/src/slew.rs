@@ -3,7 +3,7 @@
 /// A reading that is more than two steps ahead slows down by this fraction instead of by half. Clients
 /// extrapolate the cluster's time with their own clocks for ten seconds, and would otherwise get too far
 /// ahead of it.
-const SLOWLY: u64 = 64;
+const FAR_AHEAD_SLOWDOWN: u64 = 64;
 
 /// Turns steps back of the wall clock into slews, and ignores its jumps.
 ///
@@ -29,7 +29,7 @@ pub(crate) struct Slew {
 
 impl Slew {
     pub(crate) fn new(wall_us: u64, monotonic_us: u64, step_max_us: u64) -> Self {
-        let followed_us = between(wall_us, monotonic_us);
+        let followed_us = wall_offset_us(wall_us, monotonic_us);
         Self { reading_us: wall_us, monotonic_us, followed_us, step_max_us }
     }
 
@@ -37,13 +37,13 @@ impl Slew {
     /// unconfirmed jump.
     pub(crate) fn read(&mut self, wall_us: u64, monotonic_us: u64) -> u64 {
         if self.jump_us(wall_us, monotonic_us).is_none() {
-            self.followed_us = between(wall_us, monotonic_us);
+            self.followed_us = wall_offset_us(wall_us, monotonic_us);
         }
         let wall_us = monotonic_us.saturating_add_signed(self.followed_us);
         let elapsed = monotonic_us.saturating_sub(self.monotonic_us);
         let steady = self.reading_us.saturating_add(elapsed);
         let ahead = steady.saturating_sub(wall_us);
-        let slower = if ahead > 2 * self.step_max_us { SLOWLY } else { 2 };
+        let slower = if ahead > 2 * self.step_max_us { FAR_AHEAD_SLOWDOWN } else { 2 };
         // Rounded up, so that the reading slows down even if it is read every microsecond.
         self.reading_us = (steady - ahead.min(elapsed.div_ceil(slower))).max(wall_us);
         self.monotonic_us = self.monotonic_us.max(monotonic_us);
@@ -52,13 +52,13 @@ impl Slew {
 
     /// The size of an unconfirmed jump of the wall clock; negative for a jump back.
     pub(crate) fn jump_us(&self, wall_us: u64, monotonic_us: u64) -> Option<i64> {
-        let jump = between(wall_us, monotonic_us).saturating_sub(self.followed_us);
+        let jump = wall_offset_us(wall_us, monotonic_us).saturating_sub(self.followed_us);
         (jump.unsigned_abs() > self.step_max_us).then_some(jump)
     }
 
     /// Accepts the wall clock as correct. The reading follows it as it does after a step.
     pub(crate) fn follow(&mut self, wall_us: u64, monotonic_us: u64) {
-        self.followed_us = between(wall_us, monotonic_us);
+        self.followed_us = wall_offset_us(wall_us, monotonic_us);
     }
 
     /// Sets the reading, even to an earlier time.
@@ -68,7 +68,7 @@ impl Slew {
     }
 }
 
-fn between(wall_us: u64, monotonic_us: u64) -> i64 {
+fn wall_offset_us(wall_us: u64, monotonic_us: u64) -> i64 {
     (i128::from(wall_us) - i128::from(monotonic_us)).clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_back_that_is_confirmed_is_made_up_for_slowly() {
+    fn a_confirmed_jump_back_is_slewed_slowly() {
         let mut slew = Slew::new(1_000_000, 0, STEP_MAX);
         slew.follow(0, 0);
         assert_eq!(slew.read(64_000, 64_000), 1_063_000);
@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_reading_never_goes_back_nor_far_from_the_time_that_has_passed(
+        fn the_reading_is_monotonic_and_tracks_elapsed_time(
             steps in prop::collection::vec((0u64..1_000_000, 0u64..10_000), 1..100)
         ) {
             let (mut slew, mut monotonic, mut last) = (Slew::new(500_000, 0, STEP_MAX), 0, 0);

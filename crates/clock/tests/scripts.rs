@@ -143,7 +143,7 @@ impl goldenscript::Runner for Runner {
                 writeln!(out, "bound={} on disk", node.disk)?;
             }
             Command::Now => match node.clock.now() {
-                Ok(given) => writeln!(out, "{given}")?,
+                Ok(timestamp) => writeln!(out, "{timestamp}")?,
                 Err(error) => writeln!(out, "{error}")?,
             },
             Command::Show => {
@@ -160,8 +160,8 @@ impl goldenscript::Runner for Runner {
                     Err(error) => writeln!(out, "{error}; clock={}", node.clock.peek())?,
                 }
             }
-            Command::Admit { time: brought } => {
-                writeln!(out, "{:?}", node.clock.admit(time(brought)?))?;
+            Command::Admit { time: client_time } => {
+                writeln!(out, "{:?}", node.clock.admit(time(client_time)?))?;
             }
             Command::Follow => node.clock.follow_wall(),
             Command::Wall { ms } => node.physical.set_wall_us(wall_us(*ms)),
@@ -192,6 +192,6 @@ impl goldenscript::Runner for Runner {
 }
 
 #[test]
-fn every_script_gives_what_it_says() {
+fn golden_scripts_match() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }

@@ -73,8 +73,8 @@ impl ClosedTimes {
             return;
         }
         self.ahead.retain(|known| !(closed.at <= known.at && closed.time >= known.time));
-        let place = self.ahead.partition_point(|known| known.at < closed.at);
-        self.ahead.insert(place, closed);
+        let index = self.ahead.partition_point(|known| known.at < closed.at);
+        self.ahead.insert(index, closed);
         if self.ahead.len() > AHEAD_MAX {
             // Keep the newest, which reads wait for, and the next one, which may be all that a lagging
             // replica ever reaches.
@@ -120,13 +120,13 @@ pub fn staleness(
     physical_us: u64,
     max_offset: Option<Duration>,
 ) -> Option<Duration> {
-    let asked = closed.map(|closed| closed.age(now));
+    let since_request = closed.map(|closed| closed.age(now));
     let by_clocks = max_offset.filter(|_| last_stamp > CommitTimestamp::ZERO).map(|max_offset| {
-        let stamped = Duration::from_millis(last_stamp.time.unix_ms());
-        (Duration::from_micros(physical_us) + max_offset).saturating_sub(stamped)
+        let committed = Duration::from_millis(last_stamp.time.unix_ms());
+        (Duration::from_micros(physical_us) + max_offset).saturating_sub(committed)
     });
     // Do not take the smaller of the two: a slow clock that is not yet detected would make it zero.
-    asked.or(by_clocks)
+    since_request.or(by_clocks)
 }
 
 #[cfg(test)]
@@ -135,15 +135,19 @@ mod tests {
 
     use super::*;
 
-    fn place(term: u64, index: u64) -> LogPlace {
+    fn position(term: u64, index: u64) -> LogPlace {
         LogPlace { term, index }
     }
 
     fn closed(index: u64, time: u64, asked: u64) -> Closed {
-        Closed { at: place(1, index), time: Timestamp(time), asked: Duration::from_millis(asked) }
+        Closed {
+            at: position(1, index),
+            time: Timestamp(time),
+            asked: Duration::from_millis(asked),
+        }
     }
 
-    fn stamp(time: u64) -> CommitTimestamp {
+    fn commit_ts(time: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
@@ -151,21 +155,21 @@ mod tests {
         /// A closed timestamp is returned only if its log position is applied, and the result never
         /// decreases. This holds even if some were dropped.
         #[test]
-        fn nothing_is_closed_before_its_place_is_reached(
-            said in prop::collection::vec((1u64..20, 1u64..40), 0..40),
+        fn a_closed_timestamp_counts_only_once_its_position_is_applied(
+            published in prop::collection::vec((1u64..20, 1u64..40), 0..40),
             applied in prop::collection::vec(0u64..20, 0..40),
         ) {
             let mut times = ClosedTimes::default();
-            let mut heard: Vec<Closed> = Vec::new();
+            let mut received: Vec<Closed> = Vec::new();
             let (mut at, mut before) = (0, None);
-            for (i, (index, time)) in said.iter().enumerate() {
+            for (i, (index, time)) in published.iter().enumerate() {
                 let one = closed(*index, *time, i as u64);
                 times.learn(one);
-                heard.push(one);
+                received.push(one);
                 at = at.max(applied.get(i).copied().unwrap_or_default());
-                let reached = times.reached(place(1, at));
+                let reached = times.reached(position(1, at));
                 if let Some(reached) = reached {
-                    prop_assert!(heard.contains(&reached) && reached.at <= place(1, at));
+                    prop_assert!(received.contains(&reached) && reached.at <= position(1, at));
                 }
                 prop_assert!(reached.map(|c| c.time) >= before);
                 before = reached.map(|c| c.time);
@@ -175,33 +179,33 @@ mod tests {
         /// The newest is never dropped, so a replica that catches up knows the largest time.
         #[test]
         fn a_replica_that_catches_up_knows_the_largest_time(
-            said in prop::collection::vec((1u64..20, 1u64..40), 1..40)
+            published in prop::collection::vec((1u64..20, 1u64..40), 1..40)
         ) {
             let mut times = ClosedTimes::default();
-            said.iter().for_each(|(index, time)| times.learn(closed(*index, *time, 0)));
-            let largest = said.iter().map(|(_, time)| Timestamp(*time)).max();
-            prop_assert_eq!(times.reached(place(1, 20)).map(|c| c.time), largest);
+            published.iter().for_each(|(index, time)| times.learn(closed(*index, *time, 0)));
+            let largest = published.iter().map(|(_, time)| Timestamp(*time)).max();
+            prop_assert_eq!(times.reached(position(1, 20)).map(|c| c.time), largest);
         }
     }
 
     #[test]
-    fn a_place_is_a_term_and_an_index() {
+    fn a_log_position_is_a_term_and_an_index() {
         let mut times = ClosedTimes::default();
-        times.learn(Closed { at: place(3, 10), ..closed(0, 150, 0) });
+        times.learn(Closed { at: position(3, 10), ..closed(0, 150, 0) });
         assert_eq!(
-            times.reached(place(2, 12)),
+            times.reached(position(2, 12)),
             None,
             "entry 12 of an earlier leader is not entry 10 of this one"
         );
-        assert!(times.reached(place(3, 10)).is_some());
+        assert!(times.reached(position(3, 10)).is_some());
     }
 
     #[test]
-    fn an_applied_stamp_is_closed_by_itself() {
-        assert_eq!(closed_up_to(stamp(9), None), stamp(9));
-        assert!(closed_up_to(stamp(9), Some(closed(1, 8, 0))) == stamp(9));
-        let up_to = closed_up_to(stamp(9), Some(closed(1, 12, 0)));
-        assert!(up_to >= stamp(12) && up_to < stamp(13));
+    fn an_applied_commit_timestamp_is_closed() {
+        assert_eq!(closed_up_to(commit_ts(9), None), commit_ts(9));
+        assert!(closed_up_to(commit_ts(9), Some(closed(1, 8, 0))) == commit_ts(9));
+        let up_to = closed_up_to(commit_ts(9), Some(closed(1, 12, 0)));
+        assert!(up_to >= commit_ts(12) && up_to < commit_ts(13));
     }
 
     /// Pitfall 28.
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn staleness_since_a_question_has_no_clock_skew_in_it() {
+    fn staleness_since_a_request_ignores_clock_skew() {
         let ms = Duration::from_millis;
         let asked = Some(closed(1, 5, 40));
         assert_eq!(staleness(asked, ms(100), CommitTimestamp::ZERO, 0, None), Some(ms(60)));

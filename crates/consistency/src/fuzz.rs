@@ -38,8 +38,11 @@ fn tokens() {
         };
         // INV-2: a node that merges the token's clock is above every timestamp in the token.
         let parts = [token.stood().time, token.past().log_highest().time];
-        let positions = [token.past().seen.highest(), token.own().highest()];
-        assert!(parts.iter().chain(&positions).all(|part| *part <= token.clock()), "{token:?}");
+        let origin_timestamps = [token.past().seen.highest(), token.own().highest()];
+        assert!(
+            parts.iter().chain(&origin_timestamps).all(|part| *part <= token.clock()),
+            "{token:?}"
+        );
         assert_eq!(Token::decode(&token.encode()), Ok(token.clone()));
         let mut joined = token.clone();
         joined.join(&token).expect("both belong to one cluster");

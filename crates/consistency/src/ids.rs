@@ -36,7 +36,7 @@ pub enum OriginStatus {
 
 impl OriginStatus {
     /// Whether a delta of this origin that is not in base yet may still be folded.
-    fn may_bring_more(self) -> bool {
+    fn may_send_more(self) -> bool {
         matches!(self, Self::Active | Self::Lost)
     }
 }
@@ -65,8 +65,8 @@ pub fn check_id_age(birth: Timestamp, at: Timestamp) -> Result<()> {
 }
 
 /// Whether the row of a log write's id may be dropped, given the range's last applied commit timestamp.
-pub fn log_id_may_be_dropped(birth: Timestamp, last_stamp: Timestamp) -> bool {
-    last_stamp >= expiry(birth)
+pub fn log_id_may_be_dropped(birth: Timestamp, last_commit_ts: Timestamp) -> bool {
+    last_commit_ts >= expiry(birth)
 }
 
 /// Whether the row of a local write's id, or a tombstone, may be dropped. Every origin that may still send a
@@ -76,13 +76,13 @@ pub fn log_id_may_be_dropped(birth: Timestamp, last_stamp: Timestamp) -> bool {
 /// "every origin" alone would be true at once.
 pub fn local_id_may_be_dropped(
     birth: Timestamp,
-    last_stamp: Timestamp,
+    last_commit_ts: Timestamp,
     origins: impl IntoIterator<Item = Origin>,
 ) -> bool {
-    log_id_may_be_dropped(birth, last_stamp)
+    log_id_may_be_dropped(birth, last_commit_ts)
         && origins
             .into_iter()
-            .filter(|origin| origin.status.may_bring_more())
+            .filter(|origin| origin.status.may_send_more())
             .all(|origin| origin.folded >= expiry(birth))
 }
 
@@ -119,19 +119,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_dropped_log_id_is_refused_at_every_later_stamp(
-            birth in births(), last_stamp in edges(), later in 1u64..10
+        fn a_dropped_log_id_is_refused_at_every_later_commit_timestamp(
+            birth in births(), last_commit_ts in edges(), later in 1u64..10
         ) {
-            prop_assume!(log_id_may_be_dropped(birth, last_stamp));
-            prop_assert!(check_id_age(birth, Timestamp(last_stamp.0 + later)).is_err());
+            prop_assume!(log_id_may_be_dropped(birth, last_commit_ts));
+            prop_assert!(check_id_age(birth, Timestamp(last_commit_ts.0 + later)).is_err());
         }
 
         #[test]
         fn a_dropped_local_id_comes_in_no_later_delta(
-            birth in births(), last_stamp in edges(), origins in origins(), later in 1u64..10
+            birth in births(), last_commit_ts in edges(), origins in origins(), later in 1u64..10
         ) {
-            prop_assume!(local_id_may_be_dropped(birth, last_stamp, origins.iter().copied()));
-            for origin in origins.iter().filter(|origin| origin.status.may_bring_more()) {
+            prop_assume!(local_id_may_be_dropped(birth, last_commit_ts, origins.iter().copied()));
+            for origin in origins.iter().filter(|origin| origin.status.may_send_more()) {
                 // An unfolded delta has an origin timestamp above F, where the origin refuses the id.
                 prop_assert!(check_id_age(birth, Timestamp(origin.folded.0 + later)).is_err());
             }
@@ -139,15 +139,15 @@ mod tests {
 
         #[test]
         fn an_id_that_may_be_dropped_stays_so(
-            birth in births(), last_stamp in edges(), origins in origins(), later in 1u64..10
+            birth in births(), last_commit_ts in edges(), origins in origins(), later in 1u64..10
         ) {
-            prop_assume!(local_id_may_be_dropped(birth, last_stamp, origins.iter().copied()));
+            prop_assume!(local_id_may_be_dropped(birth, last_commit_ts, origins.iter().copied()));
             let moved = origins.into_iter().map(|o| Origin { folded: Timestamp(o.folded.0 + later), ..o });
-            prop_assert!(local_id_may_be_dropped(birth, Timestamp(last_stamp.0 + later), moved));
+            prop_assert!(local_id_may_be_dropped(birth, Timestamp(last_commit_ts.0 + later), moved));
         }
 
         #[test]
-        fn an_id_lives_as_long_as_it_says(birth in births()) {
+        fn an_id_is_accepted_until_it_expires(birth in births()) {
             let id = OperationId { birth, client: ClientId([1; 16]), sequence: 1, kind: OperationKind::Log };
             prop_assert!(check_id_age(birth, id.expires_at()).is_ok());
             prop_assert!(check_id_age(birth, id.expires_at().next()).is_err());

@@ -74,7 +74,7 @@ pub struct ClockLook {
 
 impl ClockLook {
     /// The divergence of wall clock and monotonic clock since an earlier reading.
-    fn parted_us(&self, since: &Self) -> u64 {
+    fn divergence_us(&self, since: &Self) -> u64 {
         let wall = self.wall_us as i128 - since.wall_us as i128;
         let monotonic = self.monotonic_us as i128 - since.monotonic_us as i128;
         u64::try_from((wall - monotonic).unsigned_abs()).unwrap_or(u64::MAX)
@@ -89,7 +89,7 @@ struct Promise {
     /// The duration of its promises, which also holds across its next restart; zero if it makes none.
     lease: Duration,
     /// The arrival time of the announcement, on this node's monotonic clock.
-    told_us: u64,
+    received_us: u64,
 }
 
 /// Permission to serve a read under the lease, if the Raft group's acknowledgements are recent enough.
@@ -98,7 +98,7 @@ pub struct Grant {
     /// Only acknowledgements of messages younger than this count.
     pub age_max: Duration,
     /// The rule's generation at the time of the grant.
-    turn: u64,
+    generation: u64,
 }
 
 /// Decides whether this node may serve reads under a lease, for the ranges that it leads.
@@ -110,11 +110,11 @@ pub struct LeaseRule {
     trusted_from_us: u64,
     /// Two earlier readings, the first at least one lease old once enough time has passed. Messages count
     /// only if they were sent after it.
-    looks: (ClockLook, ClockLook),
+    readings: (ClockLook, ClockLook),
     /// Readings of the hybrid clock within the last lease, by monotonic time; both rise.
     reached: VecDeque<(u64, Timestamp)>,
     /// Rises whenever earlier grants become invalid.
-    turn: u64,
+    generation: u64,
 }
 
 impl LeaseRule {
@@ -124,16 +124,16 @@ impl LeaseRule {
             lease,
             promises: BTreeMap::new(),
             trusted_from_us: now.monotonic_us,
-            looks: (now, now),
+            readings: (now, now),
             reached: VecDeque::from([(now.monotonic_us, now.hybrid)]),
-            turn: 0,
+            generation: 0,
         }
     }
 
     /// Records the promise that a node announces on each new connection.
     pub fn promised(&mut self, node: NodeId, starts: u32, lease: Duration, now: ClockLook) {
         self.observe(now);
-        let promise = Promise { starts, lease, told_us: now.monotonic_us };
+        let promise = Promise { starts, lease, received_us: now.monotonic_us };
         match self.promises.get(&node) {
             // A late message of an earlier incarnation, or a duplicate.
             Some(known) if known.starts > starts => {}
@@ -143,7 +143,7 @@ impl LeaseRule {
                     Mark::VoterRestarted.hit();
                 }
                 self.promises.insert(node, promise);
-                self.turn += 1;
+                self.generation += 1;
             }
         }
     }
@@ -152,7 +152,7 @@ impl LeaseRule {
     /// until one silence has passed since the first announcement of its current incarnation.
     pub fn may_be_silent(&self, node: NodeId, now: ClockLook) -> bool {
         self.promises.get(&node).is_some_and(|promise| {
-            let since = now.monotonic_us.saturating_sub(promise.told_us);
+            let since = now.monotonic_us.saturating_sub(promise.received_us);
             !promise.lease.is_zero() && since < micros(silence_after_start(promise.lease))
         })
     }
@@ -160,19 +160,19 @@ impl LeaseRule {
     /// Records a reading of the clocks. If they have diverged, earlier acknowledgements are discarded.
     pub fn observe(&mut self, now: ClockLook) {
         let limit = micros(tolerance(self.lease));
-        let (older, newer) = self.looks;
-        if now.parted_us(&older) > limit || now.parted_us(&newer) > limit {
+        let (older, newer) = self.readings;
+        if now.divergence_us(&older) > limit || now.divergence_us(&newer) > limit {
             Mark::ClocksParted.hit();
             self.trusted_from_us = now.monotonic_us;
-            self.looks = (now, now);
-            self.turn += 1;
+            self.readings = (now, now);
+            self.generation += 1;
         } else if now.monotonic_us.saturating_sub(newer.monotonic_us) >= micros(self.lease) {
-            self.looks = (newer, now);
+            self.readings = (newer, now);
         }
-        self.note_reached(now);
+        self.record_hybrid(now);
     }
 
-    fn note_reached(&mut self, now: ClockLook) {
+    fn record_hybrid(&mut self, now: ClockLook) {
         let step = micros(self.lease) / 64;
         if self.reached.back().is_none_or(|(at, _)| now.monotonic_us >= at + step) {
             self.reached.push_back((now.monotonic_us, now.hybrid));
@@ -189,29 +189,29 @@ impl LeaseRule {
     pub fn grant(
         &mut self,
         others: impl IntoIterator<Item = NodeId>,
-        stands: Option<Timestamp>,
+        session_ts: Option<Timestamp>,
         now: ClockLook,
     ) -> Option<Grant> {
         self.observe(now);
         let mut sent_from_us = self.trusted_from_us;
         for node in others {
             let promise = self.promises.get(&node).filter(|promise| promise.lease >= self.lease)?;
-            sent_from_us = sent_from_us.max(promise.told_us);
+            sent_from_us = sent_from_us.max(promise.received_us);
         }
-        if let Some(time) = stands {
+        if let Some(time) = session_ts {
             let (at, _) = self.reached.iter().find(|(_, clock)| *clock >= time)?;
             sent_from_us = sent_from_us.max(*at);
         }
         let since = Duration::from_micros(now.monotonic_us.saturating_sub(sent_from_us));
         let age_max = since.min(lease_usable(self.lease));
-        (!age_max.is_zero()).then_some(Grant { age_max, turn: self.turn })
+        (!age_max.is_zero()).then_some(Grant { age_max, generation: self.generation })
     }
 
     /// Whether a grant is still valid. Call this after the Raft group has found its acknowledgements recent
     /// enough.
     pub fn still_holds(&mut self, grant: Grant, now: ClockLook) -> bool {
         self.observe(now);
-        grant.turn == self.turn
+        grant.generation == self.generation
     }
 }
 
@@ -231,10 +231,10 @@ mod tests {
 
     /// Both clocks at this many milliseconds.
     fn at(ms: u64) -> ClockLook {
-        look(ms, ms)
+        reading(ms, ms)
     }
 
-    fn look(wall_ms: u64, monotonic_ms: u64) -> ClockLook {
+    fn reading(wall_ms: u64, monotonic_ms: u64) -> ClockLook {
         let hybrid = Timestamp::from_ms(wall_ms);
         ClockLook { wall_us: 1 << 50 | (wall_ms * MS), monotonic_us: monotonic_ms * MS, hybrid }
     }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_before_a_voter_spoke_counts_for_nothing() {
+    fn messages_sent_before_a_promise_do_not_count() {
         let mut rule = rule();
         assert_eq!(granted(&mut rule, at(0)), None);
         assert_eq!(granted(&mut rule, at(300)), Some(300));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_be_silent_for_as_long_as_a_silence_after_it_was_first_heard_of() {
+    fn a_node_may_be_silent_for_one_silence_after_its_announcement() {
         let mut rule = rule();
         assert!(rule.may_be_silent(VOTER, at(1_099)));
         assert!(!rule.may_be_silent(VOTER, at(1_100)));
@@ -299,34 +299,34 @@ mod tests {
     }
 
     #[test]
-    fn clocks_that_part_end_a_lease_until_it_is_earned_again() {
+    fn diverging_clocks_invalidate_earlier_acknowledgements() {
         let mut rule = rule();
         assert_eq!(granted(&mut rule, at(5_000)), Some(800));
         // The monotonic clock stopped for a second.
-        assert_eq!(granted(&mut rule, look(6_100, 5_100)), None);
-        assert_eq!(granted(&mut rule, look(6_200, 5_200)), Some(100));
+        assert_eq!(granted(&mut rule, reading(6_100, 5_100)), None);
+        assert_eq!(granted(&mut rule, reading(6_200, 5_200)), Some(100));
         // The time of day was set back.
-        assert_eq!(granted(&mut rule, look(4_000, 5_300)), None);
+        assert_eq!(granted(&mut rule, reading(4_000, 5_300)), None);
     }
 
     #[test]
-    fn a_pause_between_the_look_and_the_question_is_seen_after_it() {
+    fn a_pause_after_a_grant_invalidates_it() {
         let mut rule = rule();
         let grant = rule.grant([VOTER], None, at(5_000)).expect("the voter has promised");
         assert!(rule.clone().still_holds(grant, at(5_010)));
-        assert!(!rule.still_holds(grant, look(6_010, 5_010)));
-        let grant = rule.grant([VOTER], None, look(7_010, 6_010)).expect("valid again");
-        rule.promised(VOTER, 2, Duration::ZERO, look(7_020, 6_020));
-        assert!(!rule.still_holds(grant, look(7_030, 6_030)), "the voter withdrew its promise");
+        assert!(!rule.still_holds(grant, reading(6_010, 5_010)));
+        let grant = rule.grant([VOTER], None, reading(7_010, 6_010)).expect("valid again");
+        rule.promised(VOTER, 2, Duration::ZERO, reading(7_020, 6_020));
+        assert!(!rule.still_holds(grant, reading(7_030, 6_030)), "the voter withdrew its promise");
     }
 
     #[test]
-    fn a_session_needs_a_quorum_that_has_heard_of_its_time() {
+    fn a_session_needs_a_quorum_whose_clocks_reached_its_timestamp() {
         let mut rule = rule();
         rule.observe(at(4_500));
         rule.observe(at(4_900));
-        let age = |rule: &mut LeaseRule, stands_ms| {
-            let grant = rule.grant([VOTER], Some(Timestamp::from_ms(stands_ms)), at(5_000));
+        let age = |rule: &mut LeaseRule, session_ms| {
+            let grant = rule.grant([VOTER], Some(Timestamp::from_ms(session_ms)), at(5_000));
             grant.map(|grant| grant.age_max.as_millis())
         };
         assert_eq!(age(&mut rule, 4_400), Some(500), "the clock had reached it at 4500");
@@ -350,7 +350,7 @@ mod tests {
                 (real, monotonic) = (real + runs, monotonic + runs);
                 history.push((monotonic, real));
                 real += pause;
-                if let Some(age) = granted(&mut rule, look(real, monotonic)) {
+                if let Some(age) = granted(&mut rule, reading(real, monotonic)) {
                     let sent = monotonic - age;
                     // Assumes that it was sent just before the pause at this reading, so the pause counts.
                     let (at, then) = history.iter().rev().find(|(at, _)| *at <= sent).expect("the history begins at 0");
@@ -364,10 +364,10 @@ mod tests {
         /// The age never reaches back before the last announcement of any voter, nor beyond L(1−2ρ).
         #[test]
         fn a_grant_reaches_back_no_further_than_every_promise(
-            told in prop::collection::vec(0u64..5_000, 1..5), now in 5_000u64..9_000,
+            announced in prop::collection::vec(0u64..5_000, 1..5), now in 5_000u64..9_000,
         ) {
             let mut rule = LeaseRule::new(LEASE, at(0));
-            let mut order = told.clone();
+            let mut order = announced.clone();
             order.sort_unstable();
             for (node, ms) in (2..).zip(&order) {
                 rule.promised(NodeId(node), 1, LEASE, at(*ms));

@@ -34,6 +34,6 @@ pub use ids::{Origin, OriginStatus, check_id_age, local_id_may_be_dropped, log_i
 pub use lease::{ClockLook, Grant, LeaseRule, lease_usable, silence_after_start};
 pub use level::{KeyspaceLevels, Operation, Plan, Route, plan};
 pub use past::{Demand, demand};
-pub use rounds::{Completed, NextRound, ROUNDS_APART_MIN, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds};
+pub use rounds::{Completed, NextRound, ROUND_SPACING_MIN, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds};
 pub use serving::{Known, SequentialRead};
 pub use token::{TOKEN_LEN_MAX, Token};

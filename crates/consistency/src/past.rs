@@ -17,16 +17,16 @@ pub struct Demand {
 /// applied the split yet. `shares_keys` reports that, or returns `None` for a range that this node does not
 /// know. In both cases the entry counts as a floor (pitfall B11).
 pub fn demand(
-    past: &Dependencies,
+    deps: &Dependencies,
     range: RangeId,
     shares_keys: impl Fn(RangeId) -> Option<bool>,
 ) -> Demand {
-    let mut demand = Demand { own: CommitTimestamp::ZERO, floor: past.log_floor };
-    for (of, _, stamp) in &past.log {
+    let mut demand = Demand { own: CommitTimestamp::ZERO, floor: deps.log_floor };
+    for (of, _, commit_ts) in &deps.log {
         if *of == range {
-            demand.own = *stamp;
+            demand.own = *commit_ts;
         } else if shares_keys(*of) != Some(false) {
-            demand.floor = demand.floor.max(*stamp);
+            demand.floor = demand.floor.max(*commit_ts);
         }
     }
     demand
@@ -41,31 +41,31 @@ mod tests {
     const LEFT: RangeId = RangeId(4);
     const RIGHT: RangeId = RangeId(5);
 
-    fn stamp(time: u64) -> CommitTimestamp {
+    fn commit_ts(time: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
-    fn past(entries: &[(RangeId, u32, u64)]) -> Dependencies {
-        let mut past = Dependencies::default();
+    fn deps(entries: &[(RangeId, u32, u64)]) -> Dependencies {
+        let mut deps = Dependencies::default();
         for (range, epoch, time) in entries {
-            past.add_log(*range, Epoch(*epoch), stamp(*time));
+            deps.add_log(*range, Epoch(*epoch), commit_ts(*time));
         }
-        past
+        deps
     }
 
     /// Pitfall B11: the right range has split off the left one, whose replica here has not applied that yet.
     #[test]
-    fn b11_an_entry_of_a_range_as_it_is_not_known_here_counts_for_every_range() {
+    fn b11_an_entry_of_an_unknown_range_counts_for_every_range() {
         for shares_keys in [None, Some(true)] {
-            let needed = demand(&past(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
-            assert_eq!(needed, Demand { own: CommitTimestamp::ZERO, floor: stamp(310) });
+            let needed = demand(&deps(&[(RIGHT, 2, 310)]), LEFT, |_| shares_keys);
+            assert_eq!(needed, Demand { own: CommitTimestamp::ZERO, floor: commit_ts(310) });
         }
     }
 
     #[test]
     fn an_entry_of_a_range_that_shares_no_key_is_not_waited_for() {
-        let past = past(&[(LEFT, 2, 310), (RIGHT, 1, 200)]);
-        let needed = demand(&past, RIGHT, |_| Some(false));
-        assert_eq!(needed, Demand { own: stamp(200), floor: CommitTimestamp::ZERO });
+        let deps = deps(&[(LEFT, 2, 310), (RIGHT, 1, 200)]);
+        let needed = demand(&deps, RIGHT, |_| Some(false));
+        assert_eq!(needed, Demand { own: commit_ts(200), floor: CommitTimestamp::ZERO });
     }
 }

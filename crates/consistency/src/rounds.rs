@@ -14,7 +14,7 @@ use latitude_probe::{InjectedBug, Mark};
 pub const ROUNDS_IN_FLIGHT_MAX: usize = 4;
 /// The shortest time between the starts of two rounds of one range while one is in flight. If a round trip
 /// takes less, one round at a time is enough, and more rounds cost more than the wait they save.
-pub const ROUNDS_APART_MIN: Duration = Duration::from_millis(1);
+pub const ROUND_SPACING_MIN: Duration = Duration::from_millis(1);
 
 /// The number of a round: rises in the order in which rounds start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -50,9 +50,9 @@ pub struct Rounds<W> {
     in_flight: BTreeMap<RoundId, Flight<W>>,
     next: RoundId,
     in_flight_max: usize,
-    apart_min: Duration,
+    spacing_min: Duration,
     /// The time between starts while some rounds are in flight.
-    apart: Duration,
+    spacing: Duration,
     last_start: Duration,
 }
 
@@ -84,25 +84,25 @@ pub struct Completed<W, T, E> {
 
 impl<W> Default for Rounds<W> {
     fn default() -> Self {
-        Self::new(ROUNDS_IN_FLIGHT_MAX, ROUNDS_APART_MIN)
+        Self::new(ROUNDS_IN_FLIGHT_MAX, ROUND_SPACING_MIN)
     }
 }
 
 impl<W> Rounds<W> {
-    /// Creates an empty queue that allows `in_flight_max` rounds at once, started at least `apart_min` apart.
+    /// Creates an empty queue that allows `in_flight_max` rounds at once, started at least `spacing_min` apart.
     ///
     /// # Panics
     ///
     /// If `in_flight_max` is zero: no read would ever be answered.
-    pub fn new(in_flight_max: usize, apart_min: Duration) -> Self {
+    pub fn new(in_flight_max: usize, spacing_min: Duration) -> Self {
         assert!(in_flight_max > 0, "reads need at least one round in flight");
         Self {
             waiting: Vec::new(),
             in_flight: BTreeMap::new(),
             next: RoundId(1),
             in_flight_max,
-            apart_min,
-            apart: apart_min,
+            spacing_min,
+            spacing: spacing_min,
             last_start: Duration::ZERO,
         }
     }
@@ -129,7 +129,7 @@ impl<W> Rounds<W> {
             Mark::RoundsFull.hit();
             return NextRound::No;
         }
-        let due = self.last_start + self.apart;
+        let due = self.last_start + self.spacing;
         if !self.in_flight.is_empty() && now < due {
             return NextRound::NotBefore(due);
         }
@@ -155,7 +155,7 @@ impl<W> Rounds<W> {
         let mut waiters = Vec::new();
         if outcome.is_ok() {
             let took = now.saturating_sub(own.started);
-            self.apart = (took / self.in_flight_max as u32).max(self.apart_min);
+            self.spacing = (took / self.in_flight_max as u32).max(self.spacing_min);
             for (_, earlier) in self.in_flight.range_mut(..round) {
                 if !earlier.waiters.is_empty() {
                     Mark::RoundOvertaken.hit();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_round_answers_no_read() {
+    fn an_unknown_round_serves_no_read() {
         let mut rounds = unspaced(4);
         rounds.join("a");
         let round = start(&mut rounds, MS);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn draining_hands_back_every_read_once() {
+    fn draining_returns_every_read_once() {
         let mut rounds = unspaced(1);
         rounds.join(1);
         let round = start(&mut rounds, MS);
@@ -283,7 +283,7 @@ mod tests {
         /// Against a model that timestamps every event with a step number: an answered read arrived before
         /// the round that answered it started, and no read is lost or answered twice.
         #[test]
-        fn a_round_answers_only_reads_that_arrived_before_it_started(
+        fn a_round_serves_only_reads_that_arrived_before_it_started(
             steps in prop::collection::vec(step(), 1..200),
             max in 1usize..5,
         ) {

@@ -51,18 +51,18 @@ impl Known {
     /// than `staleness_max`, if that is set.
     pub fn sequential_read(
         &self,
-        stood: CommitTimestamp,
+        session_ts: CommitTimestamp,
         staleness_max: Option<Duration>,
     ) -> SequentialRead {
         let up_to = closed_up_to(self.last_stamp, self.closed);
-        if stood > up_to {
+        if session_ts > up_to {
             return SequentialRead::Behind { up_to };
         }
         let fresh = |most| self.staleness.is_some_and(|staleness| staleness <= most);
         if !staleness_max.is_none_or(fresh) {
             return SequentialRead::Stale;
         }
-        SequentialRead::Answer { stands_at: stood.max(self.last_stamp) }
+        SequentialRead::Answer { stands_at: session_ts.max(self.last_stamp) }
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::closed::{ClosedTimes, LogPlace};
 
-    fn stamp(time: u64) -> CommitTimestamp {
+    fn commit_ts(time: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(time), node: NodeId(1) }
     }
 
@@ -90,7 +90,7 @@ mod tests {
         /// prefix and know some of the closed timestamps. Each read sees exactly the entries up to some
         /// commit timestamp, and these timestamps never decrease.
         #[test]
-        fn the_answers_of_a_session_are_states_of_one_order(
+        fn the_reads_of_a_session_follow_one_total_order(
             ranges in prop::collection::vec(logs(), 2),
             reads in prop::collection::vec((0usize..2, 0usize..9, any::<u16>()), 1..12),
         ) {
@@ -104,13 +104,13 @@ mod tests {
                     (entry, at)
                 }).collect()
             }).collect();
-            let mut stood = CommitTimestamp::ZERO;
-            for (range, applied, heard) in reads {
+            let mut session_ts = CommitTimestamp::ZERO;
+            for (range, applied, received) in reads {
                 let log = &logs[range];
                 let applied = applied.min(log.len());
                 let mut times = ClosedTimes::default();
                 for (i, (_, closed)) in log.iter().enumerate() {
-                    if heard >> i & 1 == 1 {
+                    if received >> i & 1 == 1 {
                         times.learn(Closed {
                             at: LogPlace { term: 1, index: i as u64 + 1 },
                             time: Timestamp(*closed),
@@ -120,33 +120,33 @@ mod tests {
                 }
                 let last = applied.checked_sub(1).map_or(0, |at| log[at].0);
                 let known = Known {
-                    last_stamp: if last == 0 { CommitTimestamp::ZERO } else { stamp(last) },
+                    last_stamp: if last == 0 { CommitTimestamp::ZERO } else { commit_ts(last) },
                     closed: times.reached(LogPlace { term: 1, index: applied as u64 }),
                     staleness: None,
                 };
-                if let SequentialRead::Answer { stands_at } = known.sequential_read(stood, None) {
-                    prop_assert!(stands_at >= stood);
-                    stood = stands_at;
+                if let SequentialRead::Answer { stands_at } = known.sequential_read(session_ts, None) {
+                    prop_assert!(stands_at >= session_ts);
+                    session_ts = stands_at;
                     // The state at the session timestamp is the prefix that was read: no other entry is at or
                     // below it.
                     let next = log.get(applied).map_or(u64::MAX, |(entry, _)| *entry);
-                    prop_assert!(last <= stood.time.0 && stood.time.0 < next);
+                    prop_assert!(last <= session_ts.time.0 && session_ts.time.0 < next);
                 }
             }
         }
     }
 
     #[test]
-    fn a_bound_that_cannot_be_proved_is_not_kept() {
+    fn a_read_waits_unless_its_staleness_bound_is_proved() {
         let ms = Duration::from_millis;
-        let known = |staleness| Known { last_stamp: stamp(5), closed: None, staleness };
-        let answer = SequentialRead::Answer { stands_at: stamp(5) };
-        assert_eq!(known(None).sequential_read(stamp(3), None), answer);
-        assert_eq!(known(None).sequential_read(stamp(3), Some(ms(10))), SequentialRead::Stale);
+        let known = |staleness| Known { last_stamp: commit_ts(5), closed: None, staleness };
+        let answer = SequentialRead::Answer { stands_at: commit_ts(5) };
+        assert_eq!(known(None).sequential_read(commit_ts(3), None), answer);
+        assert_eq!(known(None).sequential_read(commit_ts(3), Some(ms(10))), SequentialRead::Stale);
         assert_eq!(
-            known(Some(ms(11))).sequential_read(stamp(3), Some(ms(10))),
+            known(Some(ms(11))).sequential_read(commit_ts(3), Some(ms(10))),
             SequentialRead::Stale
         );
-        assert_eq!(known(Some(ms(10))).sequential_read(stamp(3), Some(ms(10))), answer);
+        assert_eq!(known(Some(ms(10))).sequential_read(commit_ts(3), Some(ms(10))), answer);
     }
 }

@@ -36,8 +36,8 @@ pub struct Token {
     /// The cluster that the timestamps belong to.
     pub cluster: ClusterIdentity,
     clock: Timestamp,
-    stood: CommitTimestamp,
-    past: Dependencies,
+    session_ts: CommitTimestamp,
+    deps: Dependencies,
     own: OriginTimestamps,
 }
 
@@ -47,8 +47,8 @@ impl Token {
         Self {
             cluster,
             clock: Timestamp::ZERO,
-            stood: CommitTimestamp::ZERO,
-            past: Dependencies::default(),
+            session_ts: CommitTimestamp::ZERO,
+            deps: Dependencies::default(),
             own: OriginTimestamps::default(),
         }
     }
@@ -61,12 +61,12 @@ impl Token {
     /// The session timestamp s: the session's position in the total order of log entries. No later strict or
     /// sequential operation of the session happens below it.
     pub fn stood(&self) -> CommitTimestamp {
-        self.stood
+        self.session_ts
     }
 
     /// The dependencies of the session's next write.
     pub fn past(&self) -> &Dependencies {
-        &self.past
+        &self.deps
     }
 
     /// The session's own local writes, which must be folded before a strict or sequential operation.
@@ -76,8 +76,8 @@ impl Token {
 
     /// Every node whose local writes the token refers to.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        let named = self.past.seen.by_node.iter().chain(&self.own.by_node);
-        named.map(|(node, _)| *node)
+        let origins = self.deps.seen.by_node.iter().chain(&self.own.by_node);
+        origins.map(|(node, _)| *node)
     }
 
     /// Merges the clock of a node that the session has contacted.
@@ -86,37 +86,37 @@ impl Token {
     }
 
     /// Raises the session timestamp to the commit timestamp at which the session was served.
-    pub fn stand_at(&mut self, stamp: CommitTimestamp) {
-        self.stood = self.stood.max(stamp);
-        self.meet_clock(self.stood.time);
+    pub fn stand_at(&mut self, commit_ts: CommitTimestamp) {
+        self.session_ts = self.session_ts.max(commit_ts);
+        self.meet_clock(self.session_ts.time);
     }
 
     /// Records an entry of a range's log: the session's own write, or one whose value it read.
-    pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, stamp: CommitTimestamp) {
-        self.past.add_log(range, epoch, stamp);
-        self.stand_at(stamp);
+    pub fn meet_entry(&mut self, range: RangeId, epoch: Epoch, commit_ts: CommitTimestamp) {
+        self.deps.add_log(range, epoch, commit_ts);
+        self.stand_at(commit_ts);
     }
 
     /// Records a local write of the session, accepted by a node at this origin timestamp.
-    pub fn meet_own_write(&mut self, node: NodeId, position: Timestamp) {
-        self.own.raise(node, position);
-        self.past.seen.raise(node, position);
-        self.meet_clock(position);
+    pub fn meet_own_write(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.own.raise(node, origin_ts);
+        self.deps.seen.raise(node, origin_ts);
+        self.meet_clock(origin_ts);
     }
 
     /// Requires that a node's local writes up to this origin timestamp are folded before the next strict or
     /// sequential operation, though the session has neither made nor seen them.
-    pub fn ask_folded(&mut self, node: NodeId, position: Timestamp) {
-        self.own.raise(node, position);
-        self.meet_clock(position);
+    pub fn ask_folded(&mut self, node: NodeId, origin_ts: Timestamp) {
+        self.own.raise(node, origin_ts);
+        self.meet_clock(origin_ts);
     }
 
     /// Records that the session has read data with these dependencies.
-    pub fn meet_past(&mut self, past: &Dependencies) {
-        self.past.join(past);
-        self.meet_clock(self.past.seen.highest().max(self.past.log_highest().time));
+    pub fn meet_past(&mut self, deps: &Dependencies) {
+        self.deps.join(deps);
+        self.meet_clock(self.deps.seen.highest().max(self.deps.log_highest().time));
         // Every commit timestamp that a session sees, at any level, raises its session timestamp.
-        self.stand_at(past.log_highest());
+        self.stand_at(deps.log_highest());
     }
 
     /// Drops dependencies on local writes at or below these origin timestamps, which are durably visible on
@@ -129,7 +129,7 @@ impl Token {
         stable: &OriginTimestamps,
         is_applied: impl Fn(RangeId, Epoch, CommitTimestamp) -> bool,
     ) {
-        self.past.forget_stable(stable, is_applied);
+        self.deps.forget_stable(stable, is_applied);
     }
 
     /// Joins two tokens of one session.
@@ -141,8 +141,8 @@ impl Token {
             return Err(foreign(other.cluster, self.cluster));
         }
         self.clock = self.clock.max(other.clock);
-        self.stood = self.stood.max(other.stood);
-        self.past.join(&other.past);
+        self.session_ts = self.session_ts.max(other.session_ts);
+        self.deps.join(&other.deps);
         self.own.join(&other.own);
         Ok(())
     }
@@ -152,16 +152,17 @@ impl Token {
     ///
     /// # Errors
     /// As [`Token::join`].
-    pub fn follow(&mut self, said: &Self, reply: &Self) -> Result<(), Error> {
-        let Dependencies { seen, log, .. } = &mut self.past;
-        let (said, told) = (&said.past, &reply.past);
-        seen.by_node.retain(|(node, position)| {
-            *position > said.seen.of(*node) || *position <= told.seen.of(*node)
+    pub fn follow(&mut self, sent: &Self, reply: &Self) -> Result<(), Error> {
+        let Dependencies { seen, log, .. } = &mut self.deps;
+        let (sent, replied) = (&sent.deps, &reply.deps);
+        seen.by_node.retain(|(node, origin_ts)| {
+            *origin_ts > sent.seen.of(*node) || *origin_ts <= replied.seen.of(*node)
         });
-        log.retain(|(range, _, stamp)| {
-            let is_in =
-                |past: &Dependencies| past.log.iter().any(|(of, _, at)| of == range && at >= stamp);
-            !is_in(said) || is_in(told)
+        log.retain(|(range, _, commit_ts)| {
+            let is_in = |deps: &Dependencies| {
+                deps.log.iter().any(|(of, _, at)| of == range && at >= commit_ts)
+            };
+            !is_in(sent) || is_in(replied)
         });
         self.join(reply)
     }
@@ -173,18 +174,18 @@ impl Token {
         out.bytes.extend_from_slice(&self.cluster.id.0);
         out.number(u64::from(self.cluster.incarnation));
         out.bytes.extend_from_slice(&self.clock.0.to_le_bytes());
-        out.stamp(self.stood);
-        out.positions(&self.past.seen);
-        out.number(self.past.log.len() as u64);
+        out.commit_ts(self.session_ts);
+        out.origin_timestamps(&self.deps.seen);
+        out.number(self.deps.log.len() as u64);
         let mut before = 0;
-        for (range, epoch, stamp) in &self.past.log {
+        for (range, epoch, commit_ts) in &self.deps.log {
             out.number(range.0 - before);
             before = range.0;
             out.number(u64::from(epoch.0));
-            out.stamp(*stamp);
+            out.commit_ts(*commit_ts);
         }
-        out.stamp(self.past.log_floor);
-        out.positions(&self.own);
+        out.commit_ts(self.deps.log_floor);
+        out.origin_timestamps(&self.own);
         let sum = xxh3_128(&out.bytes);
         out.bytes.push(CHECKSUM);
         out.bytes.extend_from_slice(&sum.to_le_bytes());
@@ -265,18 +266,18 @@ impl Writer {
         }
     }
 
-    fn stamp(&mut self, stamp: CommitTimestamp) {
-        self.time(stamp.time);
-        self.number(u64::from(stamp.node.0));
+    fn commit_ts(&mut self, commit_ts: CommitTimestamp) {
+        self.time(commit_ts.time);
+        self.number(u64::from(commit_ts.node.0));
     }
 
-    fn positions(&mut self, positions: &OriginTimestamps) {
-        self.number(positions.by_node.len() as u64);
-        for (node, position) in &positions.by_node {
+    fn origin_timestamps(&mut self, origin_timestamps: &OriginTimestamps) {
+        self.number(origin_timestamps.by_node.len() as u64);
+        for (node, origin_ts) in &origin_timestamps.by_node {
             self.number(u64::from(node.0));
-            self.time(*position);
+            self.time(*origin_ts);
         }
-        self.time(positions.floor);
+        self.time(origin_timestamps.floor);
     }
 }
 
@@ -291,21 +292,21 @@ fn read(body: &[u8]) -> Option<Token> {
     let incarnation = u32::try_from(reader.number()?).ok()?;
     let (clock, rest) = reader.rest.split_first_chunk::<8>()?;
     reader = Reader { rest, clock: Timestamp(u64::from_le_bytes(*clock)) };
-    let stood = reader.stamp()?;
-    let seen = reader.positions()?;
-    let mut past = Dependencies { seen, ..Dependencies::default() };
+    let session_ts = reader.commit_ts()?;
+    let seen = reader.origin_timestamps()?;
+    let mut deps = Dependencies { seen, ..Dependencies::default() };
     let mut before = 0u64;
     for _ in 0..reader.number()? {
         before = before.checked_add(reader.number()?)?;
         let range = RangeId(before);
         let epoch = Epoch(u32::try_from(reader.number()?).ok()?);
-        past.add_log(range, epoch, reader.stamp()?);
+        deps.add_log(range, epoch, reader.commit_ts()?);
     }
-    let log_floor = reader.stamp()?;
-    past.join(&Dependencies { log_floor, ..Dependencies::default() });
-    let own = reader.positions()?;
+    let log_floor = reader.commit_ts()?;
+    deps.join(&Dependencies { log_floor, ..Dependencies::default() });
+    let own = reader.origin_timestamps()?;
     let cluster = ClusterIdentity { id: ClusterId(*id), incarnation };
-    reader.rest.is_empty().then_some(Token { cluster, clock: reader.clock, stood, past, own })
+    reader.rest.is_empty().then_some(Token { cluster, clock: reader.clock, session_ts, deps, own })
 }
 
 impl Reader<'_> {
@@ -338,7 +339,7 @@ impl Reader<'_> {
         }
     }
 
-    fn stamp(&mut self) -> Option<CommitTimestamp> {
+    fn commit_ts(&mut self) -> Option<CommitTimestamp> {
         let time = self.time()?;
         Some(CommitTimestamp { time, node: self.node()? })
     }
@@ -347,15 +348,15 @@ impl Reader<'_> {
         u32::try_from(self.number()?).ok().map(NodeId)
     }
 
-    fn positions(&mut self) -> Option<OriginTimestamps> {
-        let mut positions = OriginTimestamps::default();
+    fn origin_timestamps(&mut self) -> Option<OriginTimestamps> {
+        let mut origin_timestamps = OriginTimestamps::default();
         for _ in 0..self.number()? {
             let node = self.node()?;
-            positions.raise(node, self.time()?);
+            origin_timestamps.raise(node, self.time()?);
         }
         let floor = self.time()?;
-        positions.join(&OriginTimestamps { by_node: Vec::new(), floor });
-        Some(positions)
+        origin_timestamps.join(&OriginTimestamps { by_node: Vec::new(), floor });
+        Some(origin_timestamps)
     }
 }
 
@@ -370,7 +371,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Clock(u64),
-        Stand(u64, u32),
+        Served(u64, u32),
         Entry(u64, u32, u64, u32),
         Dependencies(u64, u64),
         Own(u32, u64),
@@ -380,7 +381,7 @@ mod tests {
         let time = || prop_oneof![1u64..50, any::<u64>()];
         let step = prop_oneof![
             time().prop_map(Step::Clock),
-            (time(), 1u32..4).prop_map(|(time, node)| Step::Stand(time, node)),
+            (time(), 1u32..4).prop_map(|(time, node)| Step::Served(time, node)),
             (1u64..30, 1u32..3, time(), 1u32..4).prop_map(|(r, e, t, n)| Step::Entry(r, e, t, n)),
             (1u64..30, time()).prop_map(|(range, time)| Step::Dependencies(range, time)),
             (1u32..5, time()).prop_map(|(node, time)| Step::Own(node, time)),
@@ -390,20 +391,20 @@ mod tests {
 
     fn token(steps: &[Step]) -> Token {
         let mut token = Token::new(CLUSTER);
-        let stamp =
+        let commit_ts =
             |time: u64, node: u32| CommitTimestamp { time: Timestamp(time), node: NodeId(node) };
         for step in steps {
             match step {
                 Step::Clock(time) => token.meet_clock(Timestamp(*time)),
-                Step::Stand(time, node) => token.stand_at(stamp(*time, *node)),
+                Step::Served(time, node) => token.stand_at(commit_ts(*time, *node)),
                 Step::Entry(range, epoch, time, node) => {
-                    token.meet_entry(RangeId(*range), Epoch(*epoch), stamp(*time, *node));
+                    token.meet_entry(RangeId(*range), Epoch(*epoch), commit_ts(*time, *node));
                 }
                 Step::Dependencies(range, time) => {
-                    let mut past = Dependencies::default();
-                    past.add_log(RangeId(*range), Epoch(1), stamp(*time, 1));
-                    past.seen.raise(NodeId(1), Timestamp(*time));
-                    token.meet_past(&past);
+                    let mut deps = Dependencies::default();
+                    deps.add_log(RangeId(*range), Epoch(1), commit_ts(*time, 1));
+                    deps.seen.raise(NodeId(1), Timestamp(*time));
+                    token.meet_past(&deps);
                 }
                 Step::Own(node, time) => {
                     token.own.raise(NodeId(*node), Timestamp(*time));
@@ -432,10 +433,10 @@ mod tests {
 
         #[test]
         fn no_part_of_a_token_exceeds_its_clock(token in tokens()) {
-            prop_assert!(token.stood.time <= token.clock);
-            prop_assert!(token.past.log_highest().time <= token.clock);
-            prop_assert!(token.past.seen.highest().max(token.own.highest()) <= token.clock);
-            prop_assert!(token.past.log_highest() <= token.stood);
+            prop_assert!(token.session_ts.time <= token.clock);
+            prop_assert!(token.deps.log_highest().time <= token.clock);
+            prop_assert!(token.deps.seen.highest().max(token.own.highest()) <= token.clock);
+            prop_assert!(token.deps.log_highest() <= token.session_ts);
         }
 
         #[test]
@@ -443,7 +444,7 @@ mod tests {
             prop_assert_eq!(joined(&a, &b), joined(&b, &a));
             prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
             prop_assert_eq!(joined(&a, &a), a.clone());
-            prop_assert!(joined(&a, &b).stood >= a.stood && joined(&a, &b).clock >= b.clock);
+            prop_assert!(joined(&a, &b).session_ts >= a.session_ts && joined(&a, &b).clock >= b.clock);
         }
 
         #[test]
@@ -458,21 +459,21 @@ mod tests {
 
         /// Arbitrary bytes with a valid checksum, as a forger could send them.
         #[test]
-        fn bytes_that_no_server_made_never_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn forged_tokens_never_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut bytes = [&[VERSION], &body[..]].concat();
             let sum = xxh3_128(&bytes);
             bytes.push(CHECKSUM);
             bytes.extend_from_slice(&sum.to_le_bytes());
             if let Ok(token) = Token::decode(&bytes) {
-                prop_assert!(token.stood.time <= token.clock);
+                prop_assert!(token.session_ts.time <= token.clock);
             }
         }
     }
 
     /// Pitfall B19.
     #[test]
-    fn a_token_of_another_cluster_or_of_an_earlier_life_is_refused() {
-        let bytes = token(&[Step::Stand(9, 1)]).encode();
+    fn a_token_of_another_cluster_or_incarnation_is_refused() {
+        let bytes = token(&[Step::Served(9, 1)]).encode();
         let restored = ClusterIdentity { incarnation: 2, ..CLUSTER };
         let other = ClusterIdentity { id: ClusterId([8; 16]), ..CLUSTER };
         for cluster in [restored, other] {
@@ -489,11 +490,11 @@ mod tests {
         let ago = |i: u64| Timestamp(Timestamp::from_ms(now.ms() - i * 37_000).0 + i * 9);
         let mut token = Token::new(CLUSTER);
         for i in 0..16 {
-            let stamp = CommitTimestamp { time: ago(i), node: NodeId(i as u32 % 8 + 1) };
-            token.meet_entry(RangeId(1000 + i), Epoch(3), stamp);
+            let commit_ts = CommitTimestamp { time: ago(i), node: NodeId(i as u32 % 8 + 1) };
+            token.meet_entry(RangeId(1000 + i), Epoch(3), commit_ts);
         }
         for node in 0..8 {
-            token.past.seen.raise(NodeId(node as u32 + 1), ago(node));
+            token.deps.seen.raise(NodeId(node as u32 + 1), ago(node));
             token.own.raise(NodeId(node as u32 + 1), ago(node + 3));
         }
         let base64 = token.encode().len().div_ceil(3) * 4;

@@ -43,21 +43,21 @@ enum Command {
     Apply {
         entry: String,
         #[arg(key)]
-        stamp: u64,
+        commit_ts: u64,
     },
     /// A leader sends a closed timestamp for the log position `term.index`.
-    Hear {
+    Receive {
         entry: String,
         #[arg(key)]
         closed: u64,
         #[arg(key, optional)]
-        asked: u64,
+        requested: u64,
     },
 
     /// Serves a sequential read with this session timestamp, at the monotonic time `now`.
     Serve {
         #[arg(key, optional)]
-        stood: u64,
+        session_ts: u64,
         #[arg(key, optional)]
         now: u64,
         #[arg(key)]
@@ -77,12 +77,12 @@ enum Command {
         #[arg(key)]
         birth: u64,
         #[arg(key)]
-        last_stamp: u64,
+        last_commit_ts: u64,
     },
     /// Whether a local id may be dropped; origins as `status=folded`.
     DropLocal {
         birth: u64,
-        last_stamp: u64,
+        last_commit_ts: u64,
         #[arg(key, many, optional)]
         origins: Vec<(String, u64)>,
     },
@@ -98,13 +98,13 @@ struct Runner {
     last_stamp: CommitTimestamp,
 }
 
-fn place(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
+fn position(entry: &str) -> Result<LogPlace, Box<dyn Error>> {
     let (term, index) = entry.split_once('.').ok_or("an entry is term.index")?;
     Ok(LogPlace { term: term.parse()?, index: index.parse()? })
 }
 
 /// A commit timestamp of node 1.
-fn stamp(ms: u64) -> CommitTimestamp {
+fn commit_ts(ms: u64) -> CommitTimestamp {
     if ms == 0 {
         CommitTimestamp::ZERO
     } else {
@@ -113,9 +113,9 @@ fn stamp(ms: u64) -> CommitTimestamp {
 }
 
 /// A commit timestamp as the scripts show it.
-fn shown(stamp: CommitTimestamp) -> String {
-    let all = if stamp.node == NodeId(u32::MAX) { " of any node" } else { "" };
-    format!("{}{all}", stamp.time.ms())
+fn display(commit_ts: CommitTimestamp) -> String {
+    let all = if commit_ts.node == NodeId(u32::MAX) { " of any node" } else { "" };
+    format!("{}{all}", commit_ts.time.ms())
 }
 
 fn status(name: &str) -> Result<OriginStatus, Box<dyn Error>> {
@@ -180,30 +180,30 @@ impl goldenscript::Runner for Runner {
                     Err(error) => writeln!(out, "{:?} fail: {error}", done.waiters)?,
                 }
             }
-            Command::Apply { entry, stamp: last } => {
-                (self.applied, self.last_stamp) = (place(entry)?, stamp(*last));
+            Command::Apply { entry, commit_ts: last } => {
+                (self.applied, self.last_stamp) = (position(entry)?, commit_ts(*last));
             }
-            Command::Hear { entry, closed, asked } => self.times.learn(Closed {
-                at: place(entry)?,
+            Command::Receive { entry, closed, requested } => self.times.learn(Closed {
+                at: position(entry)?,
                 time: ms(*closed),
-                asked: Duration::from_millis(*asked),
+                asked: Duration::from_millis(*requested),
             }),
 
-            Command::Serve { stood, now, max_staleness } => {
+            Command::Serve { session_ts, now, max_staleness } => {
                 let closed = self.times.reached(self.applied);
                 let last_stamp = self.last_stamp;
                 let now = Duration::from_millis(*now);
                 let staleness = staleness(closed, now, last_stamp, 0, None);
                 let known = Known { last_stamp, closed, staleness };
                 let most = max_staleness.map(Duration::from_millis);
-                match known.sequential_read(stamp(*stood), most) {
+                match known.sequential_read(commit_ts(*session_ts), most) {
                     SequentialRead::Answer { stands_at } => {
                         let age = staleness
                             .map_or("of unknown age".into(), |age| format!("{age:?} old at most"));
-                        writeln!(out, "served, {age}; session_ts={}", shown(stands_at))?;
+                        writeln!(out, "served, {age}; session_ts={}", display(stands_at))?;
                     }
                     SequentialRead::Behind { up_to } => {
-                        writeln!(out, "waits: closed up to {}", shown(up_to))?;
+                        writeln!(out, "waits: closed up to {}", display(up_to))?;
                     }
                     SequentialRead::Stale => {
                         let age = staleness.map_or("unknown".into(), |age| format!("{age:?}"));
@@ -216,15 +216,19 @@ impl goldenscript::Runner for Runner {
                 Ok(()) => writeln!(out, "accepted")?,
                 Err(error) => writeln!(out, "{error}")?,
             },
-            Command::DropLog { birth, last_stamp } => {
-                writeln!(out, "{}", verdict(log_id_may_be_dropped(ms(*birth), ms(*last_stamp))))?;
+            Command::DropLog { birth, last_commit_ts } => {
+                writeln!(
+                    out,
+                    "{}",
+                    verdict(log_id_may_be_dropped(ms(*birth), ms(*last_commit_ts)))
+                )?;
             }
-            Command::DropLocal { birth, last_stamp, origins } => {
+            Command::DropLocal { birth, last_commit_ts, origins } => {
                 let origins = origins
                     .iter()
                     .map(|(name, folded)| Ok(Origin { status: status(name)?, folded: ms(*folded) }))
                     .collect::<Result<Vec<_>, Box<dyn Error>>>()?;
-                let may = local_id_may_be_dropped(ms(*birth), ms(*last_stamp), origins);
+                let may = local_id_may_be_dropped(ms(*birth), ms(*last_commit_ts), origins);
                 writeln!(out, "{}", verdict(may))?;
             }
         }
@@ -233,7 +237,7 @@ impl goldenscript::Runner for Runner {
 }
 
 #[test]
-fn every_script_gives_what_it_says() {
+fn golden_scripts_match() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| {
         let rounds = Rounds::new(ROUNDS_IN_FLIGHT_MAX, Duration::ZERO);
         Runner { rounds, ..Runner::default() }

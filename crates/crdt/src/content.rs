@@ -29,7 +29,7 @@ pub struct Element {
     /// The operation that created it. Writes remove the element by this id.
     pub id: OperationId,
     /// The log position of the write that created it; `None` for a local write.
-    pub logged: Option<LogPlace>,
+    pub logged: Option<WritePosition>,
     /// The set element or the map field; empty for siblings and flags.
     pub name: Bytes,
     /// The sibling's or the field's value; empty for sets and flags.
@@ -38,14 +38,14 @@ pub struct Element {
 
 /// The position of a write in the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct LogPlace {
+pub struct WritePosition {
     /// The commit timestamp of the entry.
     pub stamp: CommitTimestamp,
     /// The index of the operation in that entry.
     pub ordinal: u32,
 }
 
-impl LogPlace {
+impl WritePosition {
     /// The time of the write at this position.
     pub fn time(self) -> WriteTime {
         WriteTime::of_log_write(self.stamp, self.ordinal)
@@ -55,6 +55,6 @@ impl LogPlace {
 impl Element {
     /// The time of the write that created it.
     pub fn time(&self) -> WriteTime {
-        self.logged.map_or_else(|| WriteTime::of_local_write(&self.id), LogPlace::time)
+        self.logged.map_or_else(|| WriteTime::of_local_write(&self.id), WritePosition::time)
     }
 }

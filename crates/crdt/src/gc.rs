@@ -25,8 +25,8 @@ impl Horizon {
     }
 
     /// Whether the row of an id with this birth may be dropped.
-    pub fn id_may_go(&self, birth: Timestamp) -> bool {
-        self.is_past(birth)
+    pub fn can_drop_id(&self, birth: Timestamp) -> bool {
+        self.has_passed(birth)
     }
 
     /// Whether a tombstone may be dropped, given the commit timestamp of the entry that last changed it.
@@ -34,11 +34,11 @@ impl Horizon {
     /// A delta that is not folded by then has an origin timestamp more than ten minutes after that commit
     /// timestamp, so its birth is after the deletion. A register's write would win over the tombstone anyway,
     /// and an add of an element or to a counter is new.
-    pub fn deleted_may_go(&self, stamp: CommitTimestamp) -> bool {
-        self.is_past(stamp.time)
+    pub fn can_drop_tombstone(&self, stamp: CommitTimestamp) -> bool {
+        self.has_passed(stamp.time)
     }
 
-    fn is_past(&self, time: Timestamp) -> bool {
+    fn has_passed(&self, time: Timestamp) -> bool {
         self.least >= time.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
     }
 }
@@ -58,23 +58,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_goes_once_every_origin_and_the_last_stamp_are_ten_minutes_past_it() {
+    fn ids_and_tombstones_are_dropped_ten_minutes_behind_the_horizon() {
         let exactly = Horizon::new(stamp(600_005), [at(600_005), at(700_000)]);
-        assert!(exactly.id_may_go(at(5)) && exactly.deleted_may_go(stamp(5)));
-        assert!(!exactly.id_may_go(at(6)) && !exactly.deleted_may_go(stamp(6)));
+        assert!(exactly.can_drop_id(at(5)) && exactly.can_drop_tombstone(stamp(5)));
+        assert!(!exactly.can_drop_id(at(6)) && !exactly.can_drop_tombstone(stamp(6)));
     }
 
     #[test]
     fn one_idle_origin_keeps_everything() {
         let idle = Horizon::new(stamp(9_000_000), [at(9_000_000), at(10)]);
-        assert!(!idle.id_may_go(at(5)) && !idle.deleted_may_go(stamp(5)));
+        assert!(!idle.can_drop_id(at(5)) && !idle.can_drop_tombstone(stamp(5)));
     }
 
     /// Pitfall B4: a condition on every origin is trivially true if there is none.
     #[test]
-    fn a_range_without_origins_keeps_ids_for_ten_minutes_of_its_own_stamps() {
-        assert!(!Horizon::new(stamp(10), []).id_may_go(at(5)));
-        assert!(!Horizon::new(stamp(600_004), []).id_may_go(at(5)));
-        assert!(Horizon::new(stamp(600_005), []).id_may_go(at(5)));
+    fn a_range_without_origins_keeps_ids_for_ten_minutes_of_commit_time() {
+        assert!(!Horizon::new(stamp(10), []).can_drop_id(at(5)));
+        assert!(!Horizon::new(stamp(600_004), []).can_drop_id(at(5)));
+        assert!(Horizon::new(stamp(600_005), []).can_drop_id(at(5)));
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// The order of the variants is part of the stored format: add new ones at the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Fate {
+pub enum IdStatus {
     /// The operation took effect.
     TookEffect,
     /// Another write removed the id before the operation arrived.
@@ -27,22 +27,22 @@ pub trait Ids {
     type Error;
 
     /// Returns the status of `id`, including everything recorded so far; `None` if the id is unknown.
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, Self::Error>;
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, Self::Error>;
 
     /// Records the status of an id that was unknown.
-    fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), Self::Error>;
+    fn record(&mut self, id: &OperationId, status: IdStatus) -> Result<(), Self::Error>;
 }
 
 /// A complete table in memory.
-impl Ids for BTreeMap<OperationId, Fate> {
+impl Ids for BTreeMap<OperationId, IdStatus> {
     type Error = Infallible;
 
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, Infallible> {
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, Infallible> {
         Ok(self.get(id).copied())
     }
 
-    fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), Infallible> {
-        self.insert(*id, fate);
+    fn record(&mut self, id: &OperationId, status: IdStatus) -> Result<(), Infallible> {
+        self.insert(*id, status);
         Ok(())
     }
 }
@@ -51,7 +51,7 @@ impl Ids for BTreeMap<OperationId, Fate> {
 #[derive(Clone, Debug)]
 pub struct Transient<'a, B> {
     base: &'a B,
-    added: BTreeMap<OperationId, Fate>,
+    added: BTreeMap<OperationId, IdStatus>,
 }
 
 impl<'a, B: Ids> Transient<'a, B> {
@@ -64,15 +64,15 @@ impl<'a, B: Ids> Transient<'a, B> {
 impl<B: Ids> Ids for Transient<'_, B> {
     type Error = B::Error;
 
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, B::Error> {
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, B::Error> {
         match self.added.get(id) {
-            Some(fate) => Ok(Some(*fate)),
-            None => self.base.fate(id),
+            Some(status) => Ok(Some(*status)),
+            None => self.base.status(id),
         }
     }
 
-    fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), B::Error> {
-        self.added.insert(*id, fate);
+    fn record(&mut self, id: &OperationId, status: IdStatus) -> Result<(), B::Error> {
+        self.added.insert(*id, status);
         Ok(())
     }
 }

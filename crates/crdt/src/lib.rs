@@ -45,11 +45,11 @@ mod size_limit;
 mod value;
 mod value_type;
 
-pub use content::{Content, Element, LogPlace};
+pub use content::{Content, Element, WritePosition};
 pub use gc::Horizon;
-pub use ids::{Fate, Ids, Transient};
+pub use ids::{IdStatus, Ids, Transient};
 pub use merge::{MergeError, Outcome, State, Write};
-pub use op::{Expected, Misfit, Op, Returns, Traits};
+pub use op::{Expected, Op, OpError, Returns, Traits};
 pub use size_limit::CONTENT_LEN_MAX;
-pub use value::{SEEN_KEPT, SEEN_KEPT_OF_FIELD, Sibling, Value};
+pub use value::{LIVE_IDS_KEPT, LIVE_IDS_KEPT_PER_FIELD, Sibling, Value};
 pub use value_type::{ParseValueTypeError, ValueType};

@@ -96,7 +96,7 @@ pub enum Expected {
 
 /// An operation is invalid for the keyspace's type or for the level of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Misfit {
+pub enum OpError {
     /// The type has no such operation.
     #[error("a {value_type} has no operation {op:?}")]
     Type {
@@ -117,13 +117,13 @@ pub enum Misfit {
     },
 }
 
-impl From<Misfit> for Error {
-    fn from(misfit: Misfit) -> Self {
-        let reason = match misfit {
-            Misfit::Type { .. } => Reason::TypeMismatch,
-            Misfit::LogOnly { .. } => Reason::LevelNotForCondition,
+impl From<OpError> for Error {
+    fn from(error: OpError) -> Self {
+        let reason = match error {
+            OpError::Type { .. } => Reason::TypeMismatch,
+            OpError::LogOnly { .. } => Reason::LevelNotForCondition,
         };
-        Self::new(reason, misfit.to_string())
+        Self::new(reason, error.to_string())
     }
 }
 
@@ -141,13 +141,13 @@ impl Op {
     /// Checks that values of this type support the operation, and that it may be a write of this kind.
     ///
     /// # Errors
-    /// [`Misfit`], which becomes the request's error.
-    pub fn check(&self, value_type: ValueType, kind: OperationKind) -> Result<(), Misfit> {
+    /// [`OpError`], which becomes the request's error.
+    pub fn check(&self, value_type: ValueType, kind: OperationKind) -> Result<(), OpError> {
         let Traits { name: op, value_types, log_only, .. } = self.traits();
         if !value_types.contains(&value_type) {
-            Err(Misfit::Type { op, value_type })
+            Err(OpError::Type { op, value_type })
         } else if kind == OperationKind::Local && log_only.contains(&value_type) {
-            Err(Misfit::LogOnly { op, value_type })
+            Err(OpError::LogOnly { op, value_type })
         } else {
             Ok(())
         }

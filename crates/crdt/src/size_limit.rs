@@ -4,10 +4,10 @@
 //! limited. The limit is not an invariant: partitioned nodes each accept the writes that fit in their view,
 //! and accepted writes are merged even if the total is larger.
 //!
-//! Several copies of an element or a field may be live ([`SEEN_KEPT`]), but only the one that readers see
+//! Several copies of an element or a field may be live ([`LIVE_IDS_KEPT`]), but only the one that readers see
 //! counts. If all of them counted, a key could be too full to change one of its own elements.
 //!
-//! [`SEEN_KEPT`]: crate::SEEN_KEPT
+//! [`LIVE_IDS_KEPT`]: crate::LIVE_IDS_KEPT
 
 use latitude_types::OperationId;
 
@@ -33,16 +33,16 @@ impl State {
             ValueType::Siblings => !named.contains(&element.id),
             _ => element.name != *op.name_of_element(),
         };
-        let shown = self.shown_len(value_type, |_| true);
-        if shown <= CONTENT_LEN_MAX {
+        let visible = self.visible_len(value_type, |_| true);
+        if visible <= CONTENT_LEN_MAX {
             return true;
         }
-        let left = self.shown_len(value_type, stays);
-        left <= CONTENT_LEN_MAX || left + ELEMENT_LEN + added <= shown
+        let left = self.visible_len(value_type, stays);
+        left <= CONTENT_LEN_MAX || left + ELEMENT_LEN + added <= visible
     }
 
     /// The size of the selected elements as readers see them.
-    fn shown_len(&self, value_type: ValueType, of: impl Fn(&Element) -> bool) -> usize {
+    fn visible_len(&self, value_type: ValueType, of: impl Fn(&Element) -> bool) -> usize {
         let len = |element: &Element| ELEMENT_LEN + element.name.len() + element.value.len();
         let live = self.elements();
         if value_type == ValueType::Siblings {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_map_takes_what_makes_it_less_than_full_or_no_longer() {
+    fn a_full_map_accepts_writes_that_do_not_grow_it() {
         let full = state(&[("a", CONTENT_LEN_MAX), ("b", 10), ("c", 20)]);
         assert!(!map_has_room(&full, &put("d", 0)));
         assert!(
@@ -103,7 +103,7 @@ mod tests {
 
     /// A field that was written often can be written again, because only one of its copies counts.
     #[test]
-    fn copies_that_nobody_is_shown_take_no_room() {
+    fn invisible_copies_do_not_count_towards_the_limit() {
         let mib = CONTENT_LEN_MAX / 4;
         let often =
             state(&[("a", mib), ("a", mib), ("a", mib), ("a", mib), ("b", mib), ("b", mib)]);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_make_room_by_what_their_client_has_read() {
+    fn a_put_of_siblings_frees_the_space_of_its_context() {
         let full = state(&[("", CONTENT_LEN_MAX), ("", 10)]);
         let op = Op::Put { value: Bytes::from_static(b"a new one") };
         for (named, has_room) in [(vec![], false), (vec![id(1)], true), (vec![id(0)], true)] {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn below_its_most_a_key_takes_one_more_and_small_elements_count_with_their_ids() {
+    fn a_key_below_the_limit_accepts_one_more_element_and_ids_count() {
         assert!(map_has_room(&State::default(), &put("z", CONTENT_LEN_MAX)));
         assert!(map_has_room(&state(&[("a", CONTENT_LEN_MAX - ELEMENT_LEN - 1)]), &put("z", 0)));
         assert!(!map_has_room(&state(&[("a", CONTENT_LEN_MAX - ELEMENT_LEN)]), &put("z", 0)));

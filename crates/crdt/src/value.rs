@@ -15,10 +15,10 @@ use crate::{Content, Element, Ids, MergeError, Op, State, Transient, ValueType, 
 ///
 /// In 1,000,000 random histories with many retries (`tests/histories`), about 4,000 lose an add if this is 0,
 /// ten if it is 3, one if it is 5, and none if it is 7.
-pub const SEEN_KEPT: usize = 7;
+pub const LIVE_IDS_KEPT: usize = 7;
 
 /// The same for a field of a map. Smaller, because each id keeps its value: 2 of the 1,000,000 histories lose a put.
-pub const SEEN_KEPT_OF_FIELD: usize = 3;
+pub const LIVE_IDS_KEPT_PER_FIELD: usize = 3;
 
 /// A key's value as a reader gets it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -101,7 +101,7 @@ impl State {
     /// - A remove, delete or disable: all visible ids of its element, field or key.
     /// - A local add to a set, a map or a flag: the ids that it replaces, so that few ids stay live. These
     ///   are the visible ids of the same element or field that are older than the write, except for the
-    ///   newest ([`SEEN_KEPT`], [`SEEN_KEPT_OF_FIELD`]). Younger ids stay: in a map, readers see their value.
+    ///   newest ([`LIVE_IDS_KEPT`], [`LIVE_IDS_KEPT_PER_FIELD`]). Younger ids stay: in a map, readers see their value.
     /// - An add through the log: none. It replaces the ids that the base holds at its log position.
     /// - A put of siblings: none. Its client supplies the context. A delete of siblings with a context also
     ///   uses that context instead of this result.
@@ -125,8 +125,8 @@ impl State {
             Op::SetRemove { .. } | Op::MapRemove { .. } => {
                 live.filter(of_same_name).map(|element| element.id).collect()
             }
-            Op::SetAdd { .. } | Op::Enable => replaced(SEEN_KEPT),
-            Op::MapPut { .. } => replaced(SEEN_KEPT_OF_FIELD),
+            Op::SetAdd { .. } | Op::Enable => replaced(LIVE_IDS_KEPT),
+            Op::MapPut { .. } => replaced(LIVE_IDS_KEPT_PER_FIELD),
             Op::Put { .. }
             | Op::CompareAndSet { .. }
             | Op::Add { .. }

@@ -25,7 +25,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
 use rules::Rules;
-use world::{Step, World, Wrong};
+use world::{Step, Violation, World};
 
 /// The number of histories for the main property.
 const HISTORIES: u32 = 20_000;
@@ -35,7 +35,7 @@ const HISTORIES_PER_WRONG_RULE: u32 = 2_000;
 fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
     let step = prop_oneof![
         8 => (0u8..3, any::<u8>(), 0u8..3, 0u8..40)
-            .prop_map(|(at, what, name, age)| Step::Local { at, what, name, age }),
+            .prop_map(|(at, choice, name, age)| Step::Local { at, choice, name, age }),
         4 => (any::<u8>(), 0u8..3).prop_map(|(which, at)| Step::Retry { which, at }),
         5 => (0u8..3, 0u8..3, 0u8..6).prop_map(|(from, to, streams)| Step::Sync { from, to, streams }),
         3 => (0u8..3, 0u8..3).prop_map(|(at, behind)| Step::Apply { at, behind }),
@@ -43,8 +43,8 @@ fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
             .prop_map(|(leader, origin, share)| Step::Fold { leader, origin, share }),
         1 => (0u8..3).prop_map(|leader| Step::FoldAll { leader }),
         2 => (0u8..3, any::<u8>(), 0u8..3, 0u8..6)
-            .prop_map(|(leader, what, name, seen)| Step::Log { leader, what, name, seen }),
-        1 => (0u8..3, any::<u64>()).prop_map(|(at, order)| Step::Judge { at, order }),
+            .prop_map(|(leader, choice, name, seen)| Step::Log { leader, choice, name, seen }),
+        1 => (0u8..3, any::<u64>()).prop_map(|(at, order)| Step::Check { at, order }),
     ];
     prop::collection::vec((0u8..60, step), 4..40)
 }
@@ -67,13 +67,13 @@ proptest! {
     })]
 
     #[test]
-    fn every_fold_order_equals_the_overlays_view_and_nothing_ended_comes_back(
+    fn every_fold_order_equals_the_overlays_view_and_no_removed_id_comes_back(
         (value_type, steps) in histories()
     ) {
-        match World::play(Rules::Right, value_type, &steps) {
-            Err(Wrong::Rules(wrong)) => return Err(TestCaseError::fail(wrong)),
+        match World::run(Rules::Right, value_type, &steps) {
+            Err(Violation::Rules(wrong)) => return Err(TestCaseError::fail(wrong)),
             // Lost adds are rare but possible. The test below counts them on fixed histories.
-            Err(Wrong::LostAdd) | Ok(()) => {}
+            Err(Violation::LostAdd) | Ok(()) => {}
         }
     }
 }
@@ -82,14 +82,14 @@ proptest! {
 fn wrong(rules: Rules, value_type: ValueType, histories: u32) -> u32 {
     let mut runner = TestRunner::deterministic();
     let strategy = steps();
-    let play = |_| {
+    let run = |_| {
         let steps = strategy.new_tree(&mut runner).expect("no step is rejected").current();
-        World::play(rules, value_type, &steps).is_err()
+        World::run(rules, value_type, &steps).is_err()
     };
-    (0..histories).map(play).filter(|wrong| *wrong).count() as u32
+    (0..histories).map(run).filter(|wrong| *wrong).count() as u32
 }
 
-/// An add removes the older ids of its element, but not all of them; see `SEEN_KEPT` for the reason.
+/// An add removes the older ids of its element, but not all of them; see `LIVE_IDS_KEPT` for the reason.
 #[test]
 fn an_add_that_no_remover_knew_is_not_lost() {
     for value_type in [ValueType::Set, ValueType::Map, ValueType::Flag] {
@@ -100,12 +100,12 @@ fn an_add_that_no_remover_knew_is_not_lost() {
 /// Each wrong rule must fail in at least this many of 2,000 histories: half of the count when the test was
 /// written. The histories are the same in every run, but change with their generator.
 #[test]
-fn the_model_finds_out_rules_that_are_known_to_be_wrong() {
+fn the_model_detects_wrong_rules() {
     let cases = [
         (Rules::ForgetSpent, ValueType::Set, 300),
         (Rules::ForgetSpent, ValueType::Siblings, 500),
-        (Rules::ForgetTaken, ValueType::Counter, 400),
-        (Rules::ForgetTaken, ValueType::Set, 70),
+        (Rules::ForgetApplied, ValueType::Counter, 400),
+        (Rules::ForgetApplied, ValueType::Set, 70),
         (Rules::SkipCopies, ValueType::Set, 70),
         (Rules::SkipCopies, ValueType::Flag, 90),
         (Rules::DropDots, ValueType::Set, 600),
@@ -115,9 +115,9 @@ fn the_model_finds_out_rules_that_are_known_to_be_wrong() {
         (Rules::WithoutIdle, ValueType::Counter, 56),
         (Rules::WithoutIdle, ValueType::Set, 12),
         (Rules::DropDeletedEarly, ValueType::Register, 50),
-        (Rules::NameAllSeen, ValueType::Set, 4),
-        (Rules::NameAllSeen, ValueType::Map, 4),
-        (Rules::NameAllSeen, ValueType::Flag, 5),
+        (Rules::RemoveAllSeen, ValueType::Set, 4),
+        (Rules::RemoveAllSeen, ValueType::Map, 4),
+        (Rules::RemoveAllSeen, ValueType::Flag, 5),
     ];
     for (rules, value_type, at_least) in cases {
         let found = wrong(rules, value_type, HISTORIES_PER_WRONG_RULE);

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use crdts::{CmRDT, GSet, Orswot, PNCounter};
-use latitude_crdt::{Fate, Op, State, Value, ValueType, Write};
+use latitude_crdt::{IdStatus, Op, State, Value, ValueType, Write};
 use latitude_types::{ClientId, OperationId, OperationKind, Timestamp, WriteTime};
 use proptest::prelude::*;
 
-type Table = BTreeMap<OperationId, Fate>;
+type Table = BTreeMap<OperationId, IdStatus>;
 
 /// A local write that owns its parts.
 #[derive(Clone, Debug)]
@@ -138,14 +138,14 @@ proptest! {
     }
 
     #[test]
-    fn what_was_named_never_comes_back((value_type, writes, _) in two_orders()) {
+    fn a_removed_id_never_comes_back((value_type, writes, _) in two_orders()) {
         let named: BTreeSet<_> = writes.iter().flat_map(|write| &write.named).collect();
         let (state, _) = merged(value_type, &writes);
         prop_assert!(state.elements().iter().all(|element| !named.contains(&element.id)));
     }
 
     #[test]
-    fn what_was_added_and_not_named_is_there((value_type, writes, _) in two_orders()) {
+    fn an_added_id_is_live_unless_it_is_removed((value_type, writes, _) in two_orders()) {
         let named: BTreeSet<_> = writes.iter().flat_map(|write| &write.named).collect();
         let (state, _) = merged(value_type, &writes);
         let live: BTreeSet<_> = state.elements().iter().map(|element| element.id).collect();
@@ -195,7 +195,7 @@ proptest! {
     }
 
     #[test]
-    fn a_set_to_which_is_only_added_is_a_set_that_only_grows(
+    fn a_set_without_removes_equals_a_grow_only_set(
         adds in prop::collection::vec((0u8..20, 0u8..5), 0..20)
     ) {
         let (mut oracle, mut state, mut ids) = (GSet::new(), State::default(), Table::new());
@@ -220,7 +220,7 @@ proptest! {
         let mut oracles: [Orswot<Bytes, usize>; 3] = Default::default();
         let mut ours: [(State, Table); 3] = Default::default();
         let mut made: [Vec<_>; 3] = Default::default();
-        let mut met = [[0; 3]; 3];
+        let mut delivered = [[0; 3]; 3];
         let mut deliver = |at: usize, theirs: crdts::orswot::Op<_, _>, write: &Local| {
             oracles[at].apply(theirs);
             let (state, ids) = &mut ours[at];
@@ -231,17 +231,17 @@ proptest! {
             (oracles[at].clone(), state.clone())
         };
         let mut seen: [(Orswot<Bytes, usize>, State); 3] = Default::default();
-        for (n, (at, from, what, name)) in (0u64..).zip(steps) {
-            if what >= 4 {
-                if let Some((theirs, write)) = made[from].get(met[at][from]).cloned() {
+        for (n, (at, from, choice, name)) in (0u64..).zip(steps) {
+            if choice >= 4 {
+                if let Some((theirs, write)) = made[from].get(delivered[at][from]).cloned() {
                     seen[at] = deliver(at, theirs, &write);
-                    met[at][from] += 1;
+                    delivered[at][from] += 1;
                 }
                 continue;
             }
             let element = Bytes::from(vec![name]);
             let (oracle, state) = &seen[at];
-            let (theirs, op) = if what < 2 {
+            let (theirs, op) = if choice < 2 {
                 let context = oracle.read().derive_add_ctx(at);
                 (oracle.add(element.clone(), context), Op::SetAdd { element })
             } else {
@@ -257,14 +257,14 @@ proptest! {
             let write = Local { id, named: state.named_by(&id, &op), op };
             seen[at] = deliver(at, theirs.clone(), &write);
             made[at].push((theirs, write));
-            met[at][at] += 1;
+            delivered[at][at] += 1;
         }
     }
 }
 
 /// Pitfall B7: the first copy of the remove listed *a*. Then *b* was added, and the second copy listed both.
 #[test]
-fn of_a_retried_remove_what_every_copy_named_is_gone() {
+fn a_retried_remove_removes_the_ids_of_every_copy() {
     let element = Bytes::from_static(b"e");
     let (add, remove) = (Op::SetAdd { element: element.clone() }, Op::SetRemove { element });
     let of = |n, op: &Op, named: &[u8]| Local {
@@ -313,7 +313,7 @@ fn an_unseen_put_survives_the_removal_of_its_field_though_it_is_older() {
 }
 
 #[test]
-fn a_put_of_siblings_takes_the_place_of_its_context_and_of_nothing_else() {
+fn a_put_of_siblings_replaces_only_its_context() {
     let put = |n, named: &[u8]| Local {
         id: id(n),
         op: Op::Put { value: Bytes::from(vec![n]) },

@@ -2,7 +2,7 @@
 //! deltas, statuses in id rows. If one changes, the version byte of its container must change.
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op};
+use latitude_crdt::{Content, Element, Expected, IdStatus, Op, WritePosition};
 use latitude_types::{
     ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp, WriteTime,
 };
@@ -15,7 +15,7 @@ fn hex<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: &T)
     hex::encode(bytes)
 }
 
-fn element(kind: OperationKind, logged: Option<LogPlace>) -> Element {
+fn element(kind: OperationKind, logged: Option<WritePosition>) -> Element {
     let id =
         OperationId { birth: Timestamp::from_ms(5), client: ClientId([7; 16]), sequence: 3, kind };
     Element { id, logged, name: Bytes::from_static(b"f"), value: Bytes::from_static(b"v") }
@@ -24,7 +24,7 @@ fn element(kind: OperationKind, logged: Option<LogPlace>) -> Element {
 #[test]
 fn the_layout_of_contents_never_changes() {
     let stamp = CommitTimestamp { time: Timestamp::from_ms(9), node: NodeId(1) };
-    let logged = Some(LogPlace { stamp, ordinal: 2 });
+    let logged = Some(WritePosition { stamp, ordinal: 2 });
     let (local, log) = (element(OperationKind::Local, None), element(OperationKind::Log, logged));
     let client = "07".repeat(16);
     for (content, layout) in [
@@ -71,6 +71,6 @@ fn the_layout_of_operations_never_changes() {
 }
 
 #[test]
-fn the_layout_of_fates_never_changes() {
-    assert_eq!((hex(&Fate::TookEffect).as_str(), hex(&Fate::Spent).as_str()), ("00", "01"));
+fn the_layout_of_id_statuses_never_changes() {
+    assert_eq!((hex(&IdStatus::TookEffect).as_str(), hex(&IdStatus::Spent).as_str()), ("00", "01"));
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use latitude_crdt::{
-    Content, Expected, Fate, Ids, LogPlace, MergeError, Misfit, Op, Outcome, State, Value,
-    ValueType, Write,
+    Content, Expected, IdStatus, Ids, MergeError, Op, OpError, Outcome, State, Value, ValueType,
+    Write, WritePosition,
 };
 use latitude_types::{
     ClientId, CommitTimestamp, Error, NodeId, OperationId, OperationKind, Reason, Timestamp,
@@ -23,8 +23,8 @@ fn local_id(birth_ms: u64) -> OperationId {
     id(birth_ms, OperationKind::Local)
 }
 
-fn at(ms: u64) -> LogPlace {
-    LogPlace {
+fn at(ms: u64) -> WritePosition {
+    WritePosition {
         stamp: CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) },
         ordinal: 0,
     }
@@ -34,7 +34,7 @@ fn at(ms: u64) -> LogPlace {
 struct Base {
     value_type: ValueType,
     state: State,
-    ids: BTreeMap<OperationId, Fate>,
+    ids: BTreeMap<OperationId, IdStatus>,
 }
 
 impl Base {
@@ -81,7 +81,7 @@ fn set(elements: &[&'static str]) -> Value {
 }
 
 #[test]
-fn a_log_write_counts_with_its_stamp_and_a_local_one_with_its_birth() {
+fn a_log_write_competes_by_commit_timestamp_and_a_local_one_by_birth() {
     let mut base = Base::new(ValueType::Register);
     assert_eq!(base.log(100, &put("log"), &[]), APPLIED);
     assert_eq!(base.fold(90, &put("late"), &[]), Outcome::Applied { superseded: true });
@@ -96,7 +96,7 @@ fn a_log_write_counts_with_its_stamp_and_a_local_one_with_its_birth() {
 }
 
 #[test]
-fn a_compare_and_set_is_judged_by_what_the_base_holds() {
+fn a_compare_and_set_compares_with_the_base() {
     let swap = |expected, new_value: Option<&'static str>| Op::CompareAndSet {
         expected,
         new_value: new_value.map(bytes),
@@ -129,7 +129,7 @@ fn a_compare_and_set_is_judged_by_what_the_base_holds() {
 }
 
 #[test]
-fn an_add_within_bounds_is_judged_at_its_place_and_says_what_it_found() {
+fn an_add_within_bounds_is_checked_at_its_log_position_and_returns_the_sum() {
     let within = |amount| Op::AddWithin { amount, least: Some(0), most: Some(10) };
     let mut base = Base::new(ValueType::Counter);
     assert_eq!(base.log(10, &within(-1), &[]), Outcome::OutOfBounds { found: 0 });
@@ -145,7 +145,7 @@ fn an_add_within_bounds_is_judged_at_its_place_and_says_what_it_found() {
 }
 
 #[test]
-fn a_counter_beyond_64_bits_reads_as_the_end_of_them_and_counts_on() {
+fn a_counter_beyond_64_bits_reads_clamped_and_keeps_counting() {
     let mut base = Base::new(ValueType::Counter);
     for birth in 1..=3 {
         base.fold(birth, &Op::Add { amount: i64::MAX }, &[]);
@@ -163,7 +163,7 @@ fn a_counter_beyond_64_bits_reads_as_the_end_of_them_and_counts_on() {
 /// Pitfall 6: a reset removes the adds that the base holds at its log position. An add that it has not seen
 /// counts.
 #[test]
-fn a_reset_ends_what_was_folded_before_it_and_an_add_folded_later_counts() {
+fn a_reset_removes_only_the_adds_folded_before_it() {
     let mut base = Base::new(ValueType::Counter);
     base.fold(10, &Op::Add { amount: 100 }, &[]);
     assert_eq!(base.log(20, &Op::Reset, &[]), APPLIED);
@@ -179,7 +179,7 @@ fn a_reset_ends_what_was_folded_before_it_and_an_add_folded_later_counts() {
 
 /// Pitfall B9, in the variant where the reset lists the add that its session saw instead of folding it first.
 #[test]
-fn an_add_that_a_reset_names_never_counts() {
+fn an_add_that_a_reset_lists_never_counts() {
     let mut base = Base::new(ValueType::Counter);
     base.log(20, &Op::Reset, &[local_id(10)]);
     assert_eq!(base.fold(10, &Op::Add { amount: 5 }, &[]), Outcome::Duplicate);
@@ -187,7 +187,7 @@ fn an_add_that_a_reset_names_never_counts() {
 }
 
 #[test]
-fn a_log_remove_ends_all_the_base_holds_of_the_element_and_nothing_else() {
+fn a_log_remove_removes_exactly_the_ids_of_its_element_in_the_base() {
     let mut base = Base::new(ValueType::Set);
     base.fold(1, &add("milk"), &[]);
     base.fold(2, &add("milk"), &[]);
@@ -204,7 +204,7 @@ fn a_log_remove_ends_all_the_base_holds_of_the_element_and_nothing_else() {
 }
 
 #[test]
-fn a_log_add_takes_the_place_of_what_the_base_holds_and_can_be_removed_by_its_id() {
+fn a_log_add_replaces_the_ids_in_the_base_and_can_be_removed_by_its_id() {
     let mut base = Base::new(ValueType::Set);
     base.fold(1, &add("e"), &[]);
     base.log(20, &add("e"), &[]);
@@ -232,7 +232,7 @@ fn a_field_put_through_the_log_wins_until_it_is_removed() {
 }
 
 #[test]
-fn a_log_put_of_siblings_with_a_context_that_is_behind_leaves_a_sibling() {
+fn a_log_put_of_siblings_with_a_stale_context_leaves_a_sibling() {
     let mut base = Base::new(ValueType::Siblings);
     base.fold(1, &put("a"), &[]);
     base.fold(2, &put("b"), &[]);
@@ -243,7 +243,7 @@ fn a_log_put_of_siblings_with_a_context_that_is_behind_leaves_a_sibling() {
 }
 
 #[test]
-fn a_log_delete_of_siblings_ends_its_context_or_without_one_all_there_is() {
+fn a_log_delete_of_siblings_removes_its_context_or_else_all() {
     let mut base = Base::new(ValueType::Siblings);
     base.fold(1, &put("a"), &[]);
     base.fold(2, &put("b"), &[]);
@@ -266,7 +266,7 @@ fn a_flag_disabled_through_the_log_is_on_again_by_an_enable_it_did_not_see() {
 }
 
 #[test]
-fn each_operation_fits_its_types_and_ways_and_no_others() {
+fn each_operation_is_valid_only_for_its_types_and_kinds() {
     use OperationKind::{Local, Log};
     use ValueType::{Counter, Flag, Map, Register, Set, Siblings};
     let element = Bytes::new;
@@ -291,10 +291,10 @@ fn each_operation_fits_its_types_and_ways_and_no_others() {
     for (op, any, log_only) in table {
         for value_type in ValueType::ALL {
             let (any, log_only) = (any.contains(&value_type), log_only.contains(&value_type));
-            let no_such = Err(Misfit::Type { op: op.name(), value_type });
+            let no_such = Err(OpError::Type { op: op.name(), value_type });
             let log = if any || log_only { Ok(()) } else { no_such };
             assert_eq!(op.check(value_type, Log), log, "{op:?}");
-            let only_log = Err(Misfit::LogOnly { op: op.name(), value_type });
+            let only_log = Err(OpError::LogOnly { op: op.name(), value_type });
             assert_eq!(
                 op.check(value_type, Local),
                 if log_only { only_log } else { log },
@@ -305,7 +305,7 @@ fn each_operation_fits_its_types_and_ways_and_no_others() {
 }
 
 #[test]
-fn a_misfit_says_what_does_not_fit() {
+fn an_op_error_has_a_reason_and_a_message() {
     let error = Error::from(Op::Enable.check(ValueType::Set, OperationKind::Local).unwrap_err());
     assert_eq!(error.to_string(), "TYPE_MISMATCH: a set has no operation \"enable\"");
     let error = Error::from(Op::Reset.check(ValueType::Counter, OperationKind::Local).unwrap_err());
@@ -319,17 +319,17 @@ struct Failing;
 impl Ids for Failing {
     type Error = &'static str;
 
-    fn fate(&self, _: &OperationId) -> Result<Option<Fate>, &'static str> {
+    fn status(&self, _: &OperationId) -> Result<Option<IdStatus>, &'static str> {
         Err("disk")
     }
 
-    fn record(&mut self, _: &OperationId, _: Fate) -> Result<(), &'static str> {
+    fn record(&mut self, _: &OperationId, _: IdStatus) -> Result<(), &'static str> {
         Err("disk")
     }
 }
 
 #[test]
-fn what_the_table_of_ids_fails_with_comes_through() {
+fn errors_of_the_id_table_are_propagated() {
     for (value_type, op) in
         [(ValueType::Counter, Op::Add { amount: 1 }), (ValueType::Set, add("e"))]
     {
@@ -343,7 +343,7 @@ fn what_the_table_of_ids_fails_with_comes_through() {
 }
 
 #[test]
-fn content_of_another_type_is_damage_and_no_panic() {
+fn content_of_another_type_is_an_error_and_not_a_panic() {
     let contents = [
         (Content::Plain(Bytes::new()), ValueType::Register),
         (Content::Counter(1), ValueType::Counter),

@@ -78,27 +78,27 @@ impl Auditor {
         }
         if row_key == key::local::meta(self.range) {
             let meta = RangeMeta { gc_past: Dependencies::default(), ..RangeMeta::decode(row)? };
-            self.take(row_key, &meta.encode());
+            self.hash_row(row_key, &meta.encode());
         } else if key::local::decode_id_window(row_key).is_some() {
-            self.take(row_key, row);
+            self.hash_row(row_key, row);
         } else {
             let what = "key of a row";
             let message = || format!("{row_key:02x?} has an unknown format");
-            let named = key::base::decode(row_key);
-            match named.ok_or_else(|| DecodeError::Damaged { what, message: message() })?.kind {
-                RowKind::Id(_) => self.take(row_key, row),
+            let decoded = key::base::decode(row_key);
+            match decoded.ok_or_else(|| DecodeError::Damaged { what, message: message() })?.kind {
+                RowKind::Id(_) => self.hash_row(row_key, row),
                 RowKind::Value => {
                     let value =
                         ValueRow { past: Dependencies::default(), ..ValueRow::decode(row)? };
                     self.keys += u64::from(value.exists());
-                    self.take(row_key, &value.encode());
+                    self.hash_row(row_key, &value.encode());
                 }
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, row_key: &[u8], row: &[u8]) {
+    fn hash_row(&mut self, row_key: &[u8], row: &[u8]) {
         self.checksum.add(row_key, row);
         self.rows += 1;
     }
@@ -210,7 +210,7 @@ mod tests {
 
     /// Pitfall 25: data that each replica trims at its own pace must not change the checksum.
     #[test]
-    fn pasts_and_how_far_the_log_is_applied_are_not_in_it() {
+    fn the_checksum_omits_dependencies_and_the_applied_position() {
         let expected = audited(&rows(&meta(), &value()));
         let meta = RangeMeta { gc_past: past(), ..meta() };
         let mut same = rows(&meta, &ValueRow { past: past(), ..value() });
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_changes_is_noticed() {
+    fn any_other_change_alters_the_checksum() {
         let usual = rows(&meta(), &value());
         let expected = audited(&usual);
         let folded = |ms| {
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn who_differs_is_said_by_most() {
+    fn the_most_common_result_decides_which_replicas_differ() {
         let of = |checksums: &[u64]| {
             let content = |checksum: &u64| Audited { checksum: *checksum, rows: 1, keys: 1 };
             let audited = (1..).zip(checksums.iter().map(content)).collect();

@@ -103,7 +103,7 @@ impl Delta {
     }
 
     /// The origin timestamp of an encoded delta, whose checksum is not verified.
-    pub(crate) fn position_of(bytes: &[u8]) -> Option<Timestamp> {
+    pub(crate) fn origin_ts_of(bytes: &[u8]) -> Option<Timestamp> {
         let (_, position): (NodeId, _) =
             postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
         Some(position)
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn its_time_is_its_birth() {
+    fn the_write_time_of_a_delta_is_its_birth() {
         assert!(delta().time().time < delta().position);
         let log = CommitTimestamp { time: Timestamp::from_ms(5), node: NodeId(1) };
         assert!(WriteTime::of_log_write(log, 0) > delta().time(), "at equal times the log wins");

@@ -353,7 +353,7 @@ mod tests {
 
     /// This size limits entries, and an entry that is larger than a message between nodes cannot be sent.
     #[test]
-    fn what_is_compared_and_what_is_named_count_for_the_size_of_an_operation() {
+    fn the_size_of_an_operation_includes_its_condition_and_removed_ids() {
         let Body::Write(Write { operations, .. }) = entry().body else { panic!("it writes") };
         let operation = &operations[0];
         let of = |op, named| {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_decodes_to_itself_and_its_stamp_can_be_read_alone() {
+    fn an_entry_decodes_to_itself_and_its_commit_timestamp_can_be_read_alone() {
         let bytes = entry().encode();
         assert_eq!(Entry::decode(&bytes), Ok(entry()));
         assert_eq!(Entry::stamp_of(&bytes), Some(entry().stamp));
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn an_audit_is_told_from_other_entries_and_keeps_its_layout() {
+    fn an_audit_entry_is_recognized_and_keeps_its_layout() {
         let audit = Entry { body: Body::Audit(Audit { format: 1 }), ..entry() };
         let bytes = audit.encode();
         let hex = hex::encode(&bytes);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_or_version_is_named() {
+    fn an_unknown_kind_or_version_is_reported() {
         let mut bytes = entry().encode().to_vec();
         bytes[1] = 99;
         assert_eq!(Entry::decode(&bytes), Err(DecodeError::Kind(99)));
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_cut_short_anywhere_or_followed_by_anything_is_an_error() {
+    fn a_truncated_entry_or_trailing_bytes_are_an_error() {
         let bytes = entry().encode();
         assert!(Entry::decode(&[&bytes[..], &[0]].concat()).is_err());
         for len in 0..bytes.len() {

@@ -54,7 +54,7 @@ impl FoldCursor {
         origins: &[Origin],
         span: &KeySpan,
         overlay: &Overlay,
-        marks: impl Fn(NodeId) -> Option<Timestamp>,
+        watermarks: impl Fn(NodeId) -> Option<Timestamp>,
         need: &OriginTimestamps,
         bytes_max: usize,
     ) -> Vec<Segment> {
@@ -71,9 +71,12 @@ impl FoldCursor {
             }
             let proposed = self.proposed.get(&origin.node).copied().unwrap_or_default();
             let from = proposed.max(origin.folded);
-            let Some(mark) = marks(origin.node).filter(|mark| *mark > from) else { continue };
-            let (mut deltas, mut to) = (Vec::new(), mark);
-            let mut held = overlay.of_origin(origin.node, from, mark).peekable();
+            let Some(watermark) = watermarks(origin.node).filter(|watermark| *watermark > from)
+            else {
+                continue;
+            };
+            let (mut deltas, mut to) = (Vec::new(), watermark);
+            let mut held = overlay.of_origin(origin.node, from, watermark).peekable();
             while let Some(delta) = held.next() {
                 let carried = delta.encode();
                 bytes += carried.len();

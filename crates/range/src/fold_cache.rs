@@ -80,7 +80,7 @@ fn bucket(buckets: &[Mutex<Bucket>], hash: u64) -> MutexGuard<'_, Bucket> {
 
 #[cfg(test)]
 mod tests {
-    use latitude_crdt::{LogPlace, Op, ValueType};
+    use latitude_crdt::{Op, ValueType, WritePosition};
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Engine, key};
     use latitude_types::{
@@ -90,7 +90,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::merge::Place;
+    use crate::merge::MergeContext;
     use crate::{ApplyError, Delta, FOLDED, Staged};
 
     const KEYSPACE: KeyspaceId = KeyspaceId(16);
@@ -122,42 +122,43 @@ mod tests {
             extensions: vec![],
             past,
         };
-        let at = LogPlace { stamp: CommitTimestamp::ZERO, ordinal: FOLDED };
-        Place { keyspace: KEYSPACE, value_type: ValueType::Register, at }.fold(&delta, staged)
+        let at = WritePosition { stamp: CommitTimestamp::ZERO, ordinal: FOLDED };
+        MergeContext { keyspace: KEYSPACE, value_type: ValueType::Register, at }
+            .fold(&delta, staged)
     }
 
     #[test]
     fn a_fold_that_wins_reads_no_row_unless_the_replica_is_new() {
         let (engine, table) = (MemoryEngine::open(&MemoryDisk::new()).unwrap(), Arc::default());
-        let recent = Recent::new(&table);
-        fold(1, &mut Staged::new(&engine).with(&recent)).unwrap();
+        let cache = Recent::new(&table);
+        fold(1, &mut Staged::new(&engine).with(&cache)).unwrap();
         let mut damage = Staged::new(&engine);
         damage.put(row_key(), "unreadable");
         engine.write(damage.into_batch()).unwrap();
-        fold(2, &mut Staged::new(&engine).with(&recent)).unwrap();
+        fold(2, &mut Staged::new(&engine).with(&cache)).unwrap();
         fold(3, &mut Staged::new(&engine).with(&Recent::new(&table))).unwrap_err();
     }
 
     #[test]
-    fn keys_seldom_displace_each_other() {
-        let recent = Recent::new(&Arc::default());
+    fn keys_rarely_evict_each_other() {
+        let cache = Recent::new(&Arc::default());
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
-        fold(1, &mut Staged::new(&engine).with(&recent)).unwrap();
-        let (version, past) = recent.take(&row_key()).unwrap();
+        fold(1, &mut Staged::new(&engine).with(&cache)).unwrap();
+        let (version, past) = cache.take(&row_key()).unwrap();
         let keys = || (0..10_000u32).map(u32::to_be_bytes);
-        keys().for_each(|key| recent.insert(&key, version, &past));
-        assert!(keys().filter_map(|key| recent.take(&key)).count() > 9_950);
-        assert_eq!(keys().filter_map(|key| recent.take(&key)).count(), 0);
+        keys().for_each(|key| cache.insert(&key, version, &past));
+        assert!(keys().filter_map(|key| cache.take(&key)).count() > 9_950);
+        assert_eq!(keys().filter_map(|key| cache.take(&key)).count(), 0);
     }
 
     proptest! {
         #[test]
-        fn rows_are_the_same_with_and_without(steps in prop::collection::vec(0u8..12, 0..40)) {
+        fn rows_are_the_same_with_and_without_the_cache(steps in prop::collection::vec(0u8..12, 0..40)) {
             let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
-            let recent = Recent::new(&Arc::default());
+            let cache = Recent::new(&Arc::default());
             let mut other = Staged::new(&engine);
             fold(7, &mut other).unwrap();
-            let mut both = [Staged::new(&engine), Staged::new(&engine).with(&recent)];
+            let mut both = [Staged::new(&engine), Staged::new(&engine).with(&cache)];
             for step in steps {
                 for staged in &mut both {
                     match step {

@@ -2,7 +2,7 @@
 //! damaged.
 
 use bytes::Bytes;
-use latitude_crdt::{Content, Element, Expected, Fate, LogPlace, Op, ValueType};
+use latitude_crdt::{Content, Element, Expected, IdStatus, Op, ValueType, WritePosition};
 use latitude_kit::fuzz::fuzz;
 use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 use latitude_storage::{Column, Engine, View, key};
@@ -202,7 +202,7 @@ fn rows() -> Vec<Vec<u8>> {
         name: Bytes::from_static(name.as_bytes()),
         value: Bytes::from_static(b"v"),
     };
-    let place = LogPlace { stamp: stamp(9), ordinal: 1 };
+    let place = WritePosition { stamp: stamp(9), ordinal: 1 };
     let contents = [
         Content::Deleted,
         Content::Plain(Bytes::from_static(b"v")),
@@ -222,14 +222,14 @@ fn rows() -> Vec<Vec<u8>> {
     rows.push(range.meta().encode());
     let window = key::local::id_window(RANGE, ClientId([7; 16]));
     rows.push(engine.get(Column::Base, &window).unwrap().unwrap().to_vec());
-    rows.push(codec::encode(1, &Fate::Spent));
+    rows.push(codec::encode(1, &IdStatus::Spent));
     rows
 }
 
 #[test]
 fn rows_of_the_base() {
     fuzz(rows(), |bytes| {
-        let mut accepted = codec::decode::<Fate>("row of an id", 1, bytes).is_ok();
+        let mut accepted = codec::decode::<IdStatus>("row of an id", 1, bytes).is_ok();
         if let Ok(row) = ValueRow::decode(bytes) {
             assert_eq!(ValueRow::decode(&row.encode()), Ok(row.clone()));
             for value_type in ValueType::ALL {

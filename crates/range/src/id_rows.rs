@@ -1,7 +1,7 @@
 //! The id rows beside a key. They hold the ids of local writes that have taken effect in the base, or were
 //! removed before they arrived.
 
-use latitude_crdt::{Fate, Ids};
+use latitude_crdt::{IdStatus, Ids};
 use latitude_probe::Mark;
 use latitude_storage::{Column, View, key};
 use latitude_types::{Key, KeyspaceId, OperationId};
@@ -22,16 +22,16 @@ pub(crate) struct StagedIds<'s, 'v> {
 impl Ids for StagedIds<'_, '_> {
     type Error = ApplyError;
 
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, ApplyError> {
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, ApplyError> {
         decode(self.staged.get(&key::base::id_key(self.keyspace, self.key, id))?.as_deref())
     }
 
-    fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), ApplyError> {
-        if fate == Fate::Spent {
+    fn record(&mut self, id: &OperationId, status: IdStatus) -> Result<(), ApplyError> {
+        if status == IdStatus::Spent {
             Mark::IdSpent.hit();
         }
         let row = key::base::id_key(self.keyspace, self.key, id);
-        self.staged.put(row, codec::encode(VERSION, &fate));
+        self.staged.put(row, codec::encode(VERSION, &status));
         Ok(())
     }
 }
@@ -46,16 +46,16 @@ pub(crate) struct ReadIds<'a> {
 impl Ids for ReadIds<'_> {
     type Error = ApplyError;
 
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, ApplyError> {
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, ApplyError> {
         let row = key::base::id_key(self.keyspace, self.key, id);
         decode(self.view.get(Column::Base, &row)?.as_deref())
     }
 
-    fn record(&mut self, _: &OperationId, _: Fate) -> Result<(), ApplyError> {
+    fn record(&mut self, _: &OperationId, _: IdStatus) -> Result<(), ApplyError> {
         Err(ApplyError::Unsupported("a change to a snapshot"))
     }
 }
 
-fn decode(row: Option<&[u8]>) -> Result<Option<Fate>, ApplyError> {
+fn decode(row: Option<&[u8]>) -> Result<Option<IdStatus>, ApplyError> {
     Ok(row.map(|row| codec::decode("row of an id", VERSION, row)).transpose()?)
 }

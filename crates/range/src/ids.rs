@@ -42,7 +42,7 @@ struct Window {
     answered_below: u64,
     newest_birth: Timestamp,
     /// By sequence.
-    answers: BTreeMap<u64, Kept>,
+    answers: BTreeMap<u64, Stored>,
 }
 
 impl Window {
@@ -52,9 +52,9 @@ impl Window {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Kept {
+struct Stored {
     birth: Timestamp,
-    answer: Answer,
+    answer: StoredResult,
 }
 
 fn expires_at(birth: Timestamp) -> Timestamp {
@@ -63,7 +63,7 @@ fn expires_at(birth: Timestamp) -> Timestamp {
 
 /// The stored result of a write.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Answer {
+pub struct StoredResult {
     /// The result of the write.
     pub done: Done,
 }
@@ -74,7 +74,7 @@ pub enum Lookup {
     /// It has not taken effect here.
     New,
     /// It has taken effect, with this result.
-    Known(Answer),
+    Known(StoredResult),
     /// The client has confirmed its reply, so the result was dropped.
     Retired,
 }
@@ -85,7 +85,7 @@ impl IdTable {
         match self.windows.get(&id.client) {
             Some(window) if id.sequence < window.answered_below => Lookup::Retired,
             Some(window) => match window.answers.get(&id.sequence) {
-                Some(kept) => Lookup::Known(kept.answer.clone()),
+                Some(stored) => Lookup::Known(stored.answer.clone()),
                 None => Lookup::New,
             },
             None => Lookup::New,
@@ -94,11 +94,11 @@ impl IdTable {
 
     /// Records that `id` has taken effect with this result, and that the client has its replies to every
     /// sequence below `answered_below`.
-    pub fn record(&mut self, id: &OperationId, answered_below: u64, answer: Answer) {
+    pub fn record(&mut self, id: &OperationId, answered_below: u64, answer: StoredResult) {
         let window = self.windows.entry(id.client).or_default();
         self.by_expiry.remove(&(window.expires_at(), id.client));
         window.newest_birth = window.newest_birth.max(id.birth);
-        window.answers.insert(id.sequence, Kept { birth: id.birth, answer });
+        window.answers.insert(id.sequence, Stored { birth: id.birth, answer });
         // Never retire this operation itself: its client has no reply yet.
         window.answered_below = window.answered_below.max(answered_below.min(id.sequence));
         while let Some(first) = window.answers.first_entry()
@@ -130,7 +130,7 @@ impl IdTable {
     ) -> impl Iterator<Item = (ClientId, Option<Vec<u8>>)> {
         std::mem::take(&mut self.dirty).into_iter().map(move |client| {
             let row = self.windows.get_mut(&client).map(|window| {
-                window.answers.retain(|_, kept| now <= expires_at(kept.birth));
+                window.answers.retain(|_, stored| now <= expires_at(stored.birth));
                 codec::encode(VERSION, window)
             });
             (client, row)
@@ -179,13 +179,13 @@ mod tests {
         }
     }
 
-    fn answer(ms: u64) -> Answer {
+    fn answer(ms: u64) -> StoredResult {
         let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };
-        Answer { done: Done::Written { version: WriteTime::of_log_write(stamp, 0) } }
+        StoredResult { done: Done::Written { version: WriteTime::of_log_write(stamp, 0) } }
     }
 
     #[test]
-    fn an_answer_is_kept_until_the_client_says_it_has_it() {
+    fn a_result_is_kept_until_the_client_confirms_it() {
         let mut ids = IdTable::default();
         ids.record(&id(1, 1, 10), 1, answer(10));
         ids.record(&id(1, 2, 11), 1, answer(11));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_goes_ten_minutes_after_its_newest_birth_and_not_before() {
+    fn a_window_expires_ten_minutes_after_its_newest_birth() {
         let mut ids = IdTable::default();
         ids.record(&id(1, 1, 10), 1, answer(10));
         ids.record(&id(2, 1, 1_000), 1, answer(1_000));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_never_says_what_it_was_answered_costs_ten_minutes_of_answers() {
+    fn a_client_that_never_confirms_costs_ten_minutes_of_results() {
         let mut ids = IdTable::default();
         for minute in 0..60 {
             let now = Timestamp::from_ms(minute * 60_000);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_straggler_below_what_its_client_was_answered_is_refused_though_never_seen() {
+    fn a_late_first_copy_below_the_confirmed_sequence_is_refused() {
         let mut ids = IdTable::default();
         ids.record(&id(1, 5, 10), 4, answer(10));
         assert_eq!(ids.look_up(&id(1, 3, 9)), Lookup::Retired);
@@ -242,7 +242,7 @@ mod tests {
     fn the_layout_of_version_1_never_changes() {
         let mut ids = IdTable::default();
         ids.record(&id(1, 3, 5), 2, answer(9));
-        ids.record(&id(1, 4, 6), 2, Answer { done: Done::Mismatch { found: None } });
+        ids.record(&id(1, 4, 6), 2, StoredResult { done: Done::Mismatch { found: None } });
         let (_, row) = ids.take_dirty(Timestamp::from_ms(9)).next().unwrap();
         let hex = hex::encode(row.unwrap());
         assert_eq!(hex, "01028080800c02038080800a0080808012010100048080800c0100");

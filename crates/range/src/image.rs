@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_spans_ascend_do_not_meet_and_hold_no_neighbour_s_rows() {
+    fn the_spans_are_sorted_disjoint_and_exclude_other_ranges() {
         let keys = KeySpan::new(b"b", Some(b"d")).unwrap();
         let meta = RangeMeta::new(RangeId(4), KeyspaceId(16), keys, 1024, false);
         let spans = image_spans(&meta);
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_tells_rows_whose_bytes_are_only_divided_differently() {
+    fn the_checksum_depends_on_row_boundaries_and_order() {
         let checksum = |rows: &[(&[u8], &[u8])]| {
             let mut checksum = ImageChecksum::default();
             rows.iter().for_each(|(key, value)| checksum.add(key, value));

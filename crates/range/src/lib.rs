@@ -46,10 +46,10 @@ pub use delta::Delta;
 pub use entry::{Admission, Body, Carried, Entry, EntryKind, Extension, Operation, Segment, Write};
 pub use fold::{FoldCursor, capped, has_folded};
 pub use fold_cache::{Recent, RecentTable};
-pub use ids::{Answer, IdTable, Lookup};
+pub use ids::{IdTable, Lookup, StoredResult};
 pub use image::{ImageChecksum, image_spans};
 pub use latitude_crdt::{
-    Content, Element, Expected, Misfit, Op, Returns, Sibling, Traits, Value, ValueType,
+    Content, Element, Expected, Op, OpError, Returns, Sibling, Traits, Value, ValueType,
 };
 pub use meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 pub use overlay::{Overlay, Shown, Unfolded};
@@ -58,6 +58,6 @@ pub use reader::{Page, Reader, ScanRequest, ScanRow};
 pub use row::{FOLDED, ValueRow};
 pub use split::Split;
 pub use staged::Staged;
-pub use sweep::{Kept, Looked, Sweep};
+pub use sweep::{Looked, Remaining, Sweep};
 pub use sweep_cursor::{SweepCursor, Sweeping};
 pub use thin::NamedEntry;

@@ -1,8 +1,8 @@
 //! Merges writes into the rows of a key: log writes at their log position, and folded deltas.
 
 use latitude_crdt::{
-    Content, Element, Ids, LogPlace, MergeError, Op, Outcome, Returns, State, Value, ValueType,
-    Write,
+    Content, Element, Ids, MergeError, Op, Outcome, Returns, State, Value, ValueType, Write,
+    WritePosition,
 };
 use latitude_probe::InjectedBug;
 use latitude_storage::key;
@@ -18,10 +18,10 @@ use crate::staged::Staged;
 
 /// The log position of a merge, and the keyspace and type of its value.
 #[derive(Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct MergeContext {
     pub(crate) keyspace: KeyspaceId,
     pub(crate) value_type: ValueType,
-    pub(crate) at: LogPlace,
+    pub(crate) at: WritePosition,
 }
 
 /// The result of merging a write.
@@ -36,7 +36,7 @@ enum Merged {
     Full,
 }
 
-impl Place {
+impl MergeContext {
     /// Applies a log write whose id is new and whose key is in the range. Returns its result and, if the
     /// result reveals the previous value, that value's dependencies.
     pub(crate) fn log_write(
@@ -71,7 +71,7 @@ impl Place {
     pub(crate) fn fold(&self, delta: &Delta, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
         if InjectedBug::RemoveSkipped.is_on() {
             let ids = StagedIds { staged, keyspace: self.keyspace, key: &delta.key };
-            if ids.fate(&delta.id)?.is_some() {
+            if ids.status(&delta.id)?.is_some() {
                 return Ok(());
             }
         }
@@ -116,19 +116,19 @@ impl Place {
         staged: &mut Staged<'_>,
     ) -> Result<Merged, ApplyError> {
         let row_key = key::base::value_key(self.keyspace, key);
-        let recent = staged
-            .recent
+        let cache = staged
+            .cache
             .filter(|_| self.value_type == ValueType::Register && write.logged.is_none());
-        let beaten = recent
-            .and_then(|recent| recent.take(&row_key))
+        let superseded = cache
+            .and_then(|cache| cache.take(&row_key))
             .filter(|(version, _)| *version < write.time());
-        let found = match self.overwrites(write) || beaten.is_some() {
+        let found = match self.overwrites(write) || superseded.is_some() {
             true => None,
             false => staged.get(&row_key)?.map(|row| ValueRow::decode(&row)).transpose()?,
         };
         // Moved, not cloned: a set may be large.
         let (mut state, found) = match found {
-            None => (State::default(), beaten.map(|(_, past)| past)),
+            None => (State::default(), superseded.map(|(_, past)| past)),
             Some(ValueRow { version, content, past, .. }) => {
                 (State { version: Some(version), content }, Some(past))
             }
@@ -157,9 +157,9 @@ impl Place {
             }
             elements.dedup_by(|a, b| folded(a) && folded(b) && a.name == b.name);
         }
-        let mut followed = past.clone();
+        let mut merged_deps = past.clone();
         if let Some(found) = found {
-            followed.join(&found);
+            merged_deps.join(&found);
         }
         let row = ValueRow {
             stamp: self.at.stamp,
@@ -168,14 +168,14 @@ impl Place {
             version: state.version.unwrap_or_else(|| write.time()),
             content: state.content,
             extensions: Vec::new(),
-            past: followed,
+            past: merged_deps,
         };
         match row.content == Content::Deleted && InjectedBug::TombstoneEarly.is_on() {
             true => staged.delete(row_key),
             false => {
                 staged.put(row_key.clone(), row.encode());
-                if let Some(recent) = recent {
-                    recent.insert(&row_key, row.version, &row.past);
+                if let Some(cache) = cache {
+                    cache.insert(&row_key, row.version, &row.past);
                 }
             }
         }
@@ -187,7 +187,7 @@ impl Place {
 pub(crate) fn into_apply_error(error: MergeError<ApplyError>) -> ApplyError {
     match error {
         MergeError::Ids(error) => error,
-        MergeError::Misfit(_) | MergeError::Content(_) => {
+        MergeError::Op(_) | MergeError::Content(_) => {
             ApplyError::Decode(DecodeError::Damaged { what: "write", message: error.to_string() })
         }
     }

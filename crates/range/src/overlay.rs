@@ -330,7 +330,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_shows_the_same_as_a_plain_map_whenever_it_is_indexed(
+        fn an_overlay_agrees_with_a_plain_map_whenever_it_is_indexed(
             steps in prop::collection::vec((0u8..12, 1u32..4, 1u64..20, 0u8..4), 0..80),
         ) {
             let (mut overlay, mut map) = (Overlay::default(), BTreeMap::new());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use latitude_crdt::{CONTENT_LEN_MAX, LogPlace};
+use latitude_crdt::{CONTENT_LEN_MAX, WritePosition};
 use latitude_probe::{InjectedBug, Mark};
 use latitude_storage::{Column, View, key};
 use latitude_types::{
@@ -15,8 +15,8 @@ use crate::codec::DecodeError;
 use crate::delta::Delta;
 use crate::entry::{Admission, Body, Carried, Entry, Operation, Segment};
 use crate::fold::has_folded;
-use crate::ids::{Answer, IdTable, Lookup};
-use crate::merge::Place;
+use crate::ids::{IdTable, Lookup, StoredResult};
+use crate::merge::MergeContext;
 use crate::meta::{FEATURE_LEVEL, Origin, OriginState, RangeMeta};
 use crate::row::FOLDED;
 use crate::staged::Staged;
@@ -87,7 +87,7 @@ pub enum Done {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The entry's commit timestamp is not above the last one (INV-3): propose again with a new commit timestamp.
-    Restamp,
+    StaleTimestamp,
     /// The key is not in the range at the entry's log position.
     Moved,
     /// The entry belongs to another keyspace.
@@ -102,7 +102,7 @@ pub enum Refusal {
     /// Local writes that the operation needs in the base are not folded yet.
     NotFolded,
     /// The type of the range's values has no such operation.
-    Misfit,
+    InvalidOp,
     /// The key is full.
     Full,
 }
@@ -111,7 +111,7 @@ impl Refusal {
     /// Converts the refusal into a client's error.
     pub fn into_error(self) -> Error {
         match self {
-            Self::Restamp => Error::new(
+            Self::StaleTimestamp => Error::new(
                 Reason::LeaderChanged,
                 "the write was not applied because its commit timestamp is out of order: retry",
             ),
@@ -145,7 +145,7 @@ impl Refusal {
                      spread them over several keys"
                 ),
             ),
-            Self::Misfit => Error::new(
+            Self::InvalidOp => Error::new(
                 Reason::TypeMismatch,
                 "the keyspace's value type does not support this operation",
             ),
@@ -252,7 +252,7 @@ impl Range {
             child: None,
         };
         if entry.stamp <= self.meta.last_stamp || entry.stamp <= self.meta.floor {
-            return Ok(refuse_all(Refusal::Restamp));
+            return Ok(refuse_all(Refusal::StaleTimestamp));
         }
         self.meta.last_stamp = entry.stamp;
         self.ids.expire(entry.stamp.time);
@@ -289,9 +289,9 @@ impl Range {
         Ok(applied)
     }
 
-    fn place(&self, stamp: CommitTimestamp, ordinal: u32) -> Place {
+    fn merge_context(&self, stamp: CommitTimestamp, ordinal: u32) -> MergeContext {
         let RangeMeta { keyspace, value_type, .. } = self.meta;
-        Place { keyspace, value_type, at: LogPlace { stamp, ordinal } }
+        MergeContext { keyspace, value_type, at: WritePosition { stamp, ordinal } }
     }
 
     /// Admits a node, which may accept local writes above this commit timestamp. No effect on a node that is
@@ -372,7 +372,7 @@ impl Range {
     /// Collects the garbage in a part of the range. The result depends only on the base and the entry's
     /// commit timestamp.
     fn sweep(&mut self, sweep: &Sweep, staged: &mut Staged<'_>) -> Result<(), ApplyError> {
-        let looked = sweep::look(&self.meta, self.meta.last_stamp.time, sweep, staged)?;
+        let looked = sweep::plan(&self.meta, self.meta.last_stamp.time, sweep, staged)?;
         for change in looked.into_changes() {
             match change {
                 Change::Id { row } => staged.delete(row),
@@ -383,7 +383,7 @@ impl Range {
                     self.meta.gc_past.join(&past);
                     staged.delete(row);
                 }
-                Change::Shortened { row, value } => staged.put(row, value),
+                Change::Trimmed { row, value } => staged.put(row, value),
             }
         }
         self.meta.gc_past.seen.drop_up_to(&sweep.stable);
@@ -430,7 +430,7 @@ impl Range {
             // every replica.
             let fits = delta.op.check(meta.value_type, OperationKind::Local).is_ok();
             if fits && meta.span.contains(delta.key.as_bytes()) {
-                self.place(stamp, FOLDED).fold(&delta, staged)?;
+                self.merge_context(stamp, FOLDED).fold(&delta, staged)?;
             }
         }
         self.meta.origins[at].folded = to;
@@ -472,18 +472,19 @@ impl Range {
             return Ok(Reply::refused(Refusal::NotFolded));
         }
         if operation.op.check(self.meta.value_type, OperationKind::Log).is_err() {
-            return Ok(Reply::refused(Refusal::Misfit));
+            return Ok(Reply::refused(Refusal::InvalidOp));
         }
-        let (done, mut follows) = match self.place(stamp, ordinal).log_write(operation, staged)? {
-            Ok(written) => written,
-            Err(refusal) => return Ok(Reply::refused(refusal)),
-        };
+        let (done, mut follows) =
+            match self.merge_context(stamp, ordinal).log_write(operation, staged)? {
+                Ok(written) => written,
+                Err(refusal) => return Ok(Reply::refused(refusal)),
+            };
         if operation.op.traits().reads_value() {
             // The key's tombstone may have been dropped. The commit timestamps of such tombstones are below
             // the entry's.
             follows.join(&self.meta.gc_past);
         }
-        self.ids.record(id, operation.answered_below, Answer { done: done.clone() });
+        self.ids.record(id, operation.answered_below, StoredResult { done: done.clone() });
         Ok(Reply { result: Ok(done), duplicate: false, follows })
     }
 
@@ -624,7 +625,7 @@ mod tests {
 
     /// A client that was refused may retry with the same id.
     #[test]
-    fn a_full_key_takes_no_more_through_the_log_until_there_is_room() {
+    fn a_full_key_refuses_log_writes_until_there_is_room() {
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
         meta.value_type = ValueType::Map;
         let view = OneRange(meta.encode().into());
@@ -659,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_does_not_know_stops_the_replica() {
+    fn an_unsupported_feature_stops_the_replica() {
         let view = one_range();
         let mut extended = operation(1, b"a", Op::Delete);
         extended.extensions.push(Extension { kind: 1, body: Bytes::new() });

@@ -160,13 +160,13 @@ impl<'a> Reader<'a> {
             return Ok(row.is_some_and(|row| row.version == WriteTime::of_local_write(id)));
         }
         let ids = ReadIds { view: self.view, keyspace: self.meta.keyspace, key };
-        Ok(ids.fate(id)?.is_some())
+        Ok(ids.status(id)?.is_some())
     }
 
     /// Plans a sweep of the snapshot's rows at this time, without changing them. A later sweep drops at least
     /// as much.
     pub fn look(&self, now: Timestamp, sweep: &Sweep) -> Result<Looked, ApplyError> {
-        sweep::look(&self.meta, now, sweep, &Staged::new(self.view))
+        sweep::plan(&self.meta, now, sweep, &Staged::new(self.view))
     }
 
     /// Returns the rows of the wanted keys that this range holds.
@@ -373,7 +373,7 @@ mod tests {
 
     /// A scan reads about as much as it may return, and consecutive pages reach the end.
     #[test]
-    fn a_page_looks_at_few_rows_however_many_ids_and_deleted_keys_there_are() {
+    fn a_page_reads_few_rows_despite_many_ids_and_tombstones() {
         let (meta, engine) = filled();
         for reverse in [false, true] {
             let rows = Arc::new(AtomicUsize::new(0));

@@ -116,13 +116,13 @@ mod tests {
     }
 
     #[test]
-    fn m36_a_retry_finds_its_first_answer_in_the_child() {
+    fn m36_a_retry_finds_its_first_result_in_the_child() {
         let store = store();
         let put = |range, ms, sequence| apply(&store, range, ms, put_x(sequence)).replies.remove(0);
         let first = put(PARENT, 10, 1);
         apply(&store, PARENT, 20, Body::Split(at("m")));
         assert_eq!(put(PARENT, 30, 2).result, Err(Refusal::Moved));
-        assert_eq!(put(CHILD, 15, 2).result, Err(Refusal::Restamp));
+        assert_eq!(put(CHILD, 15, 2).result, Err(Refusal::StaleTimestamp));
         let again = put(CHILD, 25, 1);
         assert_eq!((again.duplicate, again.result), (true, first.result));
         assert!(put(CHILD, 26, 2).result.is_ok());

@@ -14,18 +14,18 @@ use crate::fold_cache::Recent;
 pub struct Staged<'a> {
     view: &'a dyn View,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
-    pub(crate) recent: Option<&'a Recent>,
+    pub(crate) cache: Option<&'a Recent>,
 }
 
 impl<'a> Staged<'a> {
     /// Starts without writes on top of `view`.
     pub fn new(view: &'a dyn View) -> Self {
-        Self { view, writes: BTreeMap::new(), recent: None }
+        Self { view, writes: BTreeMap::new(), cache: None }
     }
 
     /// Lets folds use and update the replica's fold cache.
-    pub fn with(self, recent: &'a Recent) -> Self {
-        Self { recent: Some(recent), ..self }
+    pub fn with(self, cache: &'a Recent) -> Self {
+        Self { cache: Some(cache), ..self }
     }
 
     /// The row, including the writes so far.
@@ -78,8 +78,8 @@ impl<'a> Staged<'a> {
     }
 
     fn write(&mut self, key: Vec<u8>, row: Option<Bytes>) {
-        if let Some(recent) = self.recent {
-            recent.take(&key);
+        if let Some(cache) = self.cache {
+            cache.take(&key);
         }
         self.writes.insert(key, row);
     }
@@ -107,7 +107,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_scan_is_what_is_there_once_it_is_written(
+        fn a_staged_scan_equals_a_scan_after_the_write(
             there in prop::collection::btree_map(0u8..20, any::<u8>(), 0..12),
             written in prop::collection::btree_map(0u8..20, prop::option::of(any::<u8>()), 0..12),
             (start, end) in (0u8..20, 0u8..20),

@@ -55,13 +55,13 @@ pub struct Sweep {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Looked {
     changes: Vec<Change>,
-    kept: Kept,
+    kept: Remaining,
     next: Option<(Key, Option<Timestamp>)>,
 }
 
 /// A summary of the garbage that a sweep could not drop yet.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Kept {
+pub struct Remaining {
     /// More rows can be dropped once every origin is folded up to this time, and the last commit timestamp
     /// has reached it.
     pub due: Option<Timestamp>,
@@ -78,7 +78,7 @@ pub(crate) enum Change {
     /// Drops a tombstone. No write that is older than the deletion can arrive any more.
     Deleted { row: Vec<u8>, stamp: CommitTimestamp, past: Dependencies },
     /// Rewrites a row with fewer dependencies.
-    Shortened { row: Vec<u8>, value: Vec<u8> },
+    Trimmed { row: Vec<u8>, value: Vec<u8> },
 }
 
 impl Looked {
@@ -88,7 +88,7 @@ impl Looked {
     }
 
     /// The garbage that cannot be dropped yet.
-    pub fn kept(&self) -> &Kept {
+    pub fn kept(&self) -> &Remaining {
         &self.kept
     }
 
@@ -98,7 +98,7 @@ impl Looked {
     }
 
     #[cfg(test)]
-    pub(crate) fn for_tests(kept: Kept, next: Option<(Key, Option<Timestamp>)>) -> Self {
+    pub(crate) fn for_tests(kept: Remaining, next: Option<(Key, Option<Timestamp>)>) -> Self {
         Self { changes: Vec::new(), kept, next }
     }
 
@@ -107,18 +107,18 @@ impl Looked {
     }
 }
 
-impl Kept {
+impl Remaining {
     /// Merges the summary of another sweep into this one.
     pub fn join(&mut self, other: &Self) {
-        other.due.iter().for_each(|due| self.note_due(*due));
-        other.seen.iter().for_each(|(node, position)| self.note_seen(*node, *position));
+        other.due.iter().for_each(|due| self.add_due(*due));
+        other.seen.iter().for_each(|(node, position)| self.add_seen(*node, *position));
     }
 
-    fn note_due(&mut self, due: Timestamp) {
+    fn add_due(&mut self, due: Timestamp) {
         self.due = Some(self.due.map_or(due, |known| known.min(due)));
     }
 
-    fn note_seen(&mut self, node: NodeId, position: Timestamp) {
+    fn add_seen(&mut self, node: NodeId, position: Timestamp) {
         let known = self.seen.entry(node).or_insert(position);
         *known = position.min(*known);
     }
@@ -133,7 +133,7 @@ fn horizon(meta: &RangeMeta, now: Timestamp) -> Horizon {
 }
 
 /// Computes the changes of a sweep, in a base with this metadata, at this time.
-pub(crate) fn look(
+pub(crate) fn plan(
     meta: &RangeMeta,
     now: Timestamp,
     sweep: &Sweep,
@@ -167,13 +167,13 @@ pub(crate) fn look(
             }
             work += 1 + row.len() / BYTES_OF_WORK;
             match birth {
-                None => looked.at_value(&horizon, &sweep.stable, &row_key, &row)?,
-                Some(birth) if horizon.id_may_go(birth) => {
+                None => looked.sweep_value(&horizon, &sweep.stable, &row_key, &row)?,
+                Some(birth) if horizon.can_drop_id(birth) => {
                     looked.changes.push(Change::Id { row: row_key.to_vec() });
                 }
                 Some(birth) => {
                     // The other ids of the key are younger.
-                    looked.kept.note_due(may_go_at(birth));
+                    looked.kept.add_due(droppable_at(birth));
                     beyond = Some(base::id_span(meta.keyspace, &key).end);
                     break;
                 }
@@ -188,12 +188,12 @@ pub(crate) fn look(
 }
 
 /// The horizon at which an id born at `time`, or a tombstone written then, may be dropped.
-fn may_go_at(time: Timestamp) -> Timestamp {
+fn droppable_at(time: Timestamp) -> Timestamp {
     time.plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64)
 }
 
 impl Looked {
-    fn at_value(
+    fn sweep_value(
         &mut self,
         horizon: &Horizon,
         stable: &OriginTimestamps,
@@ -202,19 +202,19 @@ impl Looked {
     ) -> Result<(), ApplyError> {
         let mut value = ValueRow::decode(row)?;
         if !value.exists() {
-            if horizon.deleted_may_go(value.stamp) {
+            if horizon.can_drop_tombstone(value.stamp) {
                 let row = row_key.to_vec();
                 self.changes.push(Change::Deleted { row, stamp: value.stamp, past: value.past });
                 return Ok(());
             }
-            self.kept.note_due(may_go_at(value.stamp.time));
+            self.kept.add_due(droppable_at(value.stamp.time));
         }
         if value.past.seen.drop_up_to(stable) {
             let row = row_key.to_vec();
-            self.changes.push(Change::Shortened { row, value: value.encode() });
+            self.changes.push(Change::Trimmed { row, value: value.encode() });
         }
         let left = &value.past.seen.by_node;
-        left.iter().for_each(|(node, position)| self.kept.note_seen(*node, *position));
+        left.iter().for_each(|(node, position)| self.kept.add_seen(*node, *position));
         Ok(())
     }
 }

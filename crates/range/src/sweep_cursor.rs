@@ -15,7 +15,7 @@ use latitude_types::{
 };
 
 use crate::meta::{Origin, OriginState};
-use crate::sweep::{Kept, Looked, Sweep};
+use crate::sweep::{Looked, Remaining, Sweep};
 
 /// The shortest time between the starts of two passes, and between two forced folds of the same origin.
 const EVERY_MS: u64 = 120_000;
@@ -39,31 +39,31 @@ pub enum Sweeping {
 pub struct SweepCursor {
     /// The start time of the last pass, or of the leadership.
     began: Option<Timestamp>,
-    lifted: Timestamp,
-    under_way: Option<Pass>,
+    last_forced_fold: Timestamp,
+    in_progress: Option<Pass>,
     /// The last pass that was completed.
-    whole: Option<Whole>,
+    completed: Option<CompletedPass>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Pass {
     /// The last commit timestamp when the pass began. The pass may have missed later entries.
-    saw: CommitTimestamp,
-    kept: Kept,
+    start_ts: CommitTimestamp,
+    kept: Remaining,
     rest: KeySpan,
     ids_from: Option<Timestamp>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Whole {
-    saw: CommitTimestamp,
-    kept: Kept,
+struct CompletedPass {
+    start_ts: CommitTimestamp,
+    kept: Remaining,
 }
 
 impl SweepCursor {
     /// Whether a pass is in progress, so that the next step should follow soon.
     pub fn is_in_pass(&self) -> bool {
-        self.under_way.is_some()
+        self.in_progress.is_some()
     }
 
     /// Returns the next step.
@@ -78,23 +78,23 @@ impl SweepCursor {
         origins: &[Origin],
         stable: &OriginTimestamps,
     ) -> Sweeping {
-        if self.under_way.is_none() {
+        if self.in_progress.is_none() {
             let began = *self.began.get_or_insert(now);
             if now < began.plus_ms(EVERY_MS) {
                 return Sweeping::Rest;
             }
             if !self.is_worth_a_pass(now, last_stamp, origins, stable) {
-                return self.lift(now, origins);
+                return self.force_folds(now, origins);
             }
             self.began = Some(now);
-            self.under_way = Some(Pass {
-                saw: last_stamp,
-                kept: Kept::default(),
+            self.in_progress = Some(Pass {
+                start_ts: last_stamp,
+                kept: Remaining::default(),
                 rest: KeySpan::all(),
                 ids_from: None,
             });
         }
-        match &self.under_way {
+        match &self.in_progress {
             None => Sweeping::Rest,
             Some(pass) => Sweeping::Look(Sweep {
                 span: pass.rest.clone(),
@@ -107,20 +107,20 @@ impl SweepCursor {
 
     /// Completes a [`Sweeping::Look`] step, after its entry is applied if there was one.
     pub fn looked(&mut self, looked: &Looked) {
-        let Some(pass) = &mut self.under_way else { return };
+        let Some(pass) = &mut self.in_progress else { return };
         pass.kept.join(looked.kept());
         let rest = looked.next().map(|(key, birth)| (KeySpan::new(key.as_bytes(), None), *birth));
         if let Some((Some(rest), birth)) = rest {
             (pass.rest, pass.ids_from) = (rest, birth);
-        } else if let Some(Pass { saw, kept, .. }) = self.under_way.take() {
-            self.whole = Some(Whole { saw, kept });
+        } else if let Some(Pass { start_ts, kept, .. }) = self.in_progress.take() {
+            self.completed = Some(CompletedPass { start_ts, kept });
         }
     }
 
     /// Abandons the pass after a failed proposal. A new pass follows.
     pub fn failed(&mut self) {
-        self.under_way = None;
-        self.whole = None;
+        self.in_progress = None;
+        self.completed = None;
     }
 
     /// Whether a pass may find something to drop.
@@ -131,25 +131,25 @@ impl SweepCursor {
         origins: &[Origin],
         stable: &OriginTimestamps,
     ) -> bool {
-        let Some(whole) = &self.whole else { return last_stamp > CommitTimestamp::ZERO };
-        let folded = waited_for(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
-        let is_due = whole.kept.due.is_some_and(|due| due <= folded);
+        let Some(completed) = &self.completed else { return last_stamp > CommitTimestamp::ZERO };
+        let folded = unsealed(origins).map(|origin| origin.folded).fold(now, Timestamp::min);
+        let is_due = completed.kept.due.is_some_and(|due| due <= folded);
         let is_stable = |(node, position): (&NodeId, &Timestamp)| *position <= stable.of(*node);
         // The garbage of later writes can hardly be dropped until ten minutes have passed.
         let age = self.began.unwrap_or_default().plus_ms(OPERATION_ID_LIFETIME.as_millis() as u64);
-        let is_written = last_stamp > whole.saw && now >= age;
-        is_due || is_written || whole.kept.seen.iter().any(is_stable)
+        let is_written = last_stamp > completed.start_ts && now >= age;
+        is_due || is_written || completed.kept.seen.iter().any(is_stable)
     }
 
     /// Requests folds of origins that are not folded far enough, if nothing else delays a sweep.
-    fn lift(&mut self, now: Timestamp, origins: &[Origin]) -> Sweeping {
-        let due = self.whole.as_ref().and_then(|whole| whole.kept.due);
+    fn force_folds(&mut self, now: Timestamp, origins: &[Origin]) -> Sweeping {
+        let due = self.completed.as_ref().and_then(|completed| completed.kept.due);
         let Some(due) = due.filter(|due| *due <= now) else { return Sweeping::Rest };
-        if now < self.lifted.plus_ms(EVERY_MS) {
+        if now < self.last_forced_fold.plus_ms(EVERY_MS) {
             return Sweeping::Rest;
         }
         let mut need = OriginTimestamps::default();
-        for origin in waited_for(origins).filter(|origin| origin.folded < due) {
+        for origin in unsealed(origins).filter(|origin| origin.folded < due) {
             // No more deltas of a lost origin can be folded.
             if origin.state != OriginState::Lost {
                 need.raise(origin.node, now);
@@ -158,13 +158,13 @@ impl SweepCursor {
         if need == OriginTimestamps::default() {
             return Sweeping::Rest;
         }
-        self.lifted = now;
+        self.last_forced_fold = now;
         Sweeping::Lift(need)
     }
 }
 
 /// The origins that may still send deltas.
-fn waited_for(origins: &[Origin]) -> impl Iterator<Item = &Origin> {
+fn unsealed(origins: &[Origin]) -> impl Iterator<Item = &Origin> {
     origins.iter().filter(|origin| origin.state != OriginState::Sealed)
 }
 
@@ -194,12 +194,12 @@ mod tests {
         }
     }
 
-    fn kept(due: Option<u64>) -> Kept {
-        Kept { due: due.map(at), seen: BTreeMap::new() }
+    fn kept(due: Option<u64>) -> Remaining {
+        Remaining { due: due.map(at), seen: BTreeMap::new() }
     }
 
     /// The cursor of a leadership that began at 0 and completed a pass at 2 min.
-    fn after_a_pass(kept: Kept) -> SweepCursor {
+    fn after_a_pass(kept: Remaining) -> SweepCursor {
         let mut cursor = SweepCursor::default();
         assert_eq!(cursor.next(at(0), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
         assert_eq!(cursor.next(at(1), stamp(1), &[], &OriginTimestamps::default()), Sweeping::Rest);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_in_which_nothing_waits_and_nothing_is_written_is_left_alone() {
+    fn an_idle_range_without_garbage_is_not_swept() {
         let mut cursor = after_a_pass(kept(None));
         let origins = [origin(1, OriginState::Active, 1), origin(2, OriginState::Active, 0)];
         for now in [3, 5, 12, 30, 1_000, 100_000] {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_since_is_swept_ten_minutes_after_the_last_pass_began() {
+    fn new_writes_are_swept_ten_minutes_after_the_last_pass_began() {
         let mut cursor = after_a_pass(kept(None));
         let origins = [origin(1, OriginState::Active, 3)];
         assert_eq!(next(&mut cursor, 11, 3, &origins), Sweeping::Rest);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_begins_once_what_waits_may_go() {
+    fn a_pass_begins_once_remaining_garbage_is_due() {
         let mut cursor = after_a_pass(kept(Some(11)));
         let origins = [origin(1, OriginState::Active, 11), origin(2, OriginState::Sealed, 1)];
         assert_eq!(next(&mut cursor, 10, 1, &origins), Sweeping::Rest);
@@ -245,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_begins_once_what_is_named_is_stable() {
+    fn a_pass_begins_once_a_dependency_is_stable() {
         let seen = BTreeMap::from([(NodeId(2), at(1))]);
-        let mut cursor = after_a_pass(Kept { due: None, seen });
+        let mut cursor = after_a_pass(Remaining { due: None, seen });
         let mut stable = OriginTimestamps::default();
         stable.raise(NodeId(2), Timestamp(at(1).0 - 1));
         assert_eq!(cursor.next(at(9), stamp(1), &[], &stable), Sweeping::Rest);
@@ -258,7 +258,7 @@ mod tests {
 
     /// Pitfall 16c: an idle origin would block all garbage collection.
     #[test]
-    fn p16_idle_origins_are_lifted_where_only_they_are_waited_for_and_not_all_the_time() {
+    fn p16_idle_origins_that_block_a_sweep_are_folded_at_intervals() {
         let mut cursor = after_a_pass(kept(Some(11)));
         let mut origins = vec![
             origin(1, OriginState::Active, 20),
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_goes_on_where_it_stopped_and_remembers_what_it_left() {
+    fn a_pass_resumes_where_it_stopped_and_tracks_remaining_garbage() {
         let mut cursor = after_a_pass(kept(Some(3)));
         assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
         let key = Key::new(b"k").unwrap();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_that_came_to_nothing_is_begun_anew() {
+    fn a_failed_pass_starts_over() {
         let mut cursor = after_a_pass(kept(Some(3)));
         assert!(matches!(next(&mut cursor, 5, 1, &[]), Sweeping::Look(_)));
         cursor.failed();

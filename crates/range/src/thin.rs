@@ -65,9 +65,9 @@ impl NamedEntry {
             rest = first;
             for _ in 0..deltas {
                 let (Borrowed::Whole(delta), next) = take_from_bytes(rest).ok()?;
-                let position = Delta::position_of(delta)?;
-                if position <= held {
-                    last = Some((position, offset(next)));
+                let origin_ts = Delta::origin_ts_of(delta)?;
+                if origin_ts <= held {
+                    last = Some((origin_ts, offset(next)));
                 }
                 rest = next;
             }
@@ -149,54 +149,54 @@ mod tests {
             .encode()
     }
 
-    fn name(held: [u64; 2]) -> Option<NamedEntry> {
+    fn thin_entry(held: [u64; 2]) -> Option<NamedEntry> {
         NamedEntry::of(&whole(), |origin| Timestamp::from_ms(20 + held[origin.0 as usize - 1]))
     }
 
-    fn restore(named: &NamedEntry, held: &[Delta]) -> Option<Bytes> {
-        named.restore(|origin, from, to| {
-            let is_asked = |delta: &&Delta| {
+    fn restore(thin: &NamedEntry, held: &[Delta]) -> Option<Bytes> {
+        thin.restore(|origin, from, to| {
+            let is_requested = |delta: &&Delta| {
                 delta.origin == origin && from < delta.position && delta.position <= to
             };
-            held.iter().filter(is_asked).cloned().map(Arc::new).collect()
+            held.iter().filter(is_requested).cloned().map(Arc::new).collect()
         })
     }
 
     #[test]
     fn any_prefixes_of_the_segments_are_left_out_and_restored() {
-        assert_eq!(name([0, 0]), None);
+        assert_eq!(thin_entry([0, 0]), None);
         for held in (1..16).map(|both| [both / 4, both % 4]) {
-            let named = name(held).unwrap();
-            assert_eq!(named.saved() / deltas()[0].encode().len(), (held[0] + held[1]) as usize);
-            assert_eq!(restore(&named, &deltas()), Some(whole()));
+            let thin = thin_entry(held).unwrap();
+            assert_eq!(thin.saved() / deltas()[0].encode().len(), (held[0] + held[1]) as usize);
+            assert_eq!(restore(&thin, &deltas()), Some(whole()));
         }
     }
 
     #[test]
-    fn a_delta_that_is_missing_or_another_is_noticed() {
-        let named = name([3, 3]).unwrap();
+    fn a_missing_or_different_delta_is_detected() {
+        let thin = thin_entry([3, 3]).unwrap();
         for at in 0..deltas().len() {
             let mut held = deltas();
             held[at].op = Op::Put { value: vec![9; 200].into() };
-            assert_eq!(restore(&named, &held), None);
+            assert_eq!(restore(&thin, &held), None);
             held.remove(at);
-            assert_eq!(restore(&named, &held), None);
+            assert_eq!(restore(&thin, &held), None);
         }
     }
 
     #[test]
     fn the_layout_never_changes() {
         let deltas = Piece::Deltas { origin: NodeId(3), from: Timestamp(4), to: Timestamp(5) };
-        let named = NamedEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
-        assert_eq!(postcard::to_stdvec(&named).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
+        let thin = NamedEntry { pieces: vec![Piece::Bytes("a".into()), deltas], len: 6, hash: 7 };
+        assert_eq!(postcard::to_stdvec(&thin).unwrap(), [2, 0, 1, b'a', 1, 3, 4, 5, 6, 7]);
     }
 
     #[test]
     fn a_damaged_message_restores_the_entry_or_nothing() {
         let (whole, deltas) = (whole(), deltas());
-        fuzz([postcard::to_stdvec(&name([2, 3]).unwrap()).unwrap()], |bytes| {
-            let Ok(named) = postcard::from_bytes(bytes) else { return false };
-            assert!(restore(&named, &deltas).is_none_or(|restored| restored == whole));
+        fuzz([postcard::to_stdvec(&thin_entry([2, 3]).unwrap()).unwrap()], |bytes| {
+            let Ok(thin) = postcard::from_bytes(bytes) else { return false };
+            assert!(restore(&thin, &deltas).is_none_or(|restored| restored == whole));
             true
         });
     }

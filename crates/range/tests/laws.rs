@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use latitude_crdt::LogPlace;
+use latitude_crdt::WritePosition;
 use latitude_range::{
     Applied, Body, Carried, Content, DecodeError, Done, Element, Entry, Expected, Extension, Op,
     Operation, Origin, OriginState, RangeMeta, Refusal, ScanRequest, ScanRow, Segment, Value,
@@ -153,7 +153,7 @@ proptest! {
 
     /// INV-3.
     #[test]
-    fn a_range_taken_elsewhere_by_its_rows_goes_on_as_if_it_had_applied_the_log(
+    fn a_range_installed_from_rows_continues_as_if_it_had_applied_the_log(
         log in log(), cut in 0usize..20, other in log(),
     ) {
         let meta = meta(KeySpan::all());
@@ -162,7 +162,7 @@ proptest! {
         let (mut one, _) = Replica::replay(&meta, &neighbours, before, 3, false).unwrap();
         // The receiver may be in any earlier state: behind, or entirely different.
         let (mut two, _) = Replica::replay(&meta, &neighbours, &other, 3, false).unwrap();
-        two.take(&one).unwrap();
+        two.install(&one).unwrap();
         prop_assert_eq!(two.base().unwrap(), one.base().unwrap());
         prop_assert_eq!(two.range(), one.range());
         prop_assert_eq!(two.apply(after).unwrap(), one.apply(after).unwrap());
@@ -170,14 +170,14 @@ proptest! {
     }
 
     #[test]
-    fn an_entry_whose_stamp_does_not_rise_changes_nothing_and_any_other_moves_the_range(log in log()) {
+    fn only_an_entry_with_a_rising_commit_timestamp_changes_the_range(log in log()) {
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
         for entry in &log {
             let (last, base) = (replica.range().last_stamp(), replica.base().unwrap());
             let Applied { replies, .. } = replica.apply(std::slice::from_ref(entry)).unwrap().remove(0);
             prop_assert_eq!(replies.len(), operations(entry).len());
             if entry.stamp <= last {
-                prop_assert!(replies.iter().all(|reply| reply.result == Err(Refusal::Restamp)));
+                prop_assert!(replies.iter().all(|reply| reply.result == Err(Refusal::StaleTimestamp)));
                 prop_assert_eq!(base, replica.base().unwrap());
             } else {
                 prop_assert_eq!(replica.range().last_stamp(), entry.stamp);
@@ -187,7 +187,7 @@ proptest! {
 
     /// INV-8. The model never forgets an effect, and has no windows.
     #[test]
-    fn an_id_takes_effect_once_and_its_copies_are_answered_alike(log in log()) {
+    fn an_id_takes_effect_once_and_its_copies_get_the_same_result(log in log()) {
         let log = with_unique_values(log);
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
         let mut effects: BTreeMap<OperationId, Done> = BTreeMap::new();
@@ -200,7 +200,7 @@ proptest! {
                 let id = operation.id;
                 let answered = answered_below.entry(id.client).or_default();
                 match reply.result {
-                    Err(Refusal::Restamp) => prop_assert!(now <= last.time),
+                    Err(Refusal::StaleTimestamp) => prop_assert!(now <= last.time),
                     Err(Refusal::KeyspaceChanged) => prop_assert!(entry.keyspace != KEYSPACE),
                     Err(Refusal::IdRetired) => prop_assert!(id.sequence < *answered),
                     Err(Refusal::IdFromFuture) => prop_assert!(now < id.birth),
@@ -208,7 +208,7 @@ proptest! {
                     Err(Refusal::Moved) => prop_assert!(false, "the range holds every key"),
 
                     Err(Refusal::NotFolded) => prop_assert!(false, "nothing needs to be folded"),
-                    Err(Refusal::Misfit) => prop_assert!(false, "these are operations of registers"),
+                    Err(Refusal::InvalidOp) => prop_assert!(false, "these are operations of registers"),
                     Err(Refusal::Full) => prop_assert!(false, "a register is never full"),
                     Ok(done) if reply.duplicate => prop_assert_eq!(Some(&done), effects.get(&id)),
                     Ok(done) => {
@@ -236,7 +236,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_remembered_of_ids_is_young_or_of_a_client_with_young_ones(log in log()) {
+    fn every_window_has_an_unexpired_id_and_no_confirmed_one(log in log()) {
         let mut replica = Replica::create(&meta(KeySpan::all()), &[]).unwrap();
         let births: BTreeMap<_, _> = log.iter().flat_map(operations)
             .map(|operation| ((operation.id.client, operation.id.sequence), operation.id))
@@ -339,7 +339,7 @@ fn pairs(rows: &[ScanRow]) -> Vec<(Vec<u8>, Bytes)> {
 
 proptest! {
     #[test]
-    fn a_scan_gives_what_a_sorted_map_gives_and_reversed_the_same_backwards(
+    fn a_scan_agrees_with_a_sorted_map_in_both_directions(
         range in any_span(), wanted in any_span(), writes in writes(),
     ) {
         let (replica, model) = filled(&range, &writes);
@@ -363,7 +363,7 @@ proptest! {
     }
 
     #[test]
-    fn pages_one_behind_the_other_give_the_whole_scan(
+    fn consecutive_pages_give_the_whole_scan(
         range in any_span(), writes in writes(), reverse in any::<bool>(),
         limit in 0usize..5, bytes_max in 0usize..12,
     ) {
@@ -504,7 +504,7 @@ fn value_row() -> impl Strategy<Value = ValueRow> {
     let element = (operation_id(), prop::option::of((stamp(), any::<u32>())), bytes(), bytes())
         .prop_map(|(id, logged, name, value)| Element {
             id,
-            logged: logged.map(|(stamp, ordinal)| LogPlace { stamp, ordinal }),
+            logged: logged.map(|(stamp, ordinal)| WritePosition { stamp, ordinal }),
             name,
             value,
         });
@@ -567,14 +567,14 @@ fn decode_all(bytes: &[u8]) {
 
 proptest! {
     #[test]
-    fn an_entry_decodes_to_what_was_encoded(entry in entry()) {
+    fn an_entry_round_trips(entry in entry()) {
         let bytes = entry.encode();
         prop_assert_eq!(Entry::stamp_of(&bytes), Some(entry.stamp));
         prop_assert_eq!(Entry::decode(&bytes), Ok(entry));
     }
 
     #[test]
-    fn a_value_row_decodes_to_what_was_encoded_unless_it_is_extended(
+    fn a_value_row_round_trips_unless_it_has_an_extension(
         row in value_row(), extensions in extensions(),
     ) {
         let expected = match extensions.first() {
@@ -587,7 +587,7 @@ proptest! {
     }
 
     #[test]
-    fn a_range_s_metadata_decodes_to_what_was_encoded(meta in range_meta()) {
+    fn range_metadata_round_trips(meta in range_meta()) {
         prop_assert_eq!(RangeMeta::decode(&meta.encode()), Ok(meta));
     }
 
@@ -601,7 +601,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_never_panic_a_decoder_and_cut_ones_are_errors(
+    fn damaged_bytes_never_panic_a_decoder_and_truncated_ones_are_errors(
         entry in entry(), row in value_row(), meta in range_meta(),
         at in any::<prop::sample::Index>(), byte in any::<u8>(),
     ) {

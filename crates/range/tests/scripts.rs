@@ -67,7 +67,7 @@ use crate::replica::{Logged, Replica};
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 #[test]
-fn every_script_gives_what_it_says() {
+fn golden_scripts_match() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }
 
@@ -88,7 +88,7 @@ struct Script {
     log: Vec<Logged>,
     applied: Vec<Applied>,
     /// The number of operations without an id.
-    nobodys: u64,
+    anonymous_ops: u64,
     /// The local writes that nodes accepted, in any order.
     locals: Vec<Delta>,
 }
@@ -168,7 +168,7 @@ impl Script {
             .collect::<Result<Vec<_>>>()?;
         let replica = Replica::create(&meta, &neighbours)?;
         let (log, applied, locals) = Default::default();
-        Ok(Self { meta, neighbours, replica, log, applied, nobodys: 0, locals })
+        Ok(Self { meta, neighbours, replica, log, applied, anonymous_ops: 0, locals })
     }
 
     fn entry(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
@@ -247,15 +247,15 @@ impl Script {
     fn admission(&self, node: NodeId, args: &mut ArgumentConsumer<'_>) -> Result<Admission> {
         let mut origins = self.replica.range().meta().origins.iter();
         let holds = origins.find(|origin| origin.node == node).map(|origin| origin.admitted);
-        let named = args.take_key("at").map(parse_stamp).transpose()?;
-        Ok(Admission { node, stamp: named.or(holds).unwrap_or(CommitTimestamp::ZERO) })
+        let given = args.take_key("at").map(parse_stamp).transpose()?;
+        Ok(Admission { node, stamp: given.or(holds).unwrap_or(CommitTimestamp::ZERO) })
     }
 
     fn local(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String> {
         let origin = NodeId(args.next_pos().ok_or("missing node")?.parse()?);
         let position = parse_time(args.next_pos().ok_or("missing origin timestamp")?)?;
         let stamp = CommitTimestamp { time: position, node: origin };
-        let taken = self.parse_operation(args.next_pos().ok_or("missing operation")?, stamp)?;
+        let parsed = self.parse_operation(args.next_pos().ok_or("missing operation")?, stamp)?;
         let mut past = Dependencies::default();
         // Its session has seen a write that another node accepted a millisecond before.
         past.seen.raise(NodeId(9), Timestamp::from_ms(position.ms().saturating_sub(1)));
@@ -265,11 +265,11 @@ impl Script {
             range: self.meta.id,
             admitted: CommitTimestamp::ZERO,
             keyspace: self.meta.keyspace,
-            key: taken.key,
-            op: taken.op,
-            id: OperationId { kind: OperationKind::Local, ..taken.id },
+            key: parsed.key,
+            op: parsed.op,
+            id: OperationId { kind: OperationKind::Local, ..parsed.id },
             level: Level::Causal,
-            named: taken.named,
+            named: parsed.named,
             extensions: Vec::new(),
             past,
         });
@@ -351,7 +351,7 @@ impl Script {
                     let row = ValueRow::decode(&row)?;
                     let what = if row.exists() { "value" } else { "deleted" };
                     let stamp = show_stamp(row.stamp);
-                    writeln!(out, "{key} {what} {stamp} depends on {}", show_past(&row.past))?;
+                    writeln!(out, "{key} {what} {stamp} depends on {}", show_deps(&row.past))?;
                 }
             }
         }
@@ -361,7 +361,7 @@ impl Script {
                 out,
                 "dropped up to {} depends on {}",
                 show_stamp(*gc_stamp),
-                show_past(gc_past)
+                show_deps(gc_past)
             )?;
         }
         if out.is_empty() {
@@ -373,12 +373,12 @@ impl Script {
     fn origins(&self) -> String {
         let origins = self.replica.range().meta().origins.iter();
         let origins = origins.map(|Origin { node, state, folded, last, .. }| {
-            let stands = match state {
+            let state_name = match state {
                 OriginState::Active => "".into(),
                 _ => format!(" {state:?}").to_lowercase(),
             };
             let last = last.map(|last| format!(" at {}", show_time(last))).unwrap_or_default();
-            format!("{node}≤{}{stands}{last}", show_time(*folded))
+            format!("{node}≤{}{state_name}{last}", show_time(*folded))
         });
         origins.collect::<Vec<_>>().join(" ")
     }
@@ -397,9 +397,9 @@ impl Script {
             id = OperationId { client: ClientId([client; 16]), sequence: sequence.parse()?, ..id };
             words.next();
         } else {
-            self.nobodys += 1;
-            id.sequence = self.nobodys;
-            answered_below = self.nobodys;
+            self.anonymous_ops += 1;
+            id.sequence = self.anonymous_ops;
+            answered_below = self.anonymous_ops;
         }
         let verb = words.next().ok_or("an operation needs a verb")?;
         let target = words.next().ok_or("an operation needs a key")?;
@@ -430,13 +430,14 @@ impl Script {
                     expected = Some(parse_expected(words.next().ok_or("missing condition")?)?)
                 }
                 (_, Some(("birth", time))) => id.birth = parse_time(time)?,
-                (_, Some(("need", positions))) => {
+                (_, Some(("must_fold", positions))) => {
                     for position in positions.split(',') {
-                        let (node, at) = position.split_once(':').ok_or("need is like 2:40")?;
+                        let (node, at) =
+                            position.split_once(':').ok_or("must_fold is like 2:40")?;
                         need.raise(NodeId(node.parse()?), parse_time(at)?);
                     }
                 }
-                (_, Some(("named", ids))) => {
+                (_, Some(("removes", ids))) => {
                     named = ids.split(',').map(|id| self.local_id(id)).collect::<Result<_>>()?;
                 }
                 (_, Some(("below", sequence))) => answered_below = sequence.parse()?,
@@ -617,7 +618,7 @@ fn show_version(version: WriteTime) -> String {
     format!("{}#{}", show_stamp(CommitTimestamp { time: version.time, node }), version.sequence)
 }
 
-fn show_past(past: &Dependencies) -> String {
+fn show_deps(past: &Dependencies) -> String {
     let seen = past.seen.by_node.iter();
     let seen = seen.map(|(node, at)| format!("{node}≤{}", show_time(*at)));
     let shown = seen.collect::<Vec<_>>().join(" ");

@@ -40,7 +40,7 @@ fn step(seals: Seals) -> BoxedStrategy<Step> {
         3 => (0u8..3, 0u8..3).prop_map(|(at, behind)| Step::Apply { at, behind }),
         6 => (0u8..3, 0u8..3, any::<u8>())
             .prop_map(|(leader, origin, share)| Step::Fold { leader, origin, share }),
-        2 => (0u8..3, 0u8..4).prop_map(|(leader, origins)| Step::Lift { leader, origins }),
+        2 => (0u8..3, 0u8..4).prop_map(|(leader, origins)| Step::FoldAll { leader, origins }),
         4 => log(0),
         2 => (0u8..3, any::<u8>()).prop_map(|(leader, which)| Step::RetryLog { leader, which }),
         1 => admit(),
@@ -56,9 +56,9 @@ fn step(seals: Seals) -> BoxedStrategy<Step> {
 
 /// `age`: the age of the operation when it first arrives; with the largest ages it is about to expire.
 fn local(age: std::ops::Range<u8>) -> impl Strategy<Value = Step> {
-    (0u8..3, any::<u8>(), 0u8..4, age).prop_map(|(at, what, name, age)| Step::Local {
+    (0u8..3, any::<u8>(), 0u8..4, age).prop_map(|(at, choice, name, age)| Step::Local {
         at,
-        what,
+        choice,
         name,
         age,
     })
@@ -70,8 +70,8 @@ fn retry() -> impl Strategy<Value = Step> {
 
 /// `least` is the lowest value of `choice`. The upper half of the choices removes more often than it writes.
 fn log(least: u8) -> impl Strategy<Value = Step> {
-    (0u8..3, 0u8..32, least..8, 0u8..4, 0u8..6).prop_map(|(leader, eights, what, name, seen)| {
-        Step::Log { leader, what: eights * 8 + what, name, seen }
+    (0u8..3, 0u8..32, least..8, 0u8..4, 0u8..6).prop_map(|(leader, eights, choice, name, seen)| {
+        Step::Log { leader, choice: eights * 8 + choice, name, seen }
     })
 }
 
@@ -96,7 +96,7 @@ fn settle(minutes: std::ops::Range<u8>) -> impl Strategy<Value = Step> {
 }
 
 /// A few related steps, each after some time.
-fn chapter(seals: Seals) -> BoxedStrategy<Vec<(u8, Step)>> {
+fn scenario(seals: Seals) -> BoxedStrategy<Vec<(u8, Step)>> {
     let moment = || 0u8..30;
     let without = prop_oneof![
         6 => prop::collection::vec((0u8..60, step(seals)), 1..8),
@@ -126,14 +126,14 @@ fn chapter(seals: Seals) -> BoxedStrategy<Vec<(u8, Step)>> {
         (moment(), retry()),
         (moment(), settle(0..2)),
     )
-        .prop_map(|(taken, sealed, swept, again, late, folded)| {
-            vec![taken, sealed, swept, again, late, folded]
+        .prop_map(|(accepted, sealed, swept, again, late, folded)| {
+            vec![accepted, sealed, swept, again, late, folded]
         });
     prop_oneof![10 => without, 1 => leave].boxed()
 }
 
 fn steps(seals: Seals) -> impl Strategy<Value = (u8, Vec<(u8, Step)>)> {
-    (0u8..8, prop::collection::vec(chapter(seals), 1..12).prop_map(|chapters| chapters.concat()))
+    (0u8..8, prop::collection::vec(scenario(seals), 1..12).prop_map(|scenarios| scenarios.concat()))
 }
 
 fn types() -> impl Strategy<Value = ValueType> {
@@ -149,7 +149,7 @@ proptest! {
     fn sweeps_at_any_moment_change_no_read_no_reply_and_no_decision(
         value_type in types(), (admitted, steps) in steps(Seals::Yes)
     ) {
-        World::play(Rule::Right, value_type, admitted, &steps).map_err(TestCaseError::fail)?;
+        World::run(Rule::Right, value_type, admitted, &steps).map_err(TestCaseError::fail)?;
     }
 }
 
@@ -158,18 +158,18 @@ fn wrong(rule: Rule, value_type: ValueType) -> u32 {
     let mut runner = TestRunner::deterministic();
     // The bounds below were found without seals.
     let strategy = steps(Seals::No);
-    let play = |_| {
+    let run = |_| {
         let (admitted, steps) =
             strategy.new_tree(&mut runner).expect("no step is rejected").current();
-        World::play(rule, value_type, admitted, &steps).is_err()
+        World::run(rule, value_type, admitted, &steps).is_err()
     };
-    (0..HISTORIES_PER_WRONG_RULE).map(play).filter(|wrong| *wrong).count() as u32
+    (0..HISTORIES_PER_WRONG_RULE).map(run).filter(|wrong| *wrong).count() as u32
 }
 
 /// Each wrong horizon must fail at least this many of 600 histories, which is half of the number when this
 /// was written: the histories are always the same, but change with their generator.
 #[test]
-fn horizons_that_are_known_to_be_wrong_are_found_out() {
+fn the_model_detects_wrong_horizons() {
     let cases = [
         (Rule::MinuteEarly, ValueType::Counter, 6),
         (Rule::MinuteEarly, ValueType::Register, 1),
@@ -178,8 +178,8 @@ fn horizons_that_are_known_to_be_wrong_are_found_out() {
         (Rule::WithoutIdle, ValueType::Register, 1),
         (Rule::WithoutIdle, ValueType::Set, 4),
         (Rule::WithoutLastStamp, ValueType::Register, 2),
-        (Rule::WithoutMarks, ValueType::Register, 190),
-        (Rule::WithoutMarks, ValueType::Set, 228),
+        (Rule::WithoutGcMetadata, ValueType::Register, 190),
+        (Rule::WithoutGcMetadata, ValueType::Set, 228),
     ];
     for (rule, value_type, at_least) in cases {
         let found = wrong(rule, value_type);

@@ -12,21 +12,21 @@ use latitude_types::{CommitTimestamp, NodeId, RangeId};
 /// The reports of replicas about their logs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
-    told: BTreeMap<RangeId, BTreeMap<NodeId, CommitTimestamp>>,
+    reports: BTreeMap<RangeId, BTreeMap<NodeId, CommitTimestamp>>,
 }
 
 impl Applied {
     /// Records that a replica has applied everything up to this commit timestamp. A late older report has no
     /// effect.
-    pub fn hear(&mut self, range: RangeId, node: NodeId, stamp: CommitTimestamp) {
-        let known = self.told.entry(range).or_default().entry(node).or_default();
-        *known = stamp.max(*known);
+    pub fn hear(&mut self, range: RangeId, node: NodeId, commit_ts: CommitTimestamp) {
+        let known = self.reports.entry(range).or_default().entry(node).or_default();
+        *known = commit_ts.max(*known);
     }
 
     /// The nodes that have reported applying a range's log up to `at`.
     pub fn have(&self, range: RangeId, at: CommitTimestamp) -> impl Iterator<Item = NodeId> {
-        let told = self.told.get(&range).into_iter().flatten();
-        told.filter(move |(_, applied)| **applied >= at).map(|(node, _)| *node)
+        let reports = self.reports.get(&range).into_iter().flatten();
+        reports.filter(move |(_, applied)| **applied >= at).map(|(node, _)| *node)
     }
 
     /// The commit timestamp up to which all these replicas have applied the range's log;
@@ -36,14 +36,14 @@ impl Applied {
         range: RangeId,
         replicas: impl IntoIterator<Item = NodeId>,
     ) -> CommitTimestamp {
-        let told = self.told.get(&range);
-        let of = |node| told.and_then(|told| told.get(&node)).copied().unwrap_or_default();
+        let reports = self.reports.get(&range);
+        let of = |node| reports.and_then(|reports| reports.get(&node)).copied().unwrap_or_default();
         replicas.into_iter().map(of).min().unwrap_or_default()
     }
 
     /// Drops the reports about ranges that are not on this node.
     pub fn retain(&mut self, is_here: impl Fn(RangeId) -> bool) {
-        self.told.retain(|range, _| is_here(*range));
+        self.reports.retain(|range, _| is_here(*range));
     }
 }
 
@@ -53,21 +53,21 @@ mod tests {
 
     use super::*;
 
-    fn stamp(at: u64) -> CommitTimestamp {
+    fn commit_ts(at: u64) -> CommitTimestamp {
         CommitTimestamp { time: Timestamp(at), node: NodeId(1) }
     }
 
     #[test]
-    fn an_entry_is_applied_by_all_once_the_last_replica_has_told() {
+    fn an_entry_is_applied_by_all_once_the_last_replica_has_reported() {
         let (range, replicas) = (RangeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
         let mut applied = Applied::default();
-        applied.hear(range, NodeId(1), stamp(9));
-        applied.hear(range, NodeId(2), stamp(7));
+        applied.hear(range, NodeId(1), commit_ts(9));
+        applied.hear(range, NodeId(2), commit_ts(7));
         assert_eq!(applied.by_all(range, replicas), CommitTimestamp::ZERO, "one has not reported");
-        applied.hear(range, NodeId(3), stamp(8));
-        assert_eq!(applied.by_all(range, replicas), stamp(7));
-        applied.hear(range, NodeId(2), stamp(5));
-        assert_eq!(applied.by_all(range, replicas), stamp(7), "an old report came late");
+        applied.hear(range, NodeId(3), commit_ts(8));
+        assert_eq!(applied.by_all(range, replicas), commit_ts(7));
+        applied.hear(range, NodeId(2), commit_ts(5));
+        assert_eq!(applied.by_all(range, replicas), commit_ts(7), "an old report came late");
         assert_eq!(applied.by_all(range, []), CommitTimestamp::ZERO, "no replica is known");
         assert_eq!(applied.by_all(RangeId(2), replicas), CommitTimestamp::ZERO, "another range");
         applied.retain(|_| false);

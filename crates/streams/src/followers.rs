@@ -31,37 +31,37 @@ pub struct Told {
 /// The reports of other nodes about this node's stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Followers {
-    told: BTreeMap<NodeId, Told>,
+    reports: BTreeMap<NodeId, Told>,
 }
 
 impl Followers {
     /// Records a node's report. The visible watermark never falls, so a late older report does not change it.
     /// The held watermark depends on the node's current ranges, so the latest report counts.
-    pub fn hear(&mut self, node: NodeId, told: Told) {
-        let known = self.told.entry(node).or_default();
-        let shown = known.shown.max(told.shown);
-        *known = Told { shown, ..told };
+    pub fn hear(&mut self, node: NodeId, report: Told) {
+        let known = self.reports.entry(node).or_default();
+        let shown = known.shown.max(report.shown);
+        *known = Told { shown, ..report };
     }
 
     /// The nodes that durably hold this node's local write in a range at that origin timestamp.
     pub fn holders(
         &self,
         range: RangeId,
-        position: Timestamp,
+        origin_ts: Timestamp,
     ) -> impl Iterator<Item = NodeId> + '_ {
-        let holds = move |told: &Told| told.held >= position && told.ranges.contains(&range);
-        self.told.iter().filter(move |(_, told)| holds(told)).map(|(node, _)| *node)
+        let holds = move |report: &Told| report.held >= origin_ts && report.ranges.contains(&range);
+        self.reports.iter().filter(move |(_, report)| holds(report)).map(|(node, _)| *node)
     }
 
     /// The origin timestamp up to which all these nodes hold the stream, each for the ranges that it follows.
     pub fn held_by_all(&self, nodes: impl IntoIterator<Item = NodeId>) -> Timestamp {
-        self.least(nodes, |told| told.held)
+        self.least(nodes, |report| report.held)
     }
 
     /// The stable timestamp: the stream is visible up to here at all these nodes, which share a range with
     /// this one.
     pub fn stable(&self, nodes: impl IntoIterator<Item = NodeId>) -> Timestamp {
-        self.least(nodes, |told| told.shown)
+        self.least(nodes, |report| report.shown)
     }
 
     /// The minimum over `nodes`, or the largest timestamp if there are none. A node without a report counts
@@ -71,13 +71,13 @@ impl Followers {
         nodes: impl IntoIterator<Item = NodeId>,
         of: impl Fn(&Told) -> Timestamp,
     ) -> Timestamp {
-        let told = |node| self.told.get(&node).map_or(Timestamp::ZERO, &of);
-        nodes.into_iter().map(told).min().unwrap_or(Timestamp(u64::MAX))
+        let reported = |node| self.reports.get(&node).map_or(Timestamp::ZERO, &of);
+        nodes.into_iter().map(reported).min().unwrap_or(Timestamp(u64::MAX))
     }
 
     /// Each node with its report.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Told)> {
-        self.told.iter().map(|(node, told)| (*node, told))
+        self.reports.iter().map(|(node, report)| (*node, report))
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     const X: NodeId = NodeId(2);
     const Y: NodeId = NodeId(3);
 
-    fn told(ranges: &[RangeId], held: u64, shown: u64) -> Told {
+    fn report(ranges: &[RangeId], held: u64, shown: u64) -> Told {
         let ranges = Arc::new(ranges.iter().copied().collect());
         Told { ranges, held: Timestamp(held), shown: Timestamp(shown) }
     }
@@ -97,30 +97,30 @@ mod tests {
     /// Pitfalls 23 and B2: a write is not stable while it is held but not visible, or while a node has not
     /// reported.
     #[test]
-    fn what_is_stable_is_shown_by_every_node_that_shares_a_range() {
+    fn a_stable_write_is_visible_at_every_node_that_shares_a_range() {
         let mut followers = Followers::default();
-        followers.hear(X, told(&[R], 30, 20));
+        followers.hear(X, report(&[R], 30, 20));
         assert_eq!(followers.stable([X]), Timestamp(20));
         assert_eq!(followers.stable([X, Y]), Timestamp::ZERO, "one has not reported yet");
-        followers.hear(Y, told(&[R], 9, 7));
+        followers.hear(Y, report(&[R], 9, 7));
         assert_eq!(followers.stable([X, Y]), Timestamp(7));
         assert_eq!(followers.held_by_all([X, Y]), Timestamp(9));
     }
 
     #[test]
-    fn what_was_shown_once_stays_shown() {
+    fn a_reported_visible_watermark_never_falls() {
         let mut followers = Followers::default();
-        followers.hear(X, told(&[R], 30, 20));
-        followers.hear(X, told(&[R], 30, 10));
+        followers.hear(X, report(&[R], 30, 20));
+        followers.hear(X, report(&[R], 30, 10));
         assert_eq!(followers.stable([X]), Timestamp(20));
     }
 
     #[test]
-    fn a_node_holds_what_is_of_the_ranges_it_speaks_of() {
+    fn a_report_covers_only_the_ranges_that_it_lists() {
         let mut followers = Followers::default();
-        followers.hear(X, told(&[R], 30, 20));
-        followers.hear(Y, told(&[RangeId(5)], 90, 20));
-        let holders = |position| followers.holders(R, Timestamp(position)).collect::<Vec<_>>();
+        followers.hear(X, report(&[R], 30, 20));
+        followers.hear(Y, report(&[RangeId(5)], 90, 20));
+        let holders = |origin_ts| followers.holders(R, Timestamp(origin_ts)).collect::<Vec<_>>();
         assert_eq!(holders(30), [X]);
         assert_eq!(holders(31), []);
     }

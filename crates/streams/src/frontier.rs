@@ -27,12 +27,12 @@ impl Frontier {
     /// Assigns an origin timestamp. Returns `false`, without effect, if it is not above all earlier ones,
     /// which means that the clock was not read under this lock.
     #[must_use]
-    pub fn give(&mut self, position: Timestamp) -> bool {
-        if position <= self.last {
+    pub fn give(&mut self, origin_ts: Timestamp) -> bool {
+        if origin_ts <= self.last {
             return false;
         }
-        self.last = position;
-        self.in_flight.push_back(position);
+        self.last = origin_ts;
+        self.in_flight.push_back(origin_ts);
         true
     }
 
@@ -49,11 +49,11 @@ impl Frontier {
     /// be read from the clock under the same lock as origin timestamps.
     pub fn lift(&mut self, now: Timestamp) -> Timestamp {
         self.last = self.last.max(now);
-        let lifted = match self.in_flight.front() {
+        let advanced = match self.in_flight.front() {
             Some(first) => Timestamp(first.0 - 1),
             None => self.last,
         };
-        self.durable = self.durable.max(lifted);
+        self.durable = self.durable.max(advanced);
         self.durable
     }
 
@@ -79,15 +79,15 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        Give,
+        Assign,
         /// Syncs this many of the oldest origin timestamps in flight.
         Sync(usize),
-        Lift,
+        Advance,
     }
 
     fn steps() -> impl Strategy<Value = Vec<(u64, Step)>> {
         let step =
-            prop_oneof![Just(Step::Give), (1usize..4).prop_map(Step::Sync), Just(Step::Lift)];
+            prop_oneof![Just(Step::Assign), (1usize..4).prop_map(Step::Sync), Just(Step::Advance)];
         prop::collection::vec((1u64..4, step), 1..60)
     }
 
@@ -96,14 +96,14 @@ mod tests {
         #[test]
         fn nothing_at_or_below_the_frontier_is_unsynced_or_still_to_come(steps in steps()) {
             let mut frontier = Frontier::default();
-            let (mut clock, mut said) = (0, Timestamp::ZERO);
+            let (mut clock, mut reported) = (0, Timestamp::ZERO);
             let mut unsynced = BTreeSet::new();
             for (passes, step) in steps {
                 clock += passes;
                 match step {
-                    Step::Give => {
+                    Step::Assign => {
                         prop_assert!(frontier.give(Timestamp(clock)));
-                        prop_assert!(Timestamp(clock) > said, "assigned at or below the frontier");
+                        prop_assert!(Timestamp(clock) > reported, "assigned at or below the frontier");
                         unsynced.insert(Timestamp(clock));
                     }
                     Step::Sync(count) => {
@@ -111,23 +111,23 @@ mod tests {
                         if let Some(last) = synced.last() {
                             frontier.synced(*last);
                         }
-                        unsynced.retain(|position| !synced.contains(position));
+                        unsynced.retain(|origin_ts| !synced.contains(origin_ts));
                     }
-                    Step::Lift => {
-                        let lifted = frontier.lift(Timestamp(clock));
-                        prop_assert!(!unsynced.is_empty() || lifted == Timestamp(clock));
+                    Step::Advance => {
+                        let advanced = frontier.lift(Timestamp(clock));
+                        prop_assert!(!unsynced.is_empty() || advanced == Timestamp(clock));
                     }
                 }
-                prop_assert!(frontier.durable() >= said, "the frontier decreased");
-                said = frontier.durable();
-                prop_assert!(unsynced.first().is_none_or(|first| *first > said));
+                prop_assert!(frontier.durable() >= reported, "the frontier decreased");
+                reported = frontier.durable();
+                prop_assert!(unsynced.first().is_none_or(|first| *first > reported));
             }
         }
     }
 
     /// Pitfall 1: the frontier of an idle node must not overtake a delta that is being synced.
     #[test]
-    fn p1_an_idle_lift_stays_below_what_is_being_synced() {
+    fn p1_an_idle_frontier_stays_below_unsynced_writes() {
         let mut frontier = Frontier::default();
         assert!(frontier.give(Timestamp(100)));
         assert_eq!(frontier.lift(Timestamp(110)), Timestamp(99));

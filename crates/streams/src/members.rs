@@ -106,14 +106,14 @@ mod tests {
     /// Its snapshot predates its membership, and other nodes may have applied an entry with another new
     /// member.
     #[test]
-    fn a_replica_that_is_no_member_yet_counts_too() {
+    fn a_replica_counts_before_it_is_a_member() {
         let mut members = Members::new(HERE);
         members.applied(R, 3, [X, Y]);
         assert_eq!(members.of(R), Some(&BTreeSet::from([HERE, X, Y])));
     }
 
     #[test]
-    fn a_range_that_is_not_open_leaves_open_who_shares_one() {
+    fn members_are_unknown_while_a_replica_is_not_open() {
         let mut members = Members::new(HERE);
         members.applied(R, 3, [HERE, X]);
         members.expect(S);

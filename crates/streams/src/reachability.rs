@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_lost_if_most_voters_do_not_hear_it() {
+    fn a_leader_is_lost_if_a_majority_cannot_reach_it() {
         let mut silences = Silences::default();
         let is_lost =
             |silences: &Silences, voters: &[u32]| silences.is_lost(NodeId(1), &set(voters));

@@ -102,7 +102,7 @@ mod tests {
 
     /// Every sequence of three changes, against an array with a value for each key.
     #[test]
-    fn spans_say_what_single_keys_would() {
+    fn spans_agree_with_a_map_of_single_keys() {
         let keyspace = KeyspaceId::FIRST_USER;
         let all: Vec<_> =
             (0..KEYS).flat_map(|start| (start + 1..=KEYS).map(move |end| start..end)).collect();

@@ -19,7 +19,7 @@ use crate::watermarks::Watermarks;
 /// The visible watermark V of every origin at one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Visible {
-    shown: BTreeMap<NodeId, Timestamp>,
+    by_origin: BTreeMap<NodeId, Timestamp>,
     /// Deltas that are held and not visible yet, with their dependencies.
     waiting: BTreeMap<NodeId, BTreeMap<Timestamp, Waiting>>,
 }
@@ -28,7 +28,7 @@ pub struct Visible {
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Waiting {
     range: RangeId,
-    past: Dependencies,
+    deps: Dependencies,
 }
 
 /// A missing dependency.
@@ -46,18 +46,18 @@ impl Visible {
         &mut self,
         range: RangeId,
         origin: NodeId,
-        position: Timestamp,
-        past: Dependencies,
+        origin_ts: Timestamp,
+        deps: Dependencies,
     ) {
-        if position > self.of(origin) {
-            self.waiting.entry(origin).or_default().insert(position, Waiting { range, past });
+        if origin_ts > self.of(origin) {
+            self.waiting.entry(origin).or_default().insert(origin_ts, Waiting { range, deps });
         }
     }
 
     /// Records that a range's base has folded an origin up to `up_to`. Every read sees these deltas.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         if let Some(waiting) = self.waiting.get_mut(&origin) {
-            waiting.retain(|position, delta| delta.range != range || *position > up_to);
+            waiting.retain(|origin_ts, delta| delta.range != range || *origin_ts > up_to);
         }
     }
 
@@ -81,8 +81,8 @@ impl Visible {
     /// Advances this node's own stream to its durable frontier. A local write is accepted only after its
     /// dependencies are visible, so it is visible as soon as it is durable.
     pub fn show_own(&mut self, node: NodeId, durable: Timestamp) {
-        let shown = self.shown.entry(node).or_default();
-        *shown = (*shown).max(durable);
+        let visible = self.by_origin.entry(node).or_default();
+        *visible = (*visible).max(durable);
     }
 
     /// Makes every delta visible whose dependencies are met. Returns whether any V advanced.
@@ -92,31 +92,31 @@ impl Visible {
     pub fn advance(
         &mut self,
         own: NodeId,
-        marks: &Watermarks,
+        watermarks: &Watermarks,
         mut logs_met: impl FnMut(&Dependencies) -> bool,
     ) -> bool {
         // Computed once for all deltas, because there may be many deltas and many ranges.
-        let (least, taking) = (marks.all_least(), marks.taking());
+        let (least, unsealed) = (watermarks.all_least(), watermarks.taking());
         let mut any = false;
         loop {
             let mut again = false;
             for (origin, held) in least.iter().filter(|(origin, _)| **origin != own) {
                 let (origin, held) = (*origin, *held);
                 let mut up_to = held;
-                while let Some((position, delta)) = self.first_waiting(origin) {
-                    if position > held {
+                while let Some((origin_ts, delta)) = self.first_waiting(origin) {
+                    if origin_ts > held {
                         break;
                     }
-                    let seen_is_shown =
-                        self.follows_shown(origin, position, &delta.past.seen, &taking);
-                    if !seen_is_shown || !logs_met(&delta.past) {
-                        up_to = Timestamp(position.0 - 1);
+                    let seen_is_visible =
+                        self.deps_visible(origin, origin_ts, &delta.deps.seen, &unsealed);
+                    if !seen_is_visible || !logs_met(&delta.deps) {
+                        up_to = Timestamp(origin_ts.0 - 1);
                         break;
                     }
                     self.waiting.entry(origin).or_default().pop_first();
                 }
                 if up_to > self.of(origin) {
-                    self.shown.insert(origin, up_to);
+                    self.by_origin.insert(origin, up_to);
                     again = true;
                 }
             }
@@ -128,21 +128,21 @@ impl Visible {
     }
 
     fn first_waiting(&self, origin: NodeId) -> Option<(Timestamp, &Waiting)> {
-        let (position, delta) = self.waiting.get(&origin)?.first_key_value()?;
-        Some((*position, delta))
+        let (origin_ts, delta) = self.waiting.get(&origin)?.first_key_value()?;
+        Some((*origin_ts, delta))
     }
 
     /// Whether all local writes that a delta depends on are visible. Earlier deltas of its own stream count
     /// as visible, because deltas are checked in order.
-    fn follows_shown(
+    fn deps_visible(
         &self,
         origin: NodeId,
-        position: Timestamp,
+        origin_ts: Timestamp,
         seen: &OriginTimestamps,
-        taking: &BTreeSet<NodeId>,
+        unsealed: &BTreeSet<NodeId>,
     ) -> bool {
-        let own_is_before = |unmet: &Unmet| unmet.origin == origin && unmet.up_to < position;
-        self.unmet(seen, taking.iter().copied()).all(|unmet| own_is_before(&unmet))
+        let own_is_before = |unmet: &Unmet| unmet.origin == origin && unmet.up_to < origin_ts;
+        self.unmet(seen, unsealed.iter().copied()).all(|unmet| own_is_before(&unmet))
     }
 
     /// The dependencies in `seen` that are not visible here, for the streams of these origins.
@@ -169,18 +169,18 @@ impl Visible {
         own: NodeId,
         range: Option<RangeId>,
         seen: &OriginTimestamps,
-        marks: &Watermarks,
+        watermarks: &Watermarks,
     ) -> Option<Unmet> {
         let origins: Vec<_> = match range {
-            Some(range) => marks.taking_in(range).map(|(origin, _)| origin).collect(),
-            None => marks.taking().into_iter().collect(),
+            Some(range) => watermarks.taking_in(range).map(|(origin, _)| origin).collect(),
+            None => watermarks.taking().into_iter().collect(),
         };
         if let Some(unmet) = self.unmet(seen, origins.iter().copied()).next() {
             return Some(unmet);
         }
         let held = |origin| match range {
-            Some(range) => marks.of(range, origin),
-            None => marks.least(origin),
+            Some(range) => watermarks.of(range, origin),
+            None => watermarks.least(origin),
         };
         origins.into_iter().filter(|origin| *origin != own).find_map(|origin| {
             let up_to = seen.of(origin);
@@ -190,7 +190,7 @@ impl Visible {
 
     /// V: the origin's stream is visible up to this origin timestamp.
     pub fn of(&self, origin: NodeId) -> Timestamp {
-        self.shown.get(&origin).copied().unwrap_or_default()
+        self.by_origin.get(&origin).copied().unwrap_or_default()
     }
 
     /// The first invisible delta of each origin, with its dependencies. If it is held, they block the rest of
@@ -198,8 +198,8 @@ impl Visible {
     pub fn blocked(&self) -> impl Iterator<Item = (NodeId, Timestamp, &Dependencies)> {
         let first = |waiting: &BTreeMap<Timestamp, Waiting>| waiting.keys().next().copied();
         self.waiting.iter().filter_map(move |(origin, waiting)| {
-            let position = first(waiting)?;
-            Some((*origin, position, &waiting[&position].past))
+            let origin_ts = first(waiting)?;
+            Some((*origin, origin_ts, &waiting[&origin_ts].deps))
         })
     }
 }
@@ -215,41 +215,41 @@ mod tests {
     const X: NodeId = NodeId(1);
     const Y: NodeId = NodeId(2);
 
-    fn past(seen: &[(NodeId, u64)]) -> Dependencies {
-        let mut past = Dependencies::default();
-        seen.iter().for_each(|(node, at)| past.seen.raise(*node, Timestamp(*at)));
-        past
+    fn deps(seen: &[(NodeId, u64)]) -> Dependencies {
+        let mut deps = Dependencies::default();
+        seen.iter().for_each(|(node, at)| deps.seen.raise(*node, Timestamp(*at)));
+        deps
     }
 
-    fn marks(of: &[(u64, NodeId, u64)]) -> Watermarks {
-        let mut marks = Watermarks::default();
+    fn watermarks(of: &[(u64, NodeId, u64)]) -> Watermarks {
+        let mut watermarks = Watermarks::default();
         for (range, node, at) in of {
-            marks.folded(RangeId(*range), *node, Timestamp(*at));
+            watermarks.folded(RangeId(*range), *node, Timestamp(*at));
         }
-        marks
+        watermarks
     }
 
     #[test]
-    fn a_delta_is_shown_once_what_it_follows_is() {
+    fn a_delta_is_visible_once_its_dependencies_are() {
         let mut visible = Visible::default();
-        visible.hold(RangeId(1), Y, Timestamp(20), past(&[(X, 10)]));
-        visible.advance(HERE, &marks(&[(1, X, 5), (1, Y, 30)]), |_| true);
+        visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X, 10)]));
+        visible.advance(HERE, &watermarks(&[(1, X, 5), (1, Y, 30)]), |_| true);
         assert_eq!((visible.of(X), visible.of(Y)), (Timestamp(5), Timestamp(19)));
         // X's stream arrives: both advance, Y because of X.
-        visible.advance(HERE, &marks(&[(1, X, 12), (1, Y, 30)]), |_| true);
+        visible.advance(HERE, &watermarks(&[(1, X, 12), (1, Y, 30)]), |_| true);
         assert_eq!((visible.of(X), visible.of(Y)), (Timestamp(12), Timestamp(30)));
     }
 
     #[test]
-    fn what_follows_a_log_entry_waits_for_it() {
+    fn a_delta_waits_for_the_log_entries_that_it_depends_on() {
         let mut visible = Visible::default();
-        let mut after = past(&[]);
+        let mut after = deps(&[]);
         after.add_log(RangeId(1), Epoch(1), CommitTimestamp { time: Timestamp(50), node: X });
         visible.hold(RangeId(1), Y, Timestamp(60), after);
-        let marks = marks(&[(1, Y, 70)]);
-        visible.advance(HERE, &marks, |past| past.log.is_empty());
+        let watermarks = watermarks(&[(1, Y, 70)]);
+        visible.advance(HERE, &watermarks, |deps| deps.log.is_empty());
         assert_eq!(visible.of(Y), Timestamp(59));
-        assert!(visible.advance(HERE, &marks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true));
         assert_eq!(visible.of(Y), Timestamp(70));
         assert_eq!(visible.blocked().count(), 0);
     }
@@ -258,8 +258,8 @@ mod tests {
     #[test]
     fn b13_one_number_for_all_ranges_served_here() {
         let mut visible = Visible::default();
-        visible.hold(RangeId(1), Y, Timestamp(85), past(&[]));
-        visible.advance(HERE, &marks(&[(1, Y, 85), (2, Y, 80)]), |_| true);
+        visible.hold(RangeId(1), Y, Timestamp(85), deps(&[]));
+        visible.advance(HERE, &watermarks(&[(1, Y, 85), (2, Y, 80)]), |_| true);
         assert_eq!(
             visible.of(Y),
             Timestamp(80),
@@ -270,32 +270,39 @@ mod tests {
     /// After a restart one range is open and up to date before the other, and V advances. The other range
     /// still lacks writes that a session has seen, even if V covers them.
     #[test]
-    fn a_range_that_comes_late_is_not_read_below_what_was_seen() {
+    fn a_range_that_opens_late_is_not_read_below_the_session() {
         let mut visible = Visible::default();
         let (first, late) = (RangeId(1), RangeId(2));
-        let mut marks = marks(&[(1, Y, 100)]);
-        visible.advance(HERE, &marks, |_| true);
-        marks.folded(late, Y, Timestamp(50));
-        let seen = past(&[(Y, 80)]).seen;
-        let unreadable = |marks: &Watermarks, range| visible.unreadable(HERE, range, &seen, marks);
+        let mut watermarks = watermarks(&[(1, Y, 100)]);
+        visible.advance(HERE, &watermarks, |_| true);
+        watermarks.folded(late, Y, Timestamp(50));
+        let seen = deps(&[(Y, 80)]).seen;
+        let unreadable =
+            |watermarks: &Watermarks, range| visible.unreadable(HERE, range, &seen, watermarks);
         assert_eq!(visible.of(Y), Timestamp(100));
-        assert_eq!(unreadable(&marks, Some(first)), None);
+        assert_eq!(unreadable(&watermarks, Some(first)), None);
         let unmet = Some(Unmet { origin: Y, up_to: Timestamp(80) });
-        assert_eq!((unreadable(&marks, Some(late)), unreadable(&marks, None)), (unmet, unmet));
-        marks.lift(late, Y, Timestamp(50), Timestamp(100));
-        assert_eq!((unreadable(&marks, Some(late)), unreadable(&marks, None)), (None, None));
+        assert_eq!(
+            (unreadable(&watermarks, Some(late)), unreadable(&watermarks, None)),
+            (unmet, unmet)
+        );
+        watermarks.lift(late, Y, Timestamp(50), Timestamp(100));
+        assert_eq!(
+            (unreadable(&watermarks, Some(late)), unreadable(&watermarks, None)),
+            (None, None)
+        );
     }
 
     #[test]
-    fn what_is_folded_is_waited_for_no_longer() {
+    fn a_folded_delta_stops_waiting() {
         let mut visible = Visible::default();
-        visible.hold(RangeId(1), Y, Timestamp(20), past(&[(X, 10)]));
-        let marks = marks(&[(1, X, 5), (1, Y, 30)]);
+        visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(X, 10)]));
+        let watermarks = watermarks(&[(1, X, 5), (1, Y, 30)]);
         visible.folded(RangeId(2), Y, Timestamp(25));
-        assert!(visible.advance(HERE, &marks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true));
         assert_eq!(visible.of(Y), Timestamp(19));
         visible.folded(RangeId(1), Y, Timestamp(25));
-        visible.advance(HERE, &marks, |_| true);
+        visible.advance(HERE, &watermarks, |_| true);
         assert_eq!(visible.of(Y), Timestamp(30));
     }
 
@@ -305,14 +312,14 @@ mod tests {
     fn a_delta_of_a_range_that_has_left_holds_nothing_back() {
         let mut visible = Visible::default();
         let (dropped, rest) = (RangeId(1), RangeId(2));
-        visible.hold(dropped, Y, Timestamp(20), past(&[(X, 10)]));
-        visible.hold(rest, Y, Timestamp(25), past(&[(X, 4)]));
-        let mut marks = marks(&[(1, X, 5), (1, Y, 30), (2, X, 5), (2, Y, 30)]);
-        visible.advance(HERE, &marks, |_| true);
+        visible.hold(dropped, Y, Timestamp(20), deps(&[(X, 10)]));
+        visible.hold(rest, Y, Timestamp(25), deps(&[(X, 4)]));
+        let mut watermarks = watermarks(&[(1, X, 5), (1, Y, 30), (2, X, 5), (2, Y, 30)]);
+        visible.advance(HERE, &watermarks, |_| true);
         assert_eq!(visible.of(Y), Timestamp(19));
-        marks.forget(dropped);
+        watermarks.forget(dropped);
         visible.forget(dropped);
-        assert!(visible.advance(HERE, &marks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true));
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
@@ -321,14 +328,14 @@ mod tests {
     fn a_delta_of_a_removed_origin_holds_nothing_back() {
         let mut visible = Visible::default();
         let (left, other) = (RangeId(1), RangeId(2));
-        visible.hold(left, Y, Timestamp(20), past(&[(X, 10)]));
-        visible.hold(other, Y, Timestamp(25), past(&[(X, 4)]));
-        let mut marks = marks(&[(1, X, 5), (1, Y, 20), (2, X, 5), (2, Y, 30)]);
-        visible.advance(HERE, &marks, |_| true);
+        visible.hold(left, Y, Timestamp(20), deps(&[(X, 10)]));
+        visible.hold(other, Y, Timestamp(25), deps(&[(X, 4)]));
+        let mut watermarks = watermarks(&[(1, X, 5), (1, Y, 20), (2, X, 5), (2, Y, 30)]);
+        visible.advance(HERE, &watermarks, |_| true);
         assert_eq!(visible.of(Y), Timestamp(19));
-        marks.retain_origins(left, |origin| origin != Y);
+        watermarks.retain_origins(left, |origin| origin != Y);
         visible.retain_origins(left, |origin| origin != Y);
-        assert!(visible.advance(HERE, &marks, |_| true));
+        assert!(visible.advance(HERE, &watermarks, |_| true));
         assert_eq!((visible.of(Y), visible.blocked().count()), (Timestamp(30), 0));
     }
 
@@ -337,31 +344,38 @@ mod tests {
     fn a_sealed_origin_is_waited_for_only_where_it_is_not_sealed() {
         let mut visible = Visible::default();
         let (sealed, other) = (RangeId(1), RangeId(2));
-        let mut marks = marks(&[(1, X, 10), (2, X, 20), (1, Y, 50)]);
-        marks.seal(sealed, X, true);
-        visible.advance(HERE, &marks, |_| true);
-        let seen = past(&[(X, 30)]).seen;
+        let mut watermarks = watermarks(&[(1, X, 10), (2, X, 20), (1, Y, 50)]);
+        watermarks.seal(sealed, X, true);
+        visible.advance(HERE, &watermarks, |_| true);
+        let seen = deps(&[(X, 30)]).seen;
         let unmet = Some(Unmet { origin: X, up_to: Timestamp(30) });
-        let unreadable = |marks: &Watermarks, range| visible.unreadable(HERE, range, &seen, marks);
-        assert_eq!(unreadable(&marks, Some(sealed)), None);
-        assert_eq!((unreadable(&marks, Some(other)), unreadable(&marks, None)), (unmet, unmet));
-        marks.seal(other, X, true);
-        assert_eq!((unreadable(&marks, Some(other)), unreadable(&marks, None)), (None, None));
+        let unreadable =
+            |watermarks: &Watermarks, range| visible.unreadable(HERE, range, &seen, watermarks);
+        assert_eq!(unreadable(&watermarks, Some(sealed)), None);
+        assert_eq!(
+            (unreadable(&watermarks, Some(other)), unreadable(&watermarks, None)),
+            (unmet, unmet)
+        );
+        watermarks.seal(other, X, true);
+        assert_eq!(
+            (unreadable(&watermarks, Some(other)), unreadable(&watermarks, None)),
+            (None, None)
+        );
         let mut follower = visible.clone();
-        follower.hold(sealed, Y, Timestamp(40), past(&[(X, 30)]));
-        follower.advance(HERE, &marks, |_| true);
+        follower.hold(sealed, Y, Timestamp(40), deps(&[(X, 30)]));
+        follower.advance(HERE, &watermarks, |_| true);
         assert_eq!(follower.of(Y), Timestamp(50), "nothing of X can be missing");
-        marks.folded(sealed, X, Timestamp(25));
-        marks.seal(sealed, X, false);
-        assert_eq!(unreadable(&marks, Some(sealed)), unmet, "it was admitted again");
+        watermarks.folded(sealed, X, Timestamp(25));
+        watermarks.seal(sealed, X, false);
+        assert_eq!(unreadable(&watermarks, Some(sealed)), unmet, "it was admitted again");
     }
 
     /// A node that shares no range with this one sends nothing here, and no delta waits for its writes.
     #[test]
     fn an_origin_of_no_range_here_is_not_waited_for() {
         let mut visible = Visible::default();
-        visible.hold(RangeId(1), Y, Timestamp(20), past(&[(NodeId(7), 15)]));
-        visible.advance(HERE, &marks(&[(1, Y, 30)]), |_| true);
+        visible.hold(RangeId(1), Y, Timestamp(20), deps(&[(NodeId(7), 15)]));
+        visible.advance(HERE, &watermarks(&[(1, Y, 30)]), |_| true);
         assert_eq!(visible.of(Y), Timestamp(30));
     }
 
@@ -369,41 +383,41 @@ mod tests {
         /// INV-7 by its definition: for any order of arrival, the dependencies of a visible delta are
         /// visible. Once all deltas are held, all are visible.
         #[test]
-        fn what_is_shown_is_closed_over_its_causes(
+        fn visible_deltas_are_closed_over_their_dependencies(
             // Each delta: its origin, and the earlier ones that it depends on.
             deltas in prop::collection::vec((1u32..4, any::<u16>()), 1..16),
             arrivals in prop::collection::vec((1u32..4, 0u64..18), 1..20),
         ) {
-            let mut pasts: Vec<(NodeId, Timestamp, Dependencies)> = Vec::new();
+            let mut writes: Vec<(NodeId, Timestamp, Dependencies)> = Vec::new();
             for (i, (origin, follows)) in deltas.iter().enumerate() {
-                let mut past = Dependencies::default();
-                for (j, (of, at, earlier)) in pasts.iter().enumerate() {
+                let mut deps = Dependencies::default();
+                for (j, (of, at, earlier)) in writes.iter().enumerate() {
                     if follows >> j & 1 == 1 {
-                        past.join(earlier);
-                        past.seen.raise(*of, *at);
+                        deps.join(earlier);
+                        deps.seen.raise(*of, *at);
                     }
                 }
-                pasts.push((NodeId(*origin), Timestamp(i as u64 + 1), past));
+                writes.push((NodeId(*origin), Timestamp(i as u64 + 1), deps));
             }
             let mut visible = Visible::default();
-            let mut marks = Watermarks::default();
-            (1..4).for_each(|node| marks.folded(RangeId(1), NodeId(node), Timestamp::ZERO));
+            let mut watermarks = Watermarks::default();
+            (1..4).for_each(|node| watermarks.folded(RangeId(1), NodeId(node), Timestamp::ZERO));
             let all = arrivals.into_iter().chain((1..4).map(|node| (node, 18)));
             for (origin, to) in all {
                 let (origin, to) = (NodeId(origin), Timestamp(to));
-                let from = marks.of(RangeId(1), origin).unwrap();
-                for (of, at, past) in &pasts {
+                let from = watermarks.of(RangeId(1), origin).unwrap();
+                for (of, at, deps) in &writes {
                     if *of == origin && *at > from && *at <= to {
-                        visible.hold(RangeId(1), origin, *at, past.clone());
+                        visible.hold(RangeId(1), origin, *at, deps.clone());
                     }
                 }
-                marks.lift(RangeId(1), origin, from, to);
-                visible.advance(HERE, &marks, |_| true);
-                for (of, at, past) in &pasts {
+                watermarks.lift(RangeId(1), origin, from, to);
+                visible.advance(HERE, &watermarks, |_| true);
+                for (of, at, deps) in &writes {
                     if *at <= visible.of(*of) {
-                        prop_assert!(visible.unmet(&past.seen, marks.origins()).next().is_none());
+                        prop_assert!(visible.unmet(&deps.seen, watermarks.origins()).next().is_none());
                     }
-                    prop_assert!(visible.of(*of) <= marks.of(RangeId(1), *of).unwrap());
+                    prop_assert!(visible.of(*of) <= watermarks.of(RangeId(1), *of).unwrap());
                 }
             }
             prop_assert!((1..4).all(|node| visible.of(NodeId(node)) == Timestamp(18)));

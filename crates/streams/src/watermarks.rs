@@ -36,7 +36,7 @@ pub struct Watermarks {
 
 /// `above` ≤ `streamed` ≤ `up_to`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Mark {
+struct Watermark {
     /// The store has every delta of (`above`, `streamed`].
     above: Timestamp,
     streamed: Timestamp,
@@ -51,22 +51,22 @@ impl Watermarks {
     /// to the range.
     pub fn folded(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
         let column = self.origins.entry(origin).or_default();
-        column.add(range, Mark { above: up_to, streamed: up_to, up_to, sealed: false });
-        column.change(range, |mark| mark.up_to = mark.up_to.max(up_to));
+        column.add(range, Watermark { above: up_to, streamed: up_to, up_to, sealed: false });
+        column.change(range, |watermark| watermark.up_to = watermark.up_to.max(up_to));
     }
 
     /// Sets whether an origin of a range is sealed there.
     pub fn seal(&mut self, range: RangeId, origin: NodeId, sealed: bool) {
-        self.change(range, origin, |mark| mark.sealed = sealed);
+        self.change(range, origin, |watermark| watermark.sealed = sealed);
     }
 
     /// Records that the store may lack an origin's deltas in a range up to `up_to`, because they were folded
     /// and dropped.
     pub fn dropped(&mut self, range: RangeId, origin: NodeId, up_to: Timestamp) {
-        self.change(range, origin, |mark| {
+        self.change(range, origin, |watermark| {
             // Only deltas that are held can have been dropped.
-            mark.above = mark.above.max(up_to.min(mark.up_to));
-            mark.streamed = mark.streamed.max(mark.above);
+            watermark.above = watermark.above.max(up_to.min(watermark.up_to));
+            watermark.streamed = watermark.streamed.max(watermark.above);
         });
     }
 
@@ -74,7 +74,7 @@ impl Watermarks {
     /// it is above the end of [`Watermarks::kept`]. Returns `false`, without effect, if there is a gap
     /// between the watermark and `from`, or if the range does not have the origin.
     pub fn lift(&mut self, range: RangeId, origin: NodeId, from: Timestamp, to: Timestamp) -> bool {
-        self.change(range, origin, |mark| mark.lift(from, to)).unwrap_or(false)
+        self.change(range, origin, |watermark| watermark.advance(from, to)).unwrap_or(false)
     }
 
     /// Advances the watermarks of all `ranges` that have the origin, in one pass. Returns `false` if one has
@@ -86,9 +86,11 @@ impl Watermarks {
         from: Timestamp,
         to: Timestamp,
     ) -> bool {
-        let (mut is_named, mut whole) = (among(ranges), true);
+        let (mut is_listed, mut whole) = (among(ranges), true);
         if let Some(column) = self.origins.get_mut(&origin) {
-            column.change_all(|range, mark| whole &= !is_named(range) || mark.lift(from, to));
+            column.change_all(|range, watermark| {
+                whole &= !is_listed(range) || watermark.advance(from, to)
+            });
         }
         whole
     }
@@ -96,19 +98,20 @@ impl Watermarks {
     /// Skips the stream ahead to `from`, because the sender has dropped the part before it. The base must
     /// have that part. Returns `false`, without effect, if it does not.
     pub fn go_on_from(&mut self, range: RangeId, origin: NodeId, from: Timestamp) -> bool {
-        let goes_on =
-            self.mark(range, origin).is_some_and(|mark| mark.streamed < from && from <= mark.up_to);
-        if goes_on {
-            self.change(range, origin, |mark| mark.go_on_from(from));
+        let skips = self
+            .watermark(range, origin)
+            .is_some_and(|watermark| watermark.streamed < from && from <= watermark.up_to);
+        if skips {
+            self.change(range, origin, |watermark| watermark.skip_to(from));
         }
-        goes_on
+        skips
     }
 
-    fn mark(&self, range: RangeId, origin: NodeId) -> Option<&Mark> {
+    fn watermark(&self, range: RangeId, origin: NodeId) -> Option<&Watermark> {
         self.origins.get(&origin)?.get(range)
     }
 
-    fn marks_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, &Mark)> {
+    fn watermarks_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, &Watermark)> {
         self.origins.iter().filter_map(move |(origin, column)| Some((*origin, column.get(range)?)))
     }
 
@@ -116,7 +119,7 @@ impl Watermarks {
         &mut self,
         range: RangeId,
         origin: NodeId,
-        change: impl FnOnce(&mut Mark) -> T,
+        change: impl FnOnce(&mut Watermark) -> T,
     ) -> Option<T> {
         self.origins.get_mut(&origin)?.change(range, change)
     }
@@ -139,14 +142,14 @@ impl Watermarks {
 
     /// W; `None` if the range is not served here, or does not have the origin.
     pub fn of(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
-        Some(self.mark(range, origin)?.up_to)
+        Some(self.watermark(range, origin)?.up_to)
     }
 
     /// The part of an origin's stream in a range that is stored completely, and can be relayed: (`above`,
     /// `streamed`] (INV-6: nothing is sent from below a dropped delta). The subscription continues from its
     /// end. `None` if the range is not here, or does not have the origin.
     pub fn kept(&self, range: RangeId, origin: NodeId) -> Option<(Timestamp, Timestamp)> {
-        let Mark { above, streamed, .. } = *self.mark(range, origin)?;
+        let Watermark { above, streamed, .. } = *self.watermark(range, origin)?;
         Some((above, streamed))
     }
 
@@ -164,29 +167,34 @@ impl Watermarks {
     /// The lowest watermark of an origin in these ranges; `None` if there are none, or one does not have the
     /// origin.
     pub fn least_in(&self, ranges: &BTreeSet<RangeId>, origin: NodeId) -> Option<Timestamp> {
-        let (mut is_named, mut found) = (among(ranges), 0);
-        let named = self.of_origin(origin).filter(|(range, _)| is_named(*range));
-        let least = named.map(|(_, up_to)| up_to).inspect(|_| found += 1).min();
+        let (mut is_listed, mut found) = (among(ranges), 0);
+        let listed = self.of_origin(origin).filter(|(range, _)| is_listed(*range));
+        let least = listed.map(|(_, up_to)| up_to).inspect(|_| found += 1).min();
         least.filter(|_| found == ranges.len())
     }
 
     /// The ranges that have an origin, in order, with their watermarks.
     pub fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (RangeId, Timestamp)> {
-        let marks = self.origins.get(&origin).map(Column::all).unwrap_or_default();
-        marks.iter().map(|(range, mark)| (*range, mark.up_to))
+        let watermarks = self.origins.get(&origin).map(Column::all).unwrap_or_default();
+        watermarks.iter().map(|(range, watermark)| (*range, watermark.up_to))
     }
 
     /// The origins that are unsealed in at least one range here.
     pub fn taking(&self) -> BTreeSet<NodeId> {
-        let takes = |column: &Column| column.all().iter().any(|(_, mark)| !mark.sealed);
-        self.origins.iter().filter(|(_, column)| takes(column)).map(|(origin, _)| *origin).collect()
+        let is_unsealed =
+            |column: &Column| column.all().iter().any(|(_, watermark)| !watermark.sealed);
+        self.origins
+            .iter()
+            .filter(|(_, column)| is_unsealed(column))
+            .map(|(origin, _)| *origin)
+            .collect()
     }
 
     /// The unsealed origins of a range, with their watermarks.
     pub fn taking_in(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        self.marks_in(range)
-            .filter(|(_, mark)| !mark.sealed)
-            .map(|(origin, mark)| (origin, mark.up_to))
+        self.watermarks_in(range)
+            .filter(|(_, watermark)| !watermark.sealed)
+            .map(|(origin, watermark)| (origin, watermark.up_to))
     }
 
     /// Every origin of any range here.
@@ -196,7 +204,7 @@ impl Watermarks {
 
     /// The origins of a range, with their watermarks.
     pub fn of_range(&self, range: RangeId) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        self.marks_in(range).map(|(origin, mark)| (origin, mark.up_to))
+        self.watermarks_in(range).map(|(origin, watermark)| (origin, watermark.up_to))
     }
 }
 
@@ -209,11 +217,11 @@ fn among(ranges: &BTreeSet<RangeId>) -> impl FnMut(RangeId) -> bool {
     }
 }
 
-impl Mark {
-    fn lift(&mut self, from: Timestamp, to: Timestamp) -> bool {
+impl Watermark {
+    fn advance(&mut self, from: Timestamp, to: Timestamp) -> bool {
         let follows = from <= self.up_to;
         if follows {
-            self.go_on_from(from);
+            self.skip_to(from);
             self.streamed = self.streamed.max(to);
             self.up_to = self.up_to.max(to);
         }
@@ -222,7 +230,7 @@ impl Mark {
 
     /// Continues the stored part at `from`. If that leaves a gap, the deltas before the gap cannot be
     /// relayed.
-    fn go_on_from(&mut self, from: Timestamp) {
+    fn skip_to(&mut self, from: Timestamp) {
         if self.streamed < from {
             (self.above, self.streamed) = (from, from);
         }
@@ -243,183 +251,202 @@ mod tests {
         Stretch,
         Fold,
         Drop,
-        GoOn,
+        Skip,
     }
 
     fn act() -> impl Strategy<Value = Act> {
-        prop_oneof![3 => Just(Act::Stretch), 2 => Just(Act::Fold), 1 => Just(Act::Drop), 1 => Just(Act::GoOn)]
+        prop_oneof![3 => Just(Act::Stretch), 2 => Just(Act::Fold), 1 => Just(Act::Drop), 1 => Just(Act::Skip)]
     }
 
     proptest! {
         /// INV-6 by its definition, with stretches that arrive in any order, repeatedly, or not at all.
         #[test]
-        fn every_delta_up_to_the_mark_is_held(
+        fn every_delta_up_to_the_watermark_is_held(
             deltas in prop::collection::btree_set(1u64..50, 0..20),
             messages in prop::collection::vec((0u64..50, 0u64..20, act()), 1..30),
         ) {
-            let mut marks = Watermarks::default();
-            marks.folded(RANGE, ORIGIN, Timestamp::ZERO);
+            let mut watermarks = Watermarks::default();
+            watermarks.folded(RANGE, ORIGIN, Timestamp::ZERO);
             let mut base: BTreeSet<u64> = BTreeSet::new();
             let mut stored: BTreeSet<u64> = BTreeSet::new();
             for (at, len, act) in messages {
                 let to = at + len;
-                let mark = marks.of(RANGE, ORIGIN).unwrap().0;
-                let streamed = marks.kept(RANGE, ORIGIN).unwrap().1.0;
+                let watermark = watermarks.of(RANGE, ORIGIN).unwrap().0;
+                let streamed = watermarks.kept(RANGE, ORIGIN).unwrap().1.0;
                 match act {
                     Act::Fold => {
                         // A base that has folded up to `at` has every delta up to there.
                         base.extend(deltas.range(..=at));
-                        marks.folded(RANGE, ORIGIN, Timestamp(at));
+                        watermarks.folded(RANGE, ORIGIN, Timestamp(at));
                     }
                     Act::Drop => {
                         let folded = base.last().copied().unwrap_or_default();
-                        stored.retain(|position| *position > at.min(folded));
-                        marks.dropped(RANGE, ORIGIN, Timestamp(at));
+                        stored.retain(|origin_ts| *origin_ts > at.min(folded));
+                        watermarks.dropped(RANGE, ORIGIN, Timestamp(at));
                     }
-                    Act::GoOn => {
-                        let goes_on = marks.go_on_from(RANGE, ORIGIN, Timestamp(at));
-                        prop_assert_eq!(goes_on, streamed < at && at <= mark);
+                    Act::Skip => {
+                        let skips = watermarks.go_on_from(RANGE, ORIGIN, Timestamp(at));
+                        prop_assert_eq!(skips, streamed < at && at <= watermark);
                     }
                     Act::Stretch => {
                         // Deltas that already arrived by the stream are not stored again; those that arrived
                         // by the log are.
-                        let new = |position: &&u64| (at + 1..=to).contains(*position) && **position > streamed;
+                        let new = |origin_ts: &&u64| (at + 1..=to).contains(*origin_ts) && **origin_ts > streamed;
                         stored.extend(deltas.iter().filter(new));
-                        marks.lift(RANGE, ORIGIN, Timestamp(at), Timestamp(to));
+                        watermarks.lift(RANGE, ORIGIN, Timestamp(at), Timestamp(to));
                     }
                 }
-                let now = marks.of(RANGE, ORIGIN).unwrap().0;
-                prop_assert!(now >= mark);
-                let is_held = |position: &u64| base.contains(position) || stored.contains(position);
+                let now = watermarks.of(RANGE, ORIGIN).unwrap().0;
+                prop_assert!(now >= watermark);
+                let is_held = |origin_ts: &u64| base.contains(origin_ts) || stored.contains(origin_ts);
                 prop_assert!(deltas.range(..=now).all(is_held));
-                let (above, streamed) = marks.kept(RANGE, ORIGIN).unwrap();
+                let (above, streamed) = watermarks.kept(RANGE, ORIGIN).unwrap();
                 prop_assert!(above <= streamed && streamed.0 <= now);
                 if above < streamed {
                     let mut relayed = deltas.range(above.0 + 1..=streamed.0);
-                    prop_assert!(relayed.all(|position| stored.contains(position)));
+                    prop_assert!(relayed.all(|origin_ts| stored.contains(origin_ts)));
                 }
             }
         }
     }
 
     #[test]
-    fn a_stretch_behind_a_gap_lifts_nothing() {
-        let mut marks = Watermarks::default();
+    fn a_stretch_after_a_gap_does_not_advance_the_watermark() {
+        let mut watermarks = Watermarks::default();
         assert!(
-            !marks.lift(RANGE, ORIGIN, Timestamp(0), Timestamp(9)),
+            !watermarks.lift(RANGE, ORIGIN, Timestamp(0), Timestamp(9)),
             "an origin that was not admitted"
         );
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        assert!(!marks.lift(RANGE, ORIGIN, Timestamp(11), Timestamp(20)));
-        assert!(marks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(20)));
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        assert!(!watermarks.lift(RANGE, ORIGIN, Timestamp(11), Timestamp(20)));
+        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(20)));
         assert!(
-            marks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(15)),
+            watermarks.lift(RANGE, ORIGIN, Timestamp(5), Timestamp(15)),
             "known already, and no gap"
         );
-        assert_eq!(marks.of(RANGE, ORIGIN), Some(Timestamp(20)));
+        assert_eq!(watermarks.of(RANGE, ORIGIN), Some(Timestamp(20)));
     }
 
     /// Pitfall B16: a relay does not offer deltas that it has dropped or never stored.
     #[test]
-    fn b16_what_came_by_the_log_is_not_relayed() {
-        let mut marks = Watermarks::default();
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
-        let kept = |marks: &Watermarks| marks.kept(RANGE, ORIGIN).unwrap();
-        assert_eq!(kept(&marks), (Timestamp(10), Timestamp(30)));
-        marks.folded(RANGE, ORIGIN, Timestamp(20));
-        assert_eq!(kept(&marks), (Timestamp(10), Timestamp(30)), "stored, folded or not");
-        marks.dropped(RANGE, ORIGIN, Timestamp(15));
-        assert_eq!(kept(&marks), (Timestamp(15), Timestamp(30)));
-        assert!(marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(35)));
-        assert_eq!(kept(&marks), (Timestamp(15), Timestamp(35)), "dropped deltas do not come back");
-        marks.dropped(RANGE, ORIGIN, Timestamp(36));
-        assert_eq!(kept(&marks), (Timestamp(35), Timestamp(35)), "only held deltas are dropped");
-        assert_eq!(marks.kept(RangeId(6), ORIGIN), None);
+    fn b16_deltas_from_the_log_are_not_relayed() {
+        let mut watermarks = Watermarks::default();
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
+        let kept = |watermarks: &Watermarks| watermarks.kept(RANGE, ORIGIN).unwrap();
+        assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(30)));
+        watermarks.folded(RANGE, ORIGIN, Timestamp(20));
+        assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(30)), "stored, folded or not");
+        watermarks.dropped(RANGE, ORIGIN, Timestamp(15));
+        assert_eq!(kept(&watermarks), (Timestamp(15), Timestamp(30)));
+        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(35)));
+        assert_eq!(
+            kept(&watermarks),
+            (Timestamp(15), Timestamp(35)),
+            "dropped deltas do not come back"
+        );
+        watermarks.dropped(RANGE, ORIGIN, Timestamp(36));
+        assert_eq!(
+            kept(&watermarks),
+            (Timestamp(35), Timestamp(35)),
+            "only held deltas are dropped"
+        );
+        assert_eq!(watermarks.kept(RangeId(6), ORIGIN), None);
     }
 
     /// The log may be ahead of the stream at any fold, even an empty one.
     #[test]
-    fn a_fold_that_is_ahead_of_the_stream_leaves_alone_what_can_be_relayed() {
-        let mut marks = Watermarks::default();
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
-        marks.folded(RANGE, ORIGIN, Timestamp(40));
-        let both = |marks: &Watermarks| {
-            (marks.kept(RANGE, ORIGIN).unwrap(), marks.of(RANGE, ORIGIN).unwrap())
+    fn a_fold_ahead_of_the_stream_keeps_the_stored_part() {
+        let mut watermarks = Watermarks::default();
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(30));
+        watermarks.folded(RANGE, ORIGIN, Timestamp(40));
+        let both = |watermarks: &Watermarks| {
+            (watermarks.kept(RANGE, ORIGIN).unwrap(), watermarks.of(RANGE, ORIGIN).unwrap())
         };
         let at = Timestamp;
-        assert_eq!(both(&marks), ((at(10), at(30)), at(40)));
-        assert!(marks.lift(RANGE, ORIGIN, at(30), at(35)));
-        assert_eq!(both(&marks), ((at(10), at(35)), at(40)));
-        assert!(marks.lift(RANGE, ORIGIN, at(35), at(50)));
-        assert_eq!(both(&marks), ((at(10), at(50)), at(50)));
+        assert_eq!(both(&watermarks), ((at(10), at(30)), at(40)));
+        assert!(watermarks.lift(RANGE, ORIGIN, at(30), at(35)));
+        assert_eq!(both(&watermarks), ((at(10), at(35)), at(40)));
+        assert!(watermarks.lift(RANGE, ORIGIN, at(35), at(50)));
+        assert_eq!(both(&watermarks), ((at(10), at(50)), at(50)));
         // This stretch begins at the fold, above the end of the stream. The stored part before it is
         // incomplete.
-        marks.folded(RANGE, ORIGIN, at(70));
-        assert!(marks.lift(RANGE, ORIGIN, at(60), at(80)));
-        assert_eq!(both(&marks), ((at(60), at(80)), at(80)));
+        watermarks.folded(RANGE, ORIGIN, at(70));
+        assert!(watermarks.lift(RANGE, ORIGIN, at(60), at(80)));
+        assert_eq!(both(&watermarks), ((at(60), at(80)), at(80)));
     }
 
     #[test]
-    fn a_stream_goes_on_where_a_sender_has_it_if_the_base_has_what_is_before() {
-        let mut marks = Watermarks::default();
-        assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(1)));
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20));
-        marks.folded(RANGE, ORIGIN, Timestamp(40));
-        assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(41)), "the base does not have it");
-        assert!(!marks.go_on_from(RANGE, ORIGIN, Timestamp(20)), "the stream is there already");
-        let kept = |marks: &Watermarks| marks.kept(RANGE, ORIGIN).unwrap();
-        assert_eq!(kept(&marks), (Timestamp(10), Timestamp(20)));
-        assert!(marks.go_on_from(RANGE, ORIGIN, Timestamp(30)));
-        assert_eq!(kept(&marks), (Timestamp(30), Timestamp(30)));
-        assert_eq!(marks.of(RANGE, ORIGIN), Some(Timestamp(40)));
+    fn a_stream_skips_ahead_only_if_the_base_covers_the_gap() {
+        let mut watermarks = Watermarks::default();
+        assert!(!watermarks.go_on_from(RANGE, ORIGIN, Timestamp(1)));
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20));
+        watermarks.folded(RANGE, ORIGIN, Timestamp(40));
+        assert!(!watermarks.go_on_from(RANGE, ORIGIN, Timestamp(41)), "the base does not have it");
+        assert!(
+            !watermarks.go_on_from(RANGE, ORIGIN, Timestamp(20)),
+            "the stream is there already"
+        );
+        let kept = |watermarks: &Watermarks| watermarks.kept(RANGE, ORIGIN).unwrap();
+        assert_eq!(kept(&watermarks), (Timestamp(10), Timestamp(20)));
+        assert!(watermarks.go_on_from(RANGE, ORIGIN, Timestamp(30)));
+        assert_eq!(kept(&watermarks), (Timestamp(30), Timestamp(30)));
+        assert_eq!(watermarks.of(RANGE, ORIGIN), Some(Timestamp(40)));
     }
 
     #[test]
-    fn a_stream_is_held_whole_as_far_as_every_range_holds_it() {
-        let mut marks = Watermarks::default();
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.folded(RangeId(5), ORIGIN, Timestamp(7));
-        marks.folded(RangeId(6), NodeId(2), Timestamp(3));
-        assert_eq!(marks.least(ORIGIN), Some(Timestamp(7)));
+    fn a_stream_is_complete_up_to_its_lowest_watermark() {
+        let mut watermarks = Watermarks::default();
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.folded(RangeId(5), ORIGIN, Timestamp(7));
+        watermarks.folded(RangeId(6), NodeId(2), Timestamp(3));
+        assert_eq!(watermarks.least(ORIGIN), Some(Timestamp(7)));
         let all = BTreeMap::from([(ORIGIN, Timestamp(7)), (NodeId(2), Timestamp(3))]);
-        assert_eq!(marks.all_least(), all);
-        marks.forget(RangeId(5));
-        assert_eq!(marks.least(ORIGIN), Some(Timestamp(10)));
-        assert_eq!(marks.least(NodeId(3)), None);
-        assert_eq!(marks.origins(), BTreeSet::from([ORIGIN, NodeId(2)]));
+        assert_eq!(watermarks.all_least(), all);
+        watermarks.forget(RangeId(5));
+        assert_eq!(watermarks.least(ORIGIN), Some(Timestamp(10)));
+        assert_eq!(watermarks.least(NodeId(3)), None);
+        assert_eq!(watermarks.origins(), BTreeSet::from([ORIGIN, NodeId(2)]));
     }
 
     #[test]
-    fn the_mark_of_a_removed_origin_holds_back_nothing_of_other_ranges() {
-        let mut marks = Watermarks::default();
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.folded(RangeId(5), ORIGIN, Timestamp(30));
-        marks.folded(RANGE, NodeId(2), Timestamp(20));
-        marks.retain_origins(RANGE, |origin| origin != ORIGIN);
-        assert_eq!(marks.least(ORIGIN), Some(Timestamp(30)));
-        assert_eq!(marks.of_range(RANGE).collect::<Vec<_>>(), [(NodeId(2), Timestamp(20))]);
-        marks.folded(RANGE, ORIGIN, Timestamp(40));
-        assert_eq!(marks.kept(RANGE, ORIGIN), Some((Timestamp(40), Timestamp(40))), "a new origin");
+    fn the_watermark_of_a_removed_origin_does_not_block_other_ranges() {
+        let mut watermarks = Watermarks::default();
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.folded(RangeId(5), ORIGIN, Timestamp(30));
+        watermarks.folded(RANGE, NodeId(2), Timestamp(20));
+        watermarks.retain_origins(RANGE, |origin| origin != ORIGIN);
+        assert_eq!(watermarks.least(ORIGIN), Some(Timestamp(30)));
+        assert_eq!(watermarks.of_range(RANGE).collect::<Vec<_>>(), [(NodeId(2), Timestamp(20))]);
+        watermarks.folded(RANGE, ORIGIN, Timestamp(40));
+        assert_eq!(
+            watermarks.kept(RANGE, ORIGIN),
+            Some((Timestamp(40), Timestamp(40))),
+            "a new origin"
+        );
     }
 
     #[test]
-    fn a_sealed_origin_s_mark_rises_and_is_not_waited_for() {
-        let mut marks = Watermarks::default();
-        marks.folded(RANGE, ORIGIN, Timestamp(10));
-        marks.folded(RangeId(5), ORIGIN, Timestamp(30));
-        marks.seal(RANGE, ORIGIN, true);
-        assert!(marks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20)));
-        assert_eq!(marks.least(ORIGIN), Some(Timestamp(20)), "it may have been admitted again");
-        assert_eq!(marks.taking_in(RANGE).count(), 0);
-        assert_eq!(marks.taking(), BTreeSet::from([ORIGIN]));
-        marks.seal(RangeId(5), ORIGIN, true);
-        assert_eq!(marks.taking(), BTreeSet::new());
-        marks.folded(RANGE, ORIGIN, Timestamp(40));
-        marks.seal(RANGE, ORIGIN, false);
-        assert_eq!(marks.taking_in(RANGE).collect::<Vec<_>>(), [(ORIGIN, Timestamp(40))]);
+    fn the_watermark_of_a_sealed_origin_advances_and_is_not_waited_for() {
+        let mut watermarks = Watermarks::default();
+        watermarks.folded(RANGE, ORIGIN, Timestamp(10));
+        watermarks.folded(RangeId(5), ORIGIN, Timestamp(30));
+        watermarks.seal(RANGE, ORIGIN, true);
+        assert!(watermarks.lift(RANGE, ORIGIN, Timestamp(10), Timestamp(20)));
+        assert_eq!(
+            watermarks.least(ORIGIN),
+            Some(Timestamp(20)),
+            "it may have been admitted again"
+        );
+        assert_eq!(watermarks.taking_in(RANGE).count(), 0);
+        assert_eq!(watermarks.taking(), BTreeSet::from([ORIGIN]));
+        watermarks.seal(RangeId(5), ORIGIN, true);
+        assert_eq!(watermarks.taking(), BTreeSet::new());
+        watermarks.folded(RANGE, ORIGIN, Timestamp(40));
+        watermarks.seal(RANGE, ORIGIN, false);
+        assert_eq!(watermarks.taking_in(RANGE).collect::<Vec<_>>(), [(ORIGIN, Timestamp(40))]);
     }
 
     proptest! {
@@ -427,25 +454,25 @@ mod tests {
         fn passes_over_many_ranges_agree_with_single_steps(
             steps in proptest::collection::vec((0..3u8, 0..32u64, 0..9u64, 0..9u64), 0..60),
         ) {
-            let mut marks = Watermarks::default();
+            let mut watermarks = Watermarks::default();
             for (kind, bits, from, to) in steps {
                 let (from, to) = (Timestamp(from), Timestamp(to));
-                let named: BTreeSet<_> = (0..5).filter(|at| (bits >> at) & 1 == 1).map(RangeId).collect();
+                let listed: BTreeSet<_> = (0..5).filter(|at| (bits >> at) & 1 == 1).map(RangeId).collect();
                 match kind {
-                    0 => marks.folded(RangeId(bits % 5), ORIGIN, to),
-                    1 => marks.forget(RangeId(bits % 9)),
+                    0 => watermarks.folded(RangeId(bits % 5), ORIGIN, to),
+                    1 => watermarks.forget(RangeId(bits % 9)),
                     _ => {
-                        let (mut single, mut whole) = (marks.clone(), true);
-                        for range in &named {
+                        let (mut single, mut whole) = (watermarks.clone(), true);
+                        for range in &listed {
                             whole &= single.lift(*range, ORIGIN, from, to) || single.of(*range, ORIGIN).is_none();
                         }
-                        assert_eq!(marks.lift_all(&named, ORIGIN, from, to), whole);
-                        assert_eq!(marks, single);
+                        assert_eq!(watermarks.lift_all(&listed, ORIGIN, from, to), whole);
+                        assert_eq!(watermarks, single);
                     }
                 }
-                let of = |range| marks.of(range, ORIGIN);
-                assert_eq!(marks.least(ORIGIN), (0..5).map(RangeId).filter_map(of).min());
-                assert_eq!(marks.least_in(&named, ORIGIN), named.iter().copied().map(of).min().flatten());
+                let of = |range| watermarks.of(range, ORIGIN);
+                assert_eq!(watermarks.least(ORIGIN), (0..5).map(RangeId).filter_map(of).min());
+                assert_eq!(watermarks.least_in(&listed, ORIGIN), listed.iter().copied().map(of).min().flatten());
             }
         }
     }

@@ -18,7 +18,7 @@ use rule::Rule;
 use world::World;
 
 #[test]
-fn no_node_serves_below_what_an_origin_has_called_stable() {
+fn no_node_serves_below_a_stable_timestamp() {
     let mut served = 0;
     for seed in 0..300 {
         let mut world = World::new(seed, None);
@@ -32,9 +32,9 @@ fn no_node_serves_below_what_an_origin_has_called_stable() {
 
 /// The rarest failure occurs in one of eighty runs.
 #[test]
-fn each_rule_that_is_left_out_shows() {
+fn leaving_out_any_rule_fails_a_run() {
     for rule in Rule::ALL {
-        let shows = (0..400).any(|seed| World::new(seed, Some(rule)).run().is_err());
-        assert!(shows, "{rule:?} is left out, and no run fails");
+        let fails = (0..400).any(|seed| World::new(seed, Some(rule)).run().is_err());
+        assert!(fails, "{rule:?} is left out, and no run fails");
     }
 }

@@ -36,7 +36,7 @@ use latitude_types::{CommitTimestamp, Dependencies, Epoch, NodeId, RangeId, Time
 type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 #[test]
-fn every_script_gives_what_it_says() {
+fn golden_scripts_match() {
     latitude_kit::scripts::run(env!("CARGO_MANIFEST_DIR"), |_| Runner::default());
 }
 
@@ -52,18 +52,18 @@ struct Runner {
 #[derive(Default)]
 struct Node {
     frontier: Frontier,
-    marks: Watermarks,
+    watermarks: Watermarks,
     visible: Visible,
     /// The applied commit timestamp of each range.
     logs: BTreeMap<RangeId, Timestamp>,
     /// Its own stream: the range of each write, and its dependencies.
-    given: BTreeMap<Timestamp, (RangeId, Dependencies)>,
+    accepted: BTreeMap<Timestamp, (RangeId, Dependencies)>,
     /// The unfolded deltas that it holds of other origins.
     overlay: BTreeSet<Place>,
     /// The deltas of other origins in its store, folded or not.
     stored: BTreeMap<Place, Dependencies>,
     /// The last printed V of each origin.
-    told: BTreeMap<NodeId, Timestamp>,
+    printed_v: BTreeMap<NodeId, Timestamp>,
 }
 
 /// A piece of an origin's stream.
@@ -82,20 +82,20 @@ impl goldenscript::Runner for Runner {
         let here = node(context.prefix.as_deref().ok_or("missing node prefix")?)?;
         let mut args = command.consume_args();
         let mut out = String::new();
-        if command.name == "hear" {
+        if command.name == "receive" {
             let origin = node(args.next_pos().ok_or("missing origin")?)?;
             let stretch = match args.take_key("via").map(node).transpose()? {
                 Some(relay) => self.relayed(here, origin, relay, &mut out)?,
                 None => Some(self.stretch(here, origin, &mut args)?),
             };
             if let Some(stretch) = stretch {
-                self.at(here).take_in(origin, &stretch, &mut out)?;
+                self.at(here).receive(origin, &stretch, &mut out)?;
             }
         } else {
             self.at(here).run(here, &command.name, &mut args, &mut out)?;
         }
         args.reject_next()?;
-        self.at(here).show_what_may_be(here, &mut out)?;
+        self.at(here).advance_visible(here, &mut out)?;
         Ok(out)
     }
 }
@@ -112,13 +112,14 @@ impl Runner {
         args: &mut ArgumentConsumer<'_>,
     ) -> Result<Stretch> {
         let durable = self.at(origin).frontier.durable();
-        let marks = &self.at(here).marks;
-        let known = (1..=9).map(RangeId).filter(|range| marks.of(*range, origin).is_some());
+        let watermarks = &self.at(here).watermarks;
+        let known = (1..=9).map(RangeId).filter(|range| watermarks.of(*range, origin).is_some());
         let ranges: Vec<_> = match args.take_key("ranges") {
             Some(ranges) => ranges.split(' ').map(range).collect::<Result<_>>()?,
             None => known.collect(),
         };
-        let streamed = ranges.iter().filter_map(|range| Some(marks.kept(*range, origin)?.1)).min();
+        let streamed =
+            ranges.iter().filter_map(|range| Some(watermarks.kept(*range, origin)?.1)).min();
         let from =
             args.take_key("from").map(time).transpose()?.or(streamed).ok_or("missing from=")?;
         let to = args.take_key("to").map(time).transpose()?.unwrap_or(durable);
@@ -128,11 +129,11 @@ impl Runner {
         let dropped: BTreeMap<_, _> = pairs(args.take_key("dropped").unwrap_or_default())
             .map(|(of, up_to)| Ok((range(of)?, time(up_to)?)))
             .collect::<Result<_>>()?;
-        let stream = self.at(origin).given.range(from.next()..=to.max(from));
+        let stream = self.at(origin).accepted.range(from.next()..=to.max(from));
         let deltas = stream
             .filter(|(_, (of, _))| ranges.contains(of))
             .filter(|(at, (of, _))| dropped.get(of).is_none_or(|up_to| *at > up_to))
-            .map(|(at, (of, past))| ((*of, origin, *at), past.clone()))
+            .map(|(at, (of, deps))| ((*of, origin, *at), deps.clone()))
             .collect();
         Ok(Stretch { from, to, ranges, dropped, deltas })
     }
@@ -148,7 +149,7 @@ impl Runner {
         let after: BTreeMap<_, _> = (1..=9)
             .filter_map(|range| {
                 let range = RangeId(range);
-                Some((range, self.at(here).marks.kept(range, origin)?.1))
+                Some((range, self.at(here).watermarks.kept(range, origin)?.1))
             })
             .collect();
         let from = *after.values().min().ok_or("no range here has this origin")?;
@@ -156,7 +157,7 @@ impl Runner {
         let mut to = None::<Timestamp>;
         let mut refused = BTreeMap::new();
         for (range, after) in &after {
-            match of_relay.marks.kept(*range, origin) {
+            match of_relay.watermarks.kept(*range, origin) {
                 Some((above, streamed)) if from.max(*after) >= above => {
                     to = Some(to.map_or(streamed, |to| to.min(streamed)));
                 }
@@ -167,8 +168,8 @@ impl Runner {
             for (range, above) in refused {
                 let above = above.unwrap_or_default();
                 write!(out, "{} stores nothing of r{} up to {}: ", name(relay), range.0, above.0)?;
-                let goes_on = self.at(here).marks.go_on_from(range, origin, above);
-                writeln!(out, "{}", if goes_on { "skipped ahead" } else { "refused" })?;
+                let skips = self.at(here).watermarks.go_on_from(range, origin, above);
+                writeln!(out, "{}", if skips { "skipped ahead" } else { "refused" })?;
             }
             return Ok(None);
         }
@@ -178,7 +179,7 @@ impl Runner {
             .stored
             .iter()
             .filter(|((of, from, at), _)| *from == origin && is_sent(*of, *at))
-            .map(|(place, past)| (*place, past.clone()))
+            .map(|(place, deps)| (*place, deps.clone()))
             .collect();
         let ranges = after.into_keys().collect();
         Ok(Some(Stretch { from, to, ranges, dropped: BTreeMap::new(), deltas }))
@@ -194,11 +195,11 @@ impl Node {
         out: &mut String,
     ) -> Result<()> {
         match command {
-            "give" => {
-                let (position, of) = (next_time(args)?, next_range(args)?);
-                let past = past(args.take_key("after").unwrap_or_default())?;
-                if self.frontier.give(position) {
-                    self.given.insert(position, (of, past));
+            "assign" => {
+                let (origin_ts, of) = (next_time(args)?, next_range(args)?);
+                let deps = deps(args.take_key("after").unwrap_or_default())?;
+                if self.frontier.give(origin_ts) {
+                    self.accepted.insert(origin_ts, (of, deps));
                     writeln!(out, "D={}", self.frontier.durable().0)?;
                 } else {
                     writeln!(out, "not assigned: it is not above the last origin timestamp")?;
@@ -208,7 +209,7 @@ impl Node {
                 self.frontier.synced(next_time(args)?);
                 writeln!(out, "D={}", self.frontier.durable().0)?;
             }
-            "lift" => {
+            "advance" => {
                 let durable = self.frontier.lift(next_time(args)?);
                 writeln!(out, "D={}", durable.0)?;
             }
@@ -216,25 +217,27 @@ impl Node {
                 let of = next_range(args)?;
                 while let Some((origin, up_to)) = args.next_key() {
                     let (origin, up_to) = (node(origin)?, time(up_to)?);
-                    self.marks.folded(of, origin, up_to);
+                    self.watermarks.folded(of, origin, up_to);
                     self.visible.folded(of, origin, up_to);
                     self.overlay
                         .retain(|(range, from, at)| (*range, *from) != (of, origin) || *at > up_to);
                 }
             }
-            "kept" => {
+            "stored" => {
                 let (of, origin) =
                     (next_range(args)?, node(args.next_pos().ok_or("missing origin")?)?);
-                let (above, streamed) =
-                    self.marks.kept(of, origin).ok_or("the range does not have this origin")?;
-                let held = self.marks.of(of, origin).unwrap_or_default();
+                let (above, streamed) = self
+                    .watermarks
+                    .kept(of, origin)
+                    .ok_or("the range does not have this origin")?;
+                let held = self.watermarks.of(of, origin).unwrap_or_default();
                 writeln!(out, "({}, {}], W={}", above.0, streamed.0, held.0)?;
             }
             "drop" => {
                 let of = next_range(args)?;
                 while let Some((origin, up_to)) = args.next_key() {
                     let (origin, up_to) = (node(origin)?, time(up_to)?);
-                    self.marks.dropped(of, origin, up_to);
+                    self.watermarks.dropped(of, origin, up_to);
                     self.stored.retain(|(range, from, at), _| {
                         (*range, *from) != (of, origin) || *at > up_to
                     });
@@ -246,21 +249,21 @@ impl Node {
             }
             "leave" => {
                 let of = next_range(args)?;
-                self.marks.forget(of);
+                self.watermarks.forget(of);
                 self.visible.forget(of);
                 self.overlay.retain(|(range, ..)| *range != of);
             }
             "read" => {
                 let of = next_range(args)?;
-                self.ask(here, Some(of), args, out)?;
+                self.check_deps(here, Some(of), args, out)?;
             }
-            "write" => self.ask(here, None, args, out)?,
+            "write" => self.check_deps(here, None, args, out)?,
             "overlay" => {
                 let of = next_range(args)?;
                 let held = self.overlay.iter().copied().filter(|(range, ..)| *range == of);
-                let (shown, hidden): (Vec<_>, Vec<_>) =
+                let (visible_now, hidden): (Vec<_>, Vec<_>) =
                     held.partition(|(_, origin, at)| *at <= self.visible.of(*origin));
-                writeln!(out, "visible: {}; not visible: {}", listed(shown), listed(hidden))?;
+                writeln!(out, "visible: {}; not visible: {}", listed(visible_now), listed(hidden))?;
             }
             other => return Err(format!("unknown command {other}").into()),
         }
@@ -268,43 +271,47 @@ impl Node {
     }
 
     /// A node processes a stretch, after its deltas are stored and synced.
-    fn take_in(&mut self, origin: NodeId, stretch: &Stretch, out: &mut String) -> Result<()> {
+    fn receive(&mut self, origin: NodeId, stretch: &Stretch, out: &mut String) -> Result<()> {
         let Stretch { from, to, ranges, dropped, deltas } = stretch;
-        let brought = deltas.iter().map(|(place, _)| *place);
-        writeln!(out, "({}, {}]: {}", from.0, to.0, listed(brought))?;
-        for (place @ (of, _, at), past) in deltas {
-            if self.marks.kept(*of, origin).is_some_and(|(_, streamed)| *at > streamed) {
-                self.stored.insert(*place, past.clone());
+        let places = deltas.iter().map(|(place, _)| *place);
+        writeln!(out, "({}, {}]: {}", from.0, to.0, listed(places))?;
+        for (place @ (of, _, at), deps) in deltas {
+            if self.watermarks.kept(*of, origin).is_some_and(|(_, streamed)| *at > streamed) {
+                self.stored.insert(*place, deps.clone());
             }
-            if self.marks.of(*of, origin).is_some_and(|mark| *at > mark) {
-                self.visible.hold(*of, origin, *at, past.clone());
+            if self.watermarks.of(*of, origin).is_some_and(|watermark| *at > watermark) {
+                self.visible.hold(*of, origin, *at, deps.clone());
                 self.overlay.insert(*place);
             }
         }
         for range in ranges {
             let begins = dropped.get(range).map_or(*from, |up_to| *up_to.max(from));
-            let lifted = self.marks.lift(*range, origin, begins, *to);
+            let advanced = self.watermarks.lift(*range, origin, begins, *to);
             let (of, at) = (range.0, name(origin));
-            match self.marks.of(*range, origin) {
+            match self.watermarks.of(*range, origin) {
                 None => writeln!(out, "r{of} does not know {at}")?,
-                Some(mark) if lifted => writeln!(out, "r{of}: W[{at}]={}", mark.0)?,
-                Some(mark) => {
-                    writeln!(out, "r{of}: W[{at}]={}, behind a gap up to {}", mark.0, begins.0)?;
+                Some(watermark) if advanced => writeln!(out, "r{of}: W[{at}]={}", watermark.0)?,
+                Some(watermark) => {
+                    writeln!(
+                        out,
+                        "r{of}: W[{at}]={}, behind a gap up to {}",
+                        watermark.0, begins.0
+                    )?;
                 }
             }
         }
         Ok(())
     }
 
-    fn ask(
+    fn check_deps(
         &self,
         here: NodeId,
         of: Option<RangeId>,
         args: &mut ArgumentConsumer<'_>,
         out: &mut String,
     ) -> Result<()> {
-        let seen = past(args.take_key("seen").unwrap_or_default())?.seen;
-        match self.visible.unreadable(here, of, &seen, &self.marks) {
+        let seen = deps(args.take_key("seen").unwrap_or_default())?.seen;
+        match self.visible.unreadable(here, of, &seen, &self.watermarks) {
             None => writeln!(out, "served")?,
             Some(unmet) => {
                 writeln!(out, "waits for {} up to {}", name(unmet.origin), unmet.up_to.0)?;
@@ -313,22 +320,23 @@ impl Node {
         Ok(())
     }
 
-    fn show_what_may_be(&mut self, here: NodeId, out: &mut String) -> Result<()> {
-        let Self { frontier, marks, visible, logs, told, .. } = self;
+    fn advance_visible(&mut self, here: NodeId, out: &mut String) -> Result<()> {
+        let Self { frontier, watermarks, visible, logs, printed_v, .. } = self;
         visible.show_own(here, frontier.durable());
         let applied = |range| logs.get(&range).copied().unwrap_or_default();
-        visible.advance(here, marks, |past| {
-            past.log.iter().all(|(range, _, stamp)| stamp.time <= applied(*range))
+        visible.advance(here, watermarks, |deps| {
+            deps.log.iter().all(|(range, _, commit_ts)| commit_ts.time <= applied(*range))
         });
-        for origin in marks.origins() {
+        for origin in watermarks.origins() {
             let now = visible.of(origin);
-            if told.insert(origin, now).unwrap_or_default() == now {
+            if printed_v.insert(origin, now).unwrap_or_default() == now {
                 continue;
             }
             let held = visible.blocked().find(|(blocked, at, _)| {
-                *blocked == origin && marks.least(origin).is_some_and(|held| *at <= held)
+                *blocked == origin && watermarks.least(origin).is_some_and(|held| *at <= held)
             });
-            let why = held.map(|(_, at, past)| format!("; {} depends on {}", at.0, followed(past)));
+            let why =
+                held.map(|(_, at, deps)| format!("; {} depends on {}", at.0, show_deps(deps)));
             writeln!(out, "V[{}]={}{}", name(origin), now.0, why.unwrap_or_default())?;
         }
         Ok(())
@@ -373,22 +381,23 @@ fn pairs(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Origin timestamps of nodes, and log times of ranges.
-fn past(text: &str) -> Result<Dependencies> {
-    let mut past = Dependencies::default();
+fn deps(text: &str) -> Result<Dependencies> {
+    let mut deps = Dependencies::default();
     for (of, at) in pairs(text) {
         match range(of) {
             Ok(range) => {
-                past.add_log(range, Epoch(1), CommitTimestamp { time: time(at)?, node: NodeId(1) });
+                deps.add_log(range, Epoch(1), CommitTimestamp { time: time(at)?, node: NodeId(1) });
             }
-            Err(_) => past.seen.raise(node(of)?, time(at)?),
+            Err(_) => deps.seen.raise(node(of)?, time(at)?),
         }
     }
-    Ok(past)
+    Ok(deps)
 }
 
-fn followed(past: &Dependencies) -> String {
-    let seen = past.seen.by_node.iter().map(|(node, at)| format!("{}@{}", name(*node), at.0));
-    let log = past.log.iter().map(|(range, _, stamp)| format!("r{}@{}", range.0, stamp.time.0));
+fn show_deps(deps: &Dependencies) -> String {
+    let seen = deps.seen.by_node.iter().map(|(node, at)| format!("{}@{}", name(*node), at.0));
+    let log =
+        deps.log.iter().map(|(range, _, commit_ts)| format!("r{}@{}", range.0, commit_ts.time.0));
     seen.chain(log).collect::<Vec<_>>().join(", ")
 }
 

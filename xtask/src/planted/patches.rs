@@ -90,7 +90,7 @@ pub(super) const ALL: &[Patch] = &[
         right: "if !is_origin(*origin)",
         wrong: "if false",
         program: "-p latitude-streams --lib",
-        test: "the_mark_of_a_removed_origin_holds_back_nothing_of_other_ranges",
+        test: "the_watermark_of_a_removed_origin_does_not_block_other_ranges",
     },
     Patch {
         name: "m23-leaving-blocks",

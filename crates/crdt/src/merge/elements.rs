@@ -19,9 +19,9 @@ pub(super) fn merge<I: Ids>(
         Content::Live(elements) => elements,
         Content::Plain(_) | Content::Counter(_) => return Err(MergeError::Content(value_type)),
     };
-    end_named(&mut live, write.named, ids)?;
+    remove_listed(&mut live, write.named, ids)?;
     if write.logged.is_some() {
-        end_what_is_here(&mut live, value_type, write);
+        remove_replaced(&mut live, value_type, write);
     }
     state.raise_version(write.time());
     let is_new = takes_effect(write, ids)?;
@@ -39,17 +39,17 @@ pub(super) fn merge<I: Ids>(
 /// Removes the ids that a write lists: live ones are dropped, and the others are spent.
 ///
 /// A live id needs no new record when it is removed: it has had one since it took effect, or no copy of it can arrive.
-fn end_named<I: Ids>(
+fn remove_listed<I: Ids>(
     live: &mut Vec<Element>,
     named: &[OperationId],
     ids: &mut I,
 ) -> Result<(), MergeError<I::Error>> {
-    let mut unmet: BTreeSet<_> = named.iter().collect();
-    if unmet.is_empty() {
+    let mut not_live: BTreeSet<_> = named.iter().collect();
+    if not_live.is_empty() {
         return Ok(());
     }
-    live.retain(|element| !unmet.remove(&element.id));
-    unmet.into_iter().try_for_each(|id| spend(id, ids))
+    live.retain(|element| !not_live.remove(&element.id));
+    not_live.into_iter().try_for_each(|id| spend(id, ids))
 }
 
 /// Removes the elements that a log write replaces without listing them: all of the same element, field or key
@@ -57,7 +57,7 @@ fn end_named<I: Ids>(
 ///
 /// A put of siblings removes only its context, and so does a delete with a context. If the context is stale,
 /// a sibling remains, at every level: a write does not remove values that its client has not read.
-fn end_what_is_here(live: &mut Vec<Element>, value_type: ValueType, write: &Write<'_>) {
+fn remove_replaced(live: &mut Vec<Element>, value_type: ValueType, write: &Write<'_>) {
     match write.op {
         Op::Put { .. } => {}
         Op::Delete if value_type == ValueType::Siblings && !write.named.is_empty() => {}

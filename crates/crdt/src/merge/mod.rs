@@ -6,7 +6,7 @@ mod register;
 
 use latitude_types::{OperationId, OperationKind, WriteTime};
 
-use crate::{Content, Fate, Ids, LogPlace, Misfit, Op, ValueType};
+use crate::{Content, IdStatus, Ids, Op, OpError, ValueType, WritePosition};
 
 /// A key's content and version: a row of the base, or the base with deltas merged into it for a read.
 ///
@@ -30,7 +30,7 @@ pub struct Write<'a> {
     /// The write's id. Its kind distinguishes log writes from local writes.
     pub id: &'a OperationId,
     /// The write's log position. `None` for a local write, even when the log folds it.
-    pub logged: Option<LogPlace>,
+    pub logged: Option<WritePosition>,
     /// The operation.
     pub op: &'a Op,
     /// The ids that the write removes wherever it is merged. Ignored for registers and for adds to counters.
@@ -68,7 +68,7 @@ pub enum MergeError<E> {
     /// The operation is invalid for the type or the level. This is checked before a write is accepted, so in
     /// a log or an overlay it means corruption.
     #[error(transparent)]
-    Misfit(#[from] Misfit),
+    Op(#[from] OpError),
     /// The content does not match the keyspace's type, which means corruption.
     #[error("the key's stored content is not a {0}")]
     Content(ValueType),
@@ -81,17 +81,22 @@ impl<'a> Write<'a> {
     }
 
     /// A log write at its log position.
-    pub fn log(id: &'a OperationId, at: LogPlace, op: &'a Op, named: &'a [OperationId]) -> Self {
+    pub fn log(
+        id: &'a OperationId,
+        at: WritePosition,
+        op: &'a Op,
+        named: &'a [OperationId],
+    ) -> Self {
         Self { id, logged: Some(at), op, named }
     }
 
     /// The time that decides between concurrent writes.
     pub fn time(&self) -> WriteTime {
-        self.logged.map_or_else(|| WriteTime::of_local_write(self.id), LogPlace::time)
+        self.logged.map_or_else(|| WriteTime::of_local_write(self.id), WritePosition::time)
     }
 
     fn unsupported_by<E>(&self, value_type: ValueType) -> MergeError<E> {
-        MergeError::Misfit(Misfit::Type { op: self.op.name(), value_type })
+        MergeError::Op(OpError::Type { op: self.op.name(), value_type })
     }
 
     fn kind(&self) -> OperationKind {
@@ -140,19 +145,19 @@ impl State {
 
 /// Marks an id that is not live as spent, unless it is known.
 fn spend<I: Ids>(id: &OperationId, ids: &mut I) -> Result<(), MergeError<I::Error>> {
-    if ids.fate(id).map_err(MergeError::Ids)?.is_none() {
-        ids.record(id, Fate::Spent).map_err(MergeError::Ids)?;
+    if ids.status(id).map_err(MergeError::Ids)?.is_none() {
+        ids.record(id, IdStatus::Spent).map_err(MergeError::Ids)?;
     }
     Ok(())
 }
 
 /// Whether the write adds its element or amount now. Records a local write, so that later copies of it add nothing.
 fn takes_effect<I: Ids>(write: &Write<'_>, ids: &mut I) -> Result<bool, MergeError<I::Error>> {
-    if ids.fate(write.id).map_err(MergeError::Ids)?.is_some() {
+    if ids.status(write.id).map_err(MergeError::Ids)?.is_some() {
         return Ok(false);
     }
     if write.kind() == OperationKind::Local {
-        ids.record(write.id, Fate::TookEffect).map_err(MergeError::Ids)?;
+        ids.record(write.id, IdStatus::TookEffect).map_err(MergeError::Ids)?;
     }
     Ok(true)
 }

@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn removals_end_observed_writes_in_every_type_but_registers() {
+    fn removals_remove_observed_writes_in_every_type_but_registers() {
         let removals = ["delete", "reset", "remove element", "remove field", "disable"];
         for traits in all().iter().map(Op::traits) {
             let mut expected = traits.value_types.to_vec();

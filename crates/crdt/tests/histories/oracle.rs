@@ -8,7 +8,7 @@ use bytes::Bytes;
 use latitude_crdt::{Content, Op, State, ValueType};
 use latitude_types::{CommitTimestamp, OperationId, WriteTime};
 
-use crate::histories::world::{Delta, Entry, Remover, World, Wrong, name_if_adding};
+use crate::histories::world::{Delta, Entry, Remover, Violation, World, name_if_adding};
 
 /// A write to the key. Events are ordered: first the log, then the unfolded deltas.
 enum Event<'a> {
@@ -16,31 +16,35 @@ enum Event<'a> {
     Log(CommitTimestamp, OperationId, &'a Op, &'a [OperationId]),
 }
 
-pub(crate) fn judge_the_end(world: &World) -> Result<(), Wrong> {
-    let shown = world.view(0, 1);
+pub(crate) fn check_final_state(world: &World) -> Result<(), Violation> {
+    let visible = world.view(0, 1);
     let events = events(world);
     let expected_version = events.iter().map(Event::time).max();
-    if !world.nodes[0].base.dropped && shown.version != expected_version {
-        return Err(Wrong::Rules(format!("{shown:?} should have version {expected_version:?}")));
+    if !world.nodes[0].base.dropped && visible.version != expected_version {
+        return Err(Violation::Rules(format!(
+            "{visible:?} should have version {expected_version:?}"
+        )));
     }
-    let right = match (world.value_type, &shown.content) {
+    let right = match (world.value_type, &visible.content) {
         (ValueType::Register, content) => *content == register(&events),
         (ValueType::Counter, content) => *content == counter(&events),
         (_, _) => {
-            let live: BTreeSet<_> = shown.elements().iter().map(|element| element.id).collect();
+            let live: BTreeSet<_> = visible.elements().iter().map(|element| element.id).collect();
             live == live_ids(&events)
         }
     };
     if !right {
-        return Err(Wrong::Rules(format!("the final state differs from the oracle: {shown:?}")));
+        return Err(Violation::Rules(format!(
+            "the final state differs from the oracle: {visible:?}"
+        )));
     }
-    let lost = events.iter().any(|event| is_lost(event, &shown, &world.removers));
-    if lost { Err(Wrong::LostAdd) } else { Ok(()) }
+    let lost = events.iter().any(|event| is_lost(event, &visible, &world.removers));
+    if lost { Err(Violation::LostAdd) } else { Ok(()) }
 }
 
 /// Whether an element or a field is missing although no write that removed it knew of this add. Another add
 /// that replaced this one may have kept it.
-fn is_lost(added: &Event<'_>, shown: &State, removers: &[Remover]) -> bool {
+fn is_lost(added: &Event<'_>, visible: &State, removers: &[Remover]) -> bool {
     let Some(name) = name_if_adding(added.op()) else { return false };
     let removes = |op: &Op| match op {
         Op::SetRemove { element } => *element == name,
@@ -50,7 +54,7 @@ fn is_lost(added: &Event<'_>, shown: &State, removers: &[Remover]) -> bool {
     };
     let removed =
         removers.iter().any(|remover| removes(&remover.op) && remover.known.contains(&added.id()));
-    !removed && !shown.elements().iter().any(|element| element.name == name)
+    !removed && !visible.elements().iter().any(|element| element.name == name)
 }
 
 fn events(world: &World) -> Vec<Event<'_>> {
@@ -99,9 +103,9 @@ fn register(events: &[Event<'_>]) -> Content {
 }
 
 fn counter(events: &[Event<'_>]) -> Content {
-    let (mut met, mut content) = (BTreeSet::new(), Content::Deleted);
+    let (mut counted, mut content) = (BTreeSet::new(), Content::Deleted);
     for event in events.iter() {
-        if !met.insert(event.id()) {
+        if !counted.insert(event.id()) {
             continue;
         }
         let sum = if let Content::Counter(sum) = content { sum } else { 0 };
@@ -117,17 +121,17 @@ fn counter(events: &[Event<'_>]) -> Content {
 fn live_ids(events: &[Event<'_>]) -> BTreeSet<OperationId> {
     // The first position of each id, and the name of its element.
     let mut added: BTreeMap<OperationId, (usize, Bytes)> = BTreeMap::new();
-    let mut ended: BTreeSet<OperationId> = BTreeSet::new();
-    for (place, event) in events.iter().enumerate() {
-        ended.extend(event.named());
+    let mut removed: BTreeSet<OperationId> = BTreeSet::new();
+    for (index, event) in events.iter().enumerate() {
+        removed.extend(event.named());
         let sibling = matches!(event.op(), Op::Put { .. }).then(Bytes::new);
         if let Some(name) = name_if_adding(event.op()).or(sibling) {
-            added.entry(event.id()).or_insert((place, name));
+            added.entry(event.id()).or_insert((index, name));
         }
     }
-    for (place, event) in events.iter().enumerate() {
+    for (index, event) in events.iter().enumerate() {
         let Event::Log(_, own, op, named) = event else { continue };
-        let is_ended = |name: &Bytes| match op {
+        let is_removed = |name: &Bytes| match op {
             Op::Put { .. } => false,
             Op::SetAdd { element } | Op::SetRemove { element } => name == element,
             Op::MapPut { field, .. } | Op::MapRemove { field } => name == field,
@@ -136,8 +140,8 @@ fn live_ids(events: &[Event<'_>]) -> BTreeSet<OperationId> {
             _ => true,
         };
         let before =
-            added.iter().filter(|(id, (at, name))| *at < place && **id != *own && is_ended(name));
-        ended.extend(before.map(|(id, _)| *id));
+            added.iter().filter(|(id, (at, name))| *at < index && **id != *own && is_removed(name));
+        removed.extend(before.map(|(id, _)| *id));
     }
-    added.into_keys().filter(|id| !ended.contains(id)).collect()
+    added.into_keys().filter(|id| !removed.contains(id)).collect()
 }

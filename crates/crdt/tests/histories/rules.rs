@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use latitude_crdt::{
-    Content, Element, Fate, Horizon, Ids, LogPlace, MergeError, Outcome, State, ValueType, Write,
+    Content, Element, Horizon, IdStatus, Ids, MergeError, Outcome, State, ValueType, Write,
+    WritePosition,
 };
 use latitude_types::{ClientId, CommitTimestamp, OperationId, OperationKind, Timestamp};
 
@@ -17,7 +18,7 @@ pub(crate) enum Rules {
     /// An id that is removed before its operation arrives is not recorded.
     ForgetSpent,
     /// An id that took effect is not recorded.
-    ForgetTaken,
+    ForgetApplied,
     /// The second copy of a write is skipped entirely, with the ids that it removes (pitfall B7).
     SkipCopies,
     /// The base keeps the elements without their ids (pitfall 5).
@@ -29,14 +30,14 @@ pub(crate) enum Rules {
     /// Tombstones are dropped at once (pitfall 16).
     DropDeletedEarly,
     /// An add removes every id of the element that its node sees.
-    NameAllSeen,
+    RemoveAllSeen,
 }
 
 /// The key's state after a prefix of the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Base {
     pub(crate) state: State,
-    pub(crate) ids: BTreeMap<OperationId, Fate>,
+    pub(crate) ids: BTreeMap<OperationId, IdStatus>,
     pub(crate) folded: [Timestamp; NODES],
     last_stamp: CommitTimestamp,
     /// Whether a tombstone, and with it the version, was ever dropped.
@@ -53,14 +54,15 @@ struct Kept<'a, I> {
 impl<I: Ids> Ids for Kept<'_, I> {
     type Error = I::Error;
 
-    fn fate(&self, id: &OperationId) -> Result<Option<Fate>, I::Error> {
-        self.ids.fate(id)
+    fn status(&self, id: &OperationId) -> Result<Option<IdStatus>, I::Error> {
+        self.ids.status(id)
     }
 
-    fn record(&mut self, id: &OperationId, fate: Fate) -> Result<(), I::Error> {
-        match (self.rules, fate) {
-            (Rules::ForgetSpent, Fate::Spent) | (Rules::ForgetTaken, Fate::TookEffect) => Ok(()),
-            _ => self.ids.record(id, fate),
+    fn record(&mut self, id: &OperationId, status: IdStatus) -> Result<(), I::Error> {
+        match (self.rules, status) {
+            (Rules::ForgetSpent, IdStatus::Spent)
+            | (Rules::ForgetApplied, IdStatus::TookEffect) => Ok(()),
+            _ => self.ids.record(id, status),
         }
     }
 }
@@ -73,8 +75,8 @@ impl Rules {
         write: &Write<'_>,
         ids: &mut I,
     ) -> Outcome {
-        let known = ids.fate(write.id).unwrap_or_else(|never| match never {});
-        if self == Self::SkipCopies && known == Some(Fate::TookEffect) {
+        let known = ids.status(write.id).unwrap_or_else(|never| match never {});
+        if self == Self::SkipCopies && known == Some(IdStatus::TookEffect) {
             return Outcome::Duplicate;
         }
         let merged = state.merge(value_type, write, &mut Kept { rules: self, ids });
@@ -94,14 +96,14 @@ impl Base {
         let stamp = match entry {
             Entry::Fold { stamp, origin, to, deltas } => {
                 let folded = self.folded[*origin];
-                for delta in deltas.iter().filter(|delta| delta.position > folded) {
+                for delta in deltas.iter().filter(|delta| delta.origin_ts > folded) {
                     self.fold(rules, value_type, delta);
                 }
                 self.folded[*origin] = folded.max(*to);
                 *stamp
             }
             Entry::Write { stamp, id, op, named } => {
-                let at = LogPlace { stamp: *stamp, ordinal: 0 };
+                let at = WritePosition { stamp: *stamp, ordinal: 0 };
                 let write = Write::log(id, at, op, named);
                 rules.merge(value_type, &mut self.state, &write, &mut self.ids);
                 *stamp
@@ -118,13 +120,13 @@ impl Base {
         let least = self.folded.iter().fold(self.last_stamp.time, |a, b| a.min(*b));
         self.ids.retain(|id, _| match rules {
             Rules::DropIdsEarly => least < id.birth,
-            _ => !horizon.id_may_go(id.birth),
+            _ => !horizon.can_drop_id(id.birth),
         });
-        let may_go = match rules {
+        let can_drop = match rules {
             Rules::DropDeletedEarly => true,
-            _ => horizon.deleted_may_go(self.row_stamp),
+            _ => horizon.can_drop_tombstone(self.row_stamp),
         };
-        if may_go && !self.state.exists() && self.state.version.is_some() {
+        if can_drop && !self.state.exists() && self.state.version.is_some() {
             self.state = State::default();
             self.dropped = true;
         }

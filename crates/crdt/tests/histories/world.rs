@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use latitude_crdt::{Fate, Op, State, Transient, ValueType, Write};
+use latitude_crdt::{IdStatus, Op, State, Transient, ValueType, Write};
 use latitude_types::{ClientId, CommitTimestamp, NodeId, OperationId, OperationKind, Timestamp};
 
 use crate::histories::oracle;
@@ -15,7 +15,7 @@ pub(crate) const NODES: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// A client writes at a node. It created the operation `age` seconds ago.
-    Local { at: u8, what: u8, name: u8, age: u8 },
+    Local { at: u8, choice: u8, name: u8, age: u8 },
     /// A client that lost the reply to a recent write sends the write to another node.
     Retry { which: u8, at: u8 },
     /// A node receives another node's deltas of one origin, or of all origins.
@@ -27,14 +27,14 @@ pub(crate) enum Step {
     /// The leader receives the deltas of all other nodes, and folds them.
     FoldAll { leader: u8 },
     /// A client that has read from a node, or from none, writes through the log.
-    Log { leader: u8, what: u8, name: u8, seen: u8 },
+    Log { leader: u8, choice: u8, name: u8, seen: u8 },
     /// A node's view is checked.
-    Judge { at: u8, order: u64 },
+    Check { at: u8, order: u64 },
 }
 
 /// A violation found in a history.
 #[derive(Debug)]
-pub(crate) enum Wrong {
+pub(crate) enum Violation {
     /// A law is broken.
     Rules(String),
     /// An add is missing although no remover knew of it.
@@ -44,7 +44,7 @@ pub(crate) enum Wrong {
 /// A local write as accepted by one origin.
 #[derive(Clone, Debug)]
 pub(crate) struct Delta {
-    pub(crate) position: Timestamp,
+    pub(crate) origin_ts: Timestamp,
     pub(crate) id: OperationId,
     pub(crate) op: Op,
     pub(crate) named: Vec<OperationId>,
@@ -111,11 +111,11 @@ impl World {
     ///
     /// # Errors
     /// The first violation.
-    pub(crate) fn play(
+    pub(crate) fn run(
         rules: Rules,
         value_type: ValueType,
         steps: &[(u8, Step)],
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), Violation> {
         let mut world = World {
             rules,
             value_type,
@@ -136,14 +136,14 @@ impl World {
         for at in 0..NODES {
             (0..NODES).for_each(|from| world.sync(from, at, from));
             world.apply(at, world.log.len());
-            world.judge(at, world.now_ms ^ at as u64)?;
+            world.check(at, world.now_ms ^ at as u64)?;
         }
-        oracle::judge_the_end(&world)
+        oracle::check_final_state(&world)
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), Wrong> {
+    fn step(&mut self, step: &Step) -> Result<(), Violation> {
         match *step {
-            Step::Local { at, what, name, age } => self.local(at.into(), what, name, age),
+            Step::Local { at, choice, name, age } => self.local(at.into(), choice, name, age),
             Step::Retry { which, at } => self.retry(which.into(), at.into()),
             Step::Sync { from, to, streams } => self.sync(from.into(), to.into(), streams.into()),
             Step::Apply { at, behind } => {
@@ -156,10 +156,10 @@ impl World {
                     self.fold(leader.into(), origin, u8::MAX);
                 }
             }
-            Step::Log { leader, what, name, seen } => {
-                self.log_write(leader.into(), what, name, seen)
+            Step::Log { leader, choice, name, seen } => {
+                self.log_write(leader.into(), choice, name, seen)
             }
-            Step::Judge { at, order } => return self.judge(at.into(), order),
+            Step::Check { at, order } => return self.check(at.into(), order),
         }
         Ok(())
     }
@@ -179,12 +179,12 @@ impl World {
         }
     }
 
-    fn local(&mut self, at: usize, what: u8, name: u8, age: u8) {
+    fn local(&mut self, at: usize, choice: u8, name: u8, age: u8) {
         let id = self.id(OperationKind::Local, age);
-        let op = self.op(OperationKind::Local, what, name);
+        let op = self.op(OperationKind::Local, choice, name);
         // The client's context of siblings is the same in every copy.
         let context = match (&op, self.value_type) {
-            (Op::Put { .. }, ValueType::Siblings) if what.is_multiple_of(3) => Some(Vec::new()),
+            (Op::Put { .. }, ValueType::Siblings) if choice.is_multiple_of(3) => Some(Vec::new()),
             (Op::Put { .. }, ValueType::Siblings) => {
                 let view = self.view(at, 0);
                 Some(view.elements().iter().map(|element| element.id).collect())
@@ -192,7 +192,7 @@ impl World {
             _ => None,
         };
         self.made.push((id, op.clone(), context.clone()));
-        self.take(at, id, op, context);
+        self.accept(at, id, op, context);
     }
 
     fn retry(&mut self, which: usize, at: usize) {
@@ -204,30 +204,30 @@ impl World {
         // A node that knows the id returns the earlier result and accepts nothing.
         let node = &self.nodes[at];
         let in_overlay = |(origin, stream): (usize, &Vec<Delta>)| {
-            stream.iter().any(|delta| delta.id == id && delta.position <= node.held[origin])
+            stream.iter().any(|delta| delta.id == id && delta.origin_ts <= node.held[origin])
         };
-        let known = node.base.ids.get(&id) == Some(&Fate::TookEffect);
+        let known = node.base.ids.get(&id) == Some(&IdStatus::TookEffect);
         if known || self.streams.iter().enumerate().any(in_overlay) {
             return;
         }
-        self.take(at, id, op, context);
+        self.accept(at, id, op, context);
     }
 
     fn named_by(&self, at: usize, id: &OperationId, op: &Op) -> Vec<OperationId> {
         let view = self.view(at, 0);
         let named = view.named_by(id, op);
-        let adding = name_if_adding(op).filter(|_| self.rules == Rules::NameAllSeen);
+        let adding = name_if_adding(op).filter(|_| self.rules == Rules::RemoveAllSeen);
         let replaced =
             view.elements().iter().filter(|element| adding.as_ref() == Some(&element.name));
         named.into_iter().chain(replaced.map(|element| element.id)).collect()
     }
 
-    fn take(&mut self, at: usize, id: OperationId, op: Op, context: Option<Vec<OperationId>>) {
+    fn accept(&mut self, at: usize, id: OperationId, op: Op, context: Option<Vec<OperationId>>) {
         let named = context.unwrap_or_else(|| self.named_by(at, &id, &op));
         self.removers.push(Remover { op: op.clone(), known: self.known_at(at).collect() });
-        let position = self.tick();
-        self.streams[at].push(Delta { position, id, op, named });
-        self.nodes[at].held[at] = position;
+        let origin_ts = self.tick();
+        self.streams[at].push(Delta { origin_ts, id, op, named });
+        self.nodes[at].held[at] = origin_ts;
     }
 
     fn apply(&mut self, at: usize, until: usize) {
@@ -250,7 +250,7 @@ impl World {
         let from = node.base.folded[origin];
         let held: Vec<_> = self.streams[origin]
             .iter()
-            .filter(|delta| delta.position > from && delta.position <= node.held[origin])
+            .filter(|delta| delta.origin_ts > from && delta.origin_ts <= node.held[origin])
             .collect();
         let deltas: Vec<Delta> = held
             .iter()
@@ -259,16 +259,16 @@ impl World {
             .collect();
         let to = match deltas.last() {
             _ if deltas.len() == held.len() => node.held[origin],
-            Some(last) => last.position,
+            Some(last) => last.origin_ts,
             None => from,
         };
         self.log.push(Entry::Fold { stamp, origin, to, deltas });
         self.apply(leader, self.log.len());
     }
 
-    fn log_write(&mut self, leader: usize, what: u8, name: u8, seen: u8) {
+    fn log_write(&mut self, leader: usize, choice: u8, name: u8, seen: u8) {
         let id = self.id(OperationKind::Log, 0);
-        let op = self.op(OperationKind::Log, what, name);
+        let op = self.op(OperationKind::Log, choice, name);
         let stamp = self.lead(leader);
         let mut known: BTreeSet<_> = self.known_at(leader).collect();
         let named = match usize::from(seen) {
@@ -293,14 +293,14 @@ impl World {
         }
     }
 
-    fn op(&self, kind: OperationKind, what: u8, name: u8) -> Op {
+    fn op(&self, kind: OperationKind, choice: u8, name: u8) -> Op {
         let value = || Bytes::from(self.sequence.to_string());
         let name = Bytes::from(vec![b'a' + name]);
         let log = kind == OperationKind::Log;
-        match (self.value_type, what % 8) {
+        match (self.value_type, choice % 8) {
             (ValueType::Counter, 0) if log => Op::Delete,
             (ValueType::Counter, 1) if log => Op::Reset,
-            (ValueType::Counter, _) => Op::Add { amount: i64::from(what) - 100 },
+            (ValueType::Counter, _) => Op::Add { amount: i64::from(choice) - 100 },
             (ValueType::Register | ValueType::Siblings, 0..5) => Op::Put { value: value() },
             (ValueType::Set, 0..4) => Op::SetAdd { element: name },
             (ValueType::Set, 4..7) => Op::SetRemove { element: name },
@@ -320,7 +320,7 @@ impl World {
         let mut deltas: Vec<&Delta> = (0..NODES)
             .flat_map(|origin| {
                 let visible = move |delta: &&Delta| {
-                    delta.position > base.folded[origin] && delta.position <= held[origin]
+                    delta.origin_ts > base.folded[origin] && delta.origin_ts <= held[origin]
                 };
                 self.streams[origin].iter().filter(visible)
             })
@@ -347,7 +347,7 @@ impl World {
     }
 
     /// Checks the state that is visible at a node.
-    fn judge(&self, at: usize, order: u64) -> Result<(), Wrong> {
+    fn check(&self, at: usize, order: u64) -> Result<(), Violation> {
         let view = self.view(at, order);
         for order in [order.wrapping_add(1), order.wrapping_add(2)] {
             let mut base = self.nodes[at].base.clone();
@@ -356,18 +356,18 @@ impl World {
             }
             if base.state != view {
                 let folded = base.state;
-                return Err(Wrong::Rules(format!("n{at} shows {view:?}, folded {folded:?}")));
+                return Err(Violation::Rules(format!("n{at} shows {view:?}, folded {folded:?}")));
             }
         }
-        let ended: BTreeSet<_> = self.met_at(at).flat_map(|(_, named)| named).collect();
-        match view.elements().iter().find(|element| ended.contains(&element.id)) {
-            Some(back) => Err(Wrong::Rules(format!("n{at} shows {back:?}, which was removed"))),
+        let removed: BTreeSet<_> = self.writes_at(at).flat_map(|(_, named)| named).collect();
+        match view.elements().iter().find(|element| removed.contains(&element.id)) {
+            Some(back) => Err(Violation::Rules(format!("n{at} shows {back:?}, which was removed"))),
             None => Ok(()),
         }
     }
 
     /// All writes known to a node: in the log that it has applied, or in its overlay.
-    fn met_at(&self, at: usize) -> impl Iterator<Item = (&OperationId, &[OperationId])> {
+    fn writes_at(&self, at: usize) -> impl Iterator<Item = (&OperationId, &[OperationId])> {
         let applied = &self.log[..self.nodes[at].applied];
         let deltas = applied.iter().flat_map(Entry::deltas).chain(self.overlay(at, 0));
         deltas
@@ -376,7 +376,7 @@ impl World {
     }
 
     fn known_at(&self, at: usize) -> impl Iterator<Item = OperationId> {
-        self.met_at(at).map(|(id, _)| *id)
+        self.writes_at(at).map(|(id, _)| *id)
     }
 }
 

@@ -124,7 +124,7 @@ proptest! {
     /// INV-8 and pitfall 3: stretches of any length and position, repeated, overlapping, after gaps, in any
     /// number of entries. The base has exactly the deltas at or below F, and the largest birth wins.
     #[test]
-    fn whatever_stretches_are_proposed_the_base_holds_what_f_says(
+    fn the_base_holds_exactly_the_deltas_up_to_f_for_any_proposals(
         births in prop::collection::vec((1u32..3, 0u64..10, 0usize..2, any::<bool>()), 1..30),
         stretches in prop::collection::vec((1u32..3, 0u64..45, 0u64..25), 1..25),
     ) {
@@ -277,14 +277,14 @@ proptest! {
         loop {
             let origins = replica.range().meta().origins.clone();
             let need = OriginTimestamps::default();
-            let marks = |_| Some(ms(90));
+            let watermarks = |_| Some(ms(90));
             let segments =
-                cursor.next(&origins, &KeySpan::all(), &overlay, marks, &need, bytes_max);
+                cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &need, bytes_max);
             if segments.is_empty() {
                 break;
             }
             // Deltas in flight are not proposed again before they are applied.
-            let again = cursor.clone().next(&origins, &KeySpan::all(), &overlay, marks, &need, usize::MAX);
+            let again = cursor.clone().next(&origins, &KeySpan::all(), &overlay, watermarks, &need, usize::MAX);
             let twice = again.iter().any(|next| segments.iter().any(|s| s.origin == next.origin && next.from < s.to));
             prop_assert!(!twice);
             replica.apply(&[fold(100 + entries, segments)]).unwrap();
@@ -315,7 +315,7 @@ fn p3_overlapping_folds_count_once_and_a_gap_folds_nothing() {
 
 /// Pitfall 19: an operation that needs local writes in the base is refused until they are folded.
 #[test]
-fn p19_an_operation_is_refused_unless_what_it_needs_is_folded() {
+fn p19_an_operation_is_refused_until_its_local_writes_are_folded() {
     let deltas = [delta(2, 110, 109, "a", put(1))];
     let mut replica = replica();
     let operation = log_write(&[(2, 110)], 1, 111, Op::Delete);
@@ -354,7 +354,7 @@ fn a_local_write_born_before_a_log_write_loses_to_it_wherever_it_is_folded() {
 /// A reader's snapshot is older than the overlay that it checks. Deltas that were folded in between are in
 /// neither, so the overlay must not report that there are none.
 #[test]
-fn an_overlay_does_not_vouch_for_what_it_has_dropped() {
+fn an_overlay_proves_nothing_about_dropped_deltas() {
     let mut overlay = Overlay::default();
     overlay.insert(Arc::new(delta(1, 80, 79, "a", put(1))));
     let none = |overlay: &Overlay, from, to| overlay.has_none(NodeId(1), ms(from), ms(to));
@@ -386,8 +386,9 @@ fn a_fold_stays_small_and_takes_turns() {
     for at in 10..20 {
         overlay.insert(large(1, 2 * at));
         overlay.insert(large(2, 2 * at + 1));
-        let (need, marks) = (OriginTimestamps::default(), |_| Some(ms(90)));
-        let segments = cursor.next(&origins, &KeySpan::all(), &overlay, marks, &need, 256 << 10);
+        let (need, watermarks) = (OriginTimestamps::default(), |_| Some(ms(90)));
+        let segments =
+            cursor.next(&origins, &KeySpan::all(), &overlay, watermarks, &need, 256 << 10);
         assert!(segments.iter().map(Segment::size).sum::<usize>() < 2 << 20);
         for segment in segments {
             *folded.get_mut(&segment.origin.0).unwrap() += segment.deltas.len();
@@ -403,7 +404,7 @@ fn a_fold_stays_small_and_takes_turns() {
 /// An origin has no deltas below the commit timestamp that admitted it, and a range without local writes admits no
 /// origin.
 #[test]
-fn an_origin_begins_at_the_stamp_of_its_admission() {
+fn an_origin_begins_at_the_commit_timestamp_of_its_admission() {
     let mut replica = replica();
     assert_eq!(folded(&replica)[&NodeId(2)], ms(2));
     replica.apply(&[entry(50, Body::Admit(NodeId(2)))]).unwrap();

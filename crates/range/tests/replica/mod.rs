@@ -103,7 +103,7 @@ impl Replica {
     }
 
     /// Replaces its rows by those of another replica of the range.
-    pub(crate) fn take(&mut self, other: &Self) -> Result<(), ApplyError> {
+    pub(crate) fn install(&mut self, other: &Self) -> Result<(), ApplyError> {
         let mut batch = Batch::new();
         for span in image_spans(other.range.meta()) {
             batch.delete_range(Column::Base, span.start.clone(), span.end.clone());

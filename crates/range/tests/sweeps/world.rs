@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_range::{
-    Applied, Body, Carried, Delta, Entry, Expected, Kept, Op, Operation, Origin, OriginState,
-    Overlay, RangeMeta, Reader, ScanRequest, Segment, Sweep, Value, ValueRow, ValueType, Write,
+    Applied, Body, Carried, Delta, Entry, Expected, Op, Operation, Origin, OriginState, Overlay,
+    RangeMeta, Reader, Remaining, ScanRequest, Segment, Sweep, Value, ValueRow, ValueType, Write,
 };
 use latitude_storage::key::base::RowKind;
 use latitude_types::{
@@ -34,14 +34,14 @@ pub(crate) enum Rule {
     /// Considers only origins.
     WithoutLastStamp,
     /// Keeps neither the commit timestamp nor the dependencies of dropped tombstones.
-    WithoutMarks,
+    WithoutGcMetadata,
 }
 
 /// The next step. The numbers select among the nodes and writes that exist at that moment.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     /// A client writes at a node; by `age` its operation is new or about to expire.
-    Local { at: u8, what: u8, name: u8, age: u8 },
+    Local { at: u8, choice: u8, name: u8, age: u8 },
     /// A client that lost the reply to one of the last writes sends it to another node.
     Retry { which: u8, at: u8 },
     /// A node receives another node's deltas of one origin, or of all origins.
@@ -51,9 +51,9 @@ pub(crate) enum Step {
     /// A leader folds a part of the deltas that it holds of an origin.
     Fold { leader: u8, origin: u8, share: u8 },
     /// A leader receives all deltas of one origin or of all origins, and folds them.
-    Lift { leader: u8, origins: u8 },
+    FoldAll { leader: u8, origins: u8 },
     /// A log write by a client that has read from a node, or from none.
-    Log { leader: u8, what: u8, name: u8, seen: u8 },
+    Log { leader: u8, choice: u8, name: u8, seen: u8 },
     /// A log write is retried.
     RetryLog { leader: u8, which: u8 },
     /// A node is admitted, for the first time or again.
@@ -89,16 +89,16 @@ pub(crate) struct World {
     logged: Vec<Operation>,
 }
 
-type Played = Result<(), String>;
+type Checked = Result<(), String>;
 
 impl World {
     /// Runs a history and checks it. An error describes the violation.
-    pub(crate) fn play(
+    pub(crate) fn run(
         rule: Rule,
         value_type: ValueType,
         admitted: u8,
         steps: &[(u8, Step)],
-    ) -> Played {
+    ) -> Checked {
         let mut meta = RangeMeta::new(RANGE, KEYSPACE, KeySpan::all(), 1024, false);
         meta.value_type = value_type;
         let replica = || Replica::create(&meta, &[]).expect("a store in memory does not fail");
@@ -128,14 +128,14 @@ impl World {
             // Cubed: mostly moments, sometimes a large part of the ten minutes for which ids live.
             world.now_ms += 1 + u64::from(*wait).pow(3);
             world.step(step)?;
-            (0..NODES).try_for_each(|at| world.judge(at))?;
+            (0..NODES).try_for_each(|at| world.check(at))?;
         }
         world.end()
     }
 
-    fn step(&mut self, step: &Step) -> Played {
+    fn step(&mut self, step: &Step) -> Checked {
         match *step {
-            Step::Local { at, what, name, age } => self.local(at.into(), what, name, age),
+            Step::Local { at, choice, name, age } => self.local(at.into(), choice, name, age),
             Step::Retry { which, at } => self.retry(which.into(), at.into()),
             Step::Sync { from, to, streams } => {
                 self.sync(from.into(), to.into(), streams.into());
@@ -147,9 +147,9 @@ impl World {
             Step::Fold { leader, origin, share } => {
                 self.fold(leader.into(), origin.into(), share.into())
             }
-            Step::Lift { leader, origins } => self.lift(leader.into(), origins.into()),
-            Step::Log { leader, what, name, seen } => {
-                let operation = self.log_operation(leader.into(), what, name, seen.into())?;
+            Step::FoldAll { leader, origins } => self.fold_all(leader.into(), origins.into()),
+            Step::Log { leader, choice, name, seen } => {
+                let operation = self.log_operation(leader.into(), choice, name, seen.into())?;
                 self.logged.push(operation.clone());
                 self.propose(leader.into(), write(vec![], vec![operation]))
             }
@@ -167,7 +167,7 @@ impl World {
             Step::Settle { minutes, leader, without } => {
                 self.now_ms += u64::from(minutes) * 60_000;
                 for origin in (0..NODES).filter(|origin| *origin != usize::from(without)) {
-                    self.lift(leader.into(), origin)?;
+                    self.fold_all(leader.into(), origin)?;
                 }
                 self.sweep(leader.into(), KEYS.len(), 0, false)
             }
@@ -178,15 +178,15 @@ impl World {
     }
 
     /// Faults end, and every node gets everything. Ten minutes later only existing keys are left.
-    fn end(&mut self) -> Played {
+    fn end(&mut self) -> Checked {
         for after_ms in [1, LIFETIME_MS + 1] {
             self.now_ms += after_ms;
-            self.lift(0, NODES)?;
+            self.fold_all(0, NODES)?;
             self.sweep(0, KEYS.len(), 0, true)?;
             for at in 0..NODES {
                 (0..NODES).for_each(|from| self.sync(from, at, from));
                 self.apply(at, self.log.len())?;
-                self.judge(at)?;
+                self.check(at)?;
             }
         }
         if self.rule != Rule::Right {
@@ -237,16 +237,16 @@ impl World {
         }
     }
 
-    fn local(&mut self, at: usize, what: u8, name: u8, age: u8) -> Played {
+    fn local(&mut self, at: usize, choice: u8, name: u8, age: u8) -> Checked {
         let age_s = match u64::from(age) {
             age @ 0..12 => age * age,
             age => LIFETIME_MS / 1_000 - (24 - age) * 10,
         };
         let id = self.id(OperationKind::Local, age_s);
-        let (key, op) = self.op(OperationKind::Local, what, name);
+        let (key, op) = self.op(OperationKind::Local, choice, name);
         // The context of siblings comes from the client, and is the same in every copy.
         let context = match (&op, self.value_type) {
-            (Op::Put { .. }, ValueType::Siblings) if what.is_multiple_of(3) => Some(Vec::new()),
+            (Op::Put { .. }, ValueType::Siblings) if choice.is_multiple_of(3) => Some(Vec::new()),
             (Op::Put { .. }, ValueType::Siblings) => {
                 let row = self.view(at, &key)?;
                 Some(
@@ -257,24 +257,24 @@ impl World {
             _ => None,
         };
         self.made.push((key.clone(), id, op.clone(), context.clone()));
-        self.take(at, key, id, op, context)
+        self.accept(at, key, id, op, context)
     }
 
-    fn retry(&mut self, which: usize, at: usize) -> Played {
+    fn retry(&mut self, which: usize, at: usize) -> Checked {
         let Some(nth) = self.made.len().checked_sub(1 + which % 4) else { return Ok(()) };
         let (key, id, op, context) = self.made[nth].clone();
-        self.take(at, key, id, op, context)
+        self.accept(at, key, id, op, context)
     }
 
     /// A node accepts a local write, or knows it already, or refuses it, as real nodes do.
-    fn take(
+    fn accept(
         &mut self,
         at: usize,
         key: Key,
         id: OperationId,
         op: Op,
         context: Option<Vec<OperationId>>,
-    ) -> Played {
+    ) -> Checked {
         let admitted =
             self.nodes[at].swept.range().meta().origins.iter().find(|o| o.node == node(at));
         let admitted = admitted.filter(|origin| origin.state == OriginState::Active);
@@ -328,7 +328,7 @@ impl World {
 
     // ── The log ─────────────────────────────────────────────────────────────────────────────────────
 
-    fn apply(&mut self, at: usize, until: usize) -> Played {
+    fn apply(&mut self, at: usize, until: usize) -> Checked {
         for at_entry in self.nodes[at].applied..until {
             let entry = self.log[at_entry].clone();
             // The log of the replica that does not sweep has the same commit timestamps.
@@ -337,24 +337,24 @@ impl World {
             let is_sweep = matches!(entry.body, Body::Sweep(_));
             let without = if is_sweep { &silent } else { &entry };
             let plain = node.plain.apply(std::slice::from_ref(without)).map_err(fault)?;
-            let wrong = is_sweep && !matches!(self.rule, Rule::Right | Rule::WithoutMarks);
+            let wrong = is_sweep && !matches!(self.rule, Rule::Right | Rule::WithoutGcMetadata);
             let with = if wrong { &silent } else { &entry };
             let swept = node.swept.apply(std::slice::from_ref(with)).map_err(fault)?;
             if wrong {
                 drop_wrongly(self.rule, &mut node.swept)?;
             }
             node.applied = at_entry + 1;
-            let told = |applied: &[Applied]| -> Vec<_> {
+            let results = |applied: &[Applied]| -> Vec<_> {
                 let replies = applied.iter().flat_map(|applied| &applied.replies);
                 replies.map(|reply| (reply.result.clone(), reply.duplicate)).collect()
             };
-            same("the replies of an entry", told(&swept), told(&plain))?;
+            same("the replies of an entry", results(&swept), results(&plain))?;
             let follows = |applied: Vec<Applied>| {
                 applied.into_iter().flat_map(|applied| applied.replies).map(|reply| reply.follows)
             };
             for (swept, plain) in follows(swept).zip(follows(plain)) {
-                let judged = matches!(self.rule, Rule::Right);
-                if judged && !self.is_followed(&plain, &swept) {
+                let checked = matches!(self.rule, Rule::Right);
+                if checked && !self.covers(&plain, &swept) {
                     return Err(format!(
                         "a reply depends on {swept:?}, which does not cover {plain:?}"
                     ));
@@ -364,13 +364,13 @@ impl World {
         Ok(())
     }
 
-    fn propose(&mut self, leader: usize, body: Body) -> Played {
+    fn propose(&mut self, leader: usize, body: Body) -> Checked {
         let at = stamp(self.tick());
         self.log.push(Entry { stamp: at, range: RANGE, epoch: Epoch(1), keyspace: KEYSPACE, body });
         self.apply(leader, self.log.len())
     }
 
-    fn admit(&mut self, origin: usize) -> Played {
+    fn admit(&mut self, origin: usize) -> Checked {
         self.apply(origin, self.log.len())?;
         match self.origin(origin, origin) {
             Some(known) => self.propose(origin, Body::AdmitAgain(known.admission())),
@@ -379,7 +379,7 @@ impl World {
     }
 
     /// A `Sealed` entry that comes too early must have no effect.
-    fn seal(&mut self, leader: usize, origin: usize, so_far: u8) -> Played {
+    fn seal(&mut self, leader: usize, origin: usize, so_far: u8) -> Checked {
         self.apply(leader, self.log.len())?;
         let Some(of) = self.origin(leader, origin).map(|known| known.admission()) else {
             return Ok(());
@@ -399,7 +399,7 @@ impl World {
             return Err(format!("{} is sealed at {at}, and not all is folded", of.node));
         }
         if so_far > 1 {
-            self.lift(leader, origin)?;
+            self.fold_all(leader, origin)?;
             self.propose(leader, Body::Sealed(of, at))?;
         }
         Ok(())
@@ -412,7 +412,7 @@ impl World {
     }
 
     /// `share` is in 192ths of the held deltas. 192 or more folds everything up to the frontier.
-    fn fold(&mut self, leader: usize, origin: usize, share: usize) -> Played {
+    fn fold(&mut self, leader: usize, origin: usize, share: usize) -> Checked {
         self.apply(leader, self.log.len())?;
         let Node { swept, held, .. } = &self.nodes[leader];
         let folded = swept.range().meta().origins.iter().find(|o| o.node == node(origin));
@@ -433,7 +433,7 @@ impl World {
         self.propose(leader, write(vec![segment], vec![]))
     }
 
-    fn lift(&mut self, leader: usize, origins: usize) -> Played {
+    fn fold_all(&mut self, leader: usize, origins: usize) -> Checked {
         for origin in (0..NODES).filter(|origin| origins == *origin || origins >= NODES) {
             self.sync(origin, leader, origin);
             self.fold(leader, origin, 192)?;
@@ -444,13 +444,13 @@ impl World {
     fn log_operation(
         &mut self,
         leader: usize,
-        what: u8,
+        choice: u8,
         name: u8,
         seen: usize,
     ) -> Result<Operation, String> {
         self.apply(leader, self.log.len())?;
         let id = self.id(OperationKind::Log, 0);
-        let (key, op) = self.op(OperationKind::Log, what, name);
+        let (key, op) = self.op(OperationKind::Log, choice, name);
         let named = match self.view(seen % NODES, &key)? {
             Some(row) if seen < NODES => row.state().named_by(&id, &op),
             _ => Vec::new(),
@@ -470,13 +470,13 @@ impl World {
         })
     }
 
-    fn sweep(&mut self, leader: usize, keys: usize, work: u8, stable: bool) -> Played {
+    fn sweep(&mut self, leader: usize, keys: usize, work: u8, stable: bool) -> Checked {
         self.apply(leader, self.log.len())?;
         let stable = if stable { self.stable() } else { OriginTimestamps::default() };
         let key = KEYS.get(keys).copied().map(key);
         let span = key.as_ref().map_or_else(KeySpan::all, KeySpan::of_key);
         let mut sweep = Sweep { span, ids_from: None, work_max: work.max(1).into(), stable };
-        let mut kept = Kept::default();
+        let mut kept = Remaining::default();
         loop {
             // Like a leader, plan the sweep first and then propose it.
             let now = self.tick();
@@ -525,17 +525,17 @@ impl World {
         }
     }
 
-    fn op(&self, kind: OperationKind, what: u8, name: u8) -> (Key, Op) {
+    fn op(&self, kind: OperationKind, choice: u8, name: u8) -> (Key, Op) {
         let value = || Bytes::from(self.sequence.to_string());
         let element = Bytes::from(vec![b'x' + name / 2]);
         let log = kind == OperationKind::Log;
-        let op = match (self.value_type, what % 8) {
+        let op = match (self.value_type, choice % 8) {
             (ValueType::Counter, 0) if log => Op::Delete,
             (ValueType::Counter, 1) if log => Op::Reset,
             (ValueType::Counter, 2) if log => {
                 Op::AddWithin { amount: 1, least: Some(0), most: Some(100) }
             }
-            (ValueType::Counter, _) => Op::Add { amount: i64::from(what) - 100 },
+            (ValueType::Counter, _) => Op::Add { amount: i64::from(choice) - 100 },
             (ValueType::Register, 5) if log => {
                 Op::CompareAndSet { expected: Expected::Absent, new_value: Some(value()) }
             }
@@ -574,14 +574,14 @@ impl World {
     }
 
     /// Both replicas of a node must give every reader the same values, with at least the same dependencies.
-    fn judge(&self, at: usize) -> Played {
+    fn check(&self, at: usize) -> Checked {
         let Node { swept, plain, .. } = &self.nodes[at];
         let overlay = self.overlay(at);
         for overlay in [None, Some(&overlay)] {
-            let what = format!("the rows at n{at}");
+            let label = format!("the rows at n{at}");
             let (swept_rows, _) = scan(swept, overlay)?;
             let (plain_rows, _) = scan(plain, overlay)?;
-            same(&what, swept_rows, plain_rows)?;
+            same(&label, swept_rows, plain_rows)?;
             for key in KEYS.map(key) {
                 let one = get(swept, &key, overlay)?;
                 let other = get(plain, &key, overlay)?;
@@ -589,8 +589,8 @@ impl World {
                     let exists = row.as_ref().filter(|row| row.exists());
                     exists.map(|row| (row.version, row.read(self.value_type)))
                 };
-                same(&what, shown(&one), shown(&other))?;
-                self.judge_what_follows(at, &one, &other)?;
+                same(&label, shown(&one), shown(&other))?;
+                self.check_deps(at, &one, &other)?;
             }
         }
         Ok(())
@@ -598,15 +598,10 @@ impl World {
 
     /// Pitfalls 16a and B14: a client that reads a deleted key, or a value written after the deletion,
     /// depends on the deletion and its dependencies, even if the tombstone was dropped.
-    fn judge_what_follows(
-        &self,
-        at: usize,
-        swept: &Option<ValueRow>,
-        plain: &Option<ValueRow>,
-    ) -> Played {
+    fn check_deps(&self, at: usize, swept: &Option<ValueRow>, plain: &Option<ValueRow>) -> Checked {
         let meta = self.nodes[at].swept.range().meta();
         let (mut stamp, mut past) = match self.rule {
-            Rule::WithoutMarks => (CommitTimestamp::ZERO, Dependencies::default()),
+            Rule::WithoutGcMetadata => (CommitTimestamp::ZERO, Dependencies::default()),
             // These drop rows without the range's knowledge, which the reads must show.
             Rule::MinuteEarly | Rule::WithoutIdle | Rule::WithoutLastStamp => return Ok(()),
             Rule::Right => (meta.gc_stamp, meta.gc_past.clone()),
@@ -622,7 +617,7 @@ impl World {
                 row.stamp
             ));
         }
-        if !self.is_followed(&row.past, &past) {
+        if !self.covers(&row.past, &past) {
             return Err(format!(
                 "a reader at n{at} depends on {past:?}, which does not cover {:?}",
                 row.past
@@ -632,7 +627,7 @@ impl World {
     }
 
     /// Whether the dependencies include everything in `wanted` that is not stable.
-    fn is_followed(&self, wanted: &Dependencies, past: &Dependencies) -> bool {
+    fn covers(&self, wanted: &Dependencies, past: &Dependencies) -> bool {
         let stable = self.stable();
         let has = |(node, position): &(NodeId, Timestamp)| {
             past.seen.of(*node) >= *position || stable.of(*node) >= *position
@@ -661,11 +656,11 @@ fn fault(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, swept: T, plain: T) -> Result<T, String> {
+fn same<T: PartialEq + std::fmt::Debug>(label: &str, swept: T, plain: T) -> Result<T, String> {
     if swept == plain {
         return Ok(swept);
     }
-    Err(format!("{what}: {swept:?} where rows were dropped, and {plain:?} where none were"))
+    Err(format!("{label}: {swept:?} where rows were dropped, and {plain:?} where none were"))
 }
 
 fn reader(replica: &Replica) -> Result<Reader<'_>, String> {
@@ -698,7 +693,7 @@ fn scan(replica: &Replica, overlay: Option<&Overlay>) -> Result<(Rows, Dependenc
 }
 
 /// Drops the rows that a replica with a wrong horizon would drop.
-fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Played {
+fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Checked {
     let meta = replica.range().meta().clone();
     let mut folded: Vec<_> = meta.origins.iter().map(|origin| origin.folded).collect();
     folded.sort();
@@ -712,11 +707,11 @@ fn drop_wrongly(rule: Rule, replica: &mut Replica) -> Played {
     if rule == Rule::MinuteEarly {
         least = least.plus_ms(60_000);
     }
-    let may_go = |time: Timestamp| least >= time.plus_ms(LIFETIME_MS);
+    let can_drop = |time: Timestamp| least >= time.plus_ms(LIFETIME_MS);
     let lost = replica.lose(|kind, row| match kind {
-        RowKind::Id(id) => may_go(id.birth),
+        RowKind::Id(id) => can_drop(id.birth),
         RowKind::Value => {
-            ValueRow::decode(row).is_ok_and(|row| !row.exists() && may_go(row.stamp.time))
+            ValueRow::decode(row).is_ok_and(|row| !row.exists() && can_drop(row.stamp.time))
         }
     });
     lost.map_err(fault)

@@ -5,40 +5,40 @@
 
 use latitude_types::{RangeId, Timestamp};
 
-use super::Mark;
+use super::Watermark;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Column {
     /// Ordered by range.
-    marks: Vec<(RangeId, Mark)>,
+    watermarks: Vec<(RangeId, Watermark)>,
     /// The lowest W, and the number of ranges that have it.
     least: (Timestamp, usize),
 }
 
 impl Column {
-    pub(super) fn all(&self) -> &[(RangeId, Mark)] {
-        &self.marks
+    pub(super) fn all(&self) -> &[(RangeId, Watermark)] {
+        &self.watermarks
     }
 
     pub(super) fn least(&self) -> Timestamp {
         self.least.0
     }
 
-    pub(super) fn get(&self, range: RangeId) -> Option<&Mark> {
-        Some(&self.marks[self.place(range).ok()?].1)
+    pub(super) fn get(&self, range: RangeId) -> Option<&Watermark> {
+        Some(&self.watermarks[self.place(range).ok()?].1)
     }
 
     /// Adds a watermark, unless the range has one.
-    pub(super) fn add(&mut self, range: RangeId, mark: Mark) {
+    pub(super) fn add(&mut self, range: RangeId, watermark: Watermark) {
         if let Err(place) = self.place(range) {
-            self.marks.insert(place, (range, mark));
+            self.watermarks.insert(place, (range, watermark));
             self.find_least();
         }
     }
 
     pub(super) fn remove(&mut self, range: RangeId) {
         if let Ok(place) = self.place(range) {
-            self.marks.remove(place);
+            self.watermarks.remove(place);
             self.find_least();
         }
     }
@@ -47,13 +47,13 @@ impl Column {
     pub(super) fn change<T>(
         &mut self,
         range: RangeId,
-        change: impl FnOnce(&mut Mark) -> T,
+        change: impl FnOnce(&mut Watermark) -> T,
     ) -> Option<T> {
         let place = self.place(range).ok()?;
-        let (_, mark) = &mut self.marks[place];
-        let before = mark.up_to;
-        let result = change(mark);
-        if before == self.least.0 && mark.up_to > before {
+        let (_, watermark) = &mut self.watermarks[place];
+        let before = watermark.up_to;
+        let result = change(watermark);
+        if before == self.least.0 && watermark.up_to > before {
             self.least.1 -= 1;
             if self.least.1 == 0 {
                 self.find_least();
@@ -63,17 +63,17 @@ impl Column {
     }
 
     /// Changes each watermark, in the order of the ranges.
-    pub(super) fn change_all(&mut self, mut change: impl FnMut(RangeId, &mut Mark)) {
-        self.marks.iter_mut().for_each(|(range, mark)| change(*range, mark));
+    pub(super) fn change_all(&mut self, mut change: impl FnMut(RangeId, &mut Watermark)) {
+        self.watermarks.iter_mut().for_each(|(range, watermark)| change(*range, watermark));
         self.find_least();
     }
 
     fn place(&self, range: RangeId) -> Result<usize, usize> {
-        self.marks.binary_search_by_key(&range, |(range, _)| *range)
+        self.watermarks.binary_search_by_key(&range, |(range, _)| *range)
     }
 
     fn find_least(&mut self) {
-        let all = || self.marks.iter().map(|(_, mark)| mark.up_to);
+        let all = || self.watermarks.iter().map(|(_, watermark)| watermark.up_to);
         let least = all().min().unwrap_or_default();
         self.least = (least, all().filter(|up_to| *up_to == least).count());
     }

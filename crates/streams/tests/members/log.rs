@@ -20,7 +20,7 @@ pub(crate) enum Entry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Takes {
+pub(crate) enum OriginState {
     Active,
     Sealing,
     Sealed,
@@ -28,7 +28,7 @@ pub(crate) enum Takes {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
-    pub(crate) takes: Takes,
+    pub(crate) state: OriginState,
     pub(crate) folded: Timestamp,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Origin {
 #[derive(Clone, Default)]
 pub(crate) struct State {
     /// The commit timestamp of the last entry that has one.
-    pub(crate) stamp: CommitTimestamp,
+    pub(crate) commit_ts: CommitTimestamp,
     pub(crate) members: Rc<BTreeSet<NodeId>>,
     /// The index of the entry that set the members.
     pub(crate) members_at: usize,
@@ -46,13 +46,14 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn takes(&self, node: NodeId) -> Option<Takes> {
-        self.origins.get(&node).map(|origin| origin.takes)
+    pub(crate) fn state_of(&self, node: NodeId) -> Option<OriginState> {
+        self.origins.get(&node).map(|origin| origin.state)
     }
 
     /// The origins that have not stopped.
     pub(crate) fn unsealed(&self) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        let unsealed = self.origins.iter().filter(|(_, origin)| origin.takes != Takes::Sealed);
+        let unsealed =
+            self.origins.iter().filter(|(_, origin)| origin.state != OriginState::Sealed);
         unsealed.map(|(node, origin)| (*node, origin.folded))
     }
 }
@@ -76,40 +77,41 @@ impl Log {
 
     /// The index at which a sealed origin was sealed.
     pub(crate) fn sealed_at(&self, node: NodeId) -> usize {
-        let is_before = |state: &State| state.takes(node) != Some(Takes::Sealed);
+        let is_before = |state: &State| state.state_of(node) != Some(OriginState::Sealed);
         self.0.iter().rposition(is_before).map_or(0, |before| before + 1)
     }
 
     /// Appends an entry, which is committed at once. Membership entries have no commit timestamp; those of other
     /// entries rise.
-    pub(crate) fn append(&mut self, entry: Entry, stamp: CommitTimestamp) -> usize {
+    pub(crate) fn append(&mut self, entry: Entry, commit_ts: CommitTimestamp) -> usize {
         let mut state = self.0.last().cloned().unwrap_or_default();
         let index = self.0.len();
         if !matches!(entry, Entry::Members(_)) {
-            assert!(stamp > state.stamp);
-            state.stamp = stamp;
+            assert!(commit_ts > state.commit_ts);
+            state.commit_ts = commit_ts;
         }
         let origins = Rc::make_mut(&mut state.origins);
         match entry {
             Entry::Members(members) => {
-                origins
-                    .retain(|node, origin| members.contains(node) || origin.takes != Takes::Sealed);
+                origins.retain(|node, origin| {
+                    members.contains(node) || origin.state != OriginState::Sealed
+                });
                 (state.members, state.members_at) = (Rc::new(members), index);
             }
             Entry::Admit(node) => {
-                let new = Origin { takes: Takes::Active, folded: stamp.time };
+                let new = Origin { state: OriginState::Active, folded: commit_ts.time };
                 origins.entry(node).or_insert(new);
             }
             Entry::Seal(node) => {
-                origins.get_mut(&node).expect("it is an origin").takes = Takes::Sealing
+                origins.get_mut(&node).expect("it is an origin").state = OriginState::Sealing
             }
             Entry::Sealed(node) => {
-                origins.get_mut(&node).expect("it is an origin").takes = Takes::Sealed
+                origins.get_mut(&node).expect("it is an origin").state = OriginState::Sealed
             }
             Entry::Fold(segments) => {
                 let base = Rc::make_mut(&mut state.base);
                 for (node, to) in segments {
-                    assert!(stamp.time > to);
+                    assert!(commit_ts.time > to);
                     if let Some(origin) = origins.get_mut(&node) {
                         origin.folded = origin.folded.max(to);
                         base.insert(node, origin.folded);

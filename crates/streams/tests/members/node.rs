@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use latitude_streams::{Applied, Followers, Frontier, Members, Visible, Watermarks};
 use latitude_types::{CommitTimestamp, Dependencies, NodeId, OriginTimestamps, RangeId, Timestamp};
 
-use crate::members::log::{State, Takes};
+use crate::members::log::{OriginState, State};
 
 pub(crate) struct Node {
     pub(crate) clock: u64,
     pub(crate) frontier: Frontier,
-    pub(crate) marks: Watermarks,
+    pub(crate) watermarks: Watermarks,
     pub(crate) visible: Visible,
     pub(crate) followers: Followers,
     pub(crate) applied: Applied,
     pub(crate) members: Members,
     /// The stable timestamps that other origins have announced.
     pub(crate) stable: OriginTimestamps,
-    pub(crate) noted: Noted,
+    pub(crate) persisted: Persisted,
     pub(crate) replicas: BTreeMap<RangeId, Replica>,
     /// Whether the node has paused applying its logs.
     pub(crate) lags: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Node {
 
 /// The progress that a node has reported, which survives restarts.
 #[derive(Default)]
-pub(crate) struct Noted {
+pub(crate) struct Persisted {
     /// V.
     pub(crate) shown: OriginTimestamps,
     /// W.
@@ -57,13 +57,13 @@ impl Node {
         Self {
             clock: 0,
             frontier: Frontier::default(),
-            marks: Watermarks::default(),
+            watermarks: Watermarks::default(),
             visible: Visible::default(),
             followers: Followers::default(),
             applied: Applied::default(),
             members: Members::new(here),
             stable: OriginTimestamps::default(),
-            noted: Noted::default(),
+            persisted: Persisted::default(),
             replicas: BTreeMap::new(),
             lags: false,
         }
@@ -79,7 +79,7 @@ impl Node {
         self.clock = self.clock.max(clock) + 1;
     }
 
-    pub(crate) fn lift(&mut self, here: NodeId) -> Timestamp {
+    pub(crate) fn advance_frontier(&mut self, here: NodeId) -> Timestamp {
         let now = self.tick();
         let durable = self.frontier.lift(now);
         self.visible.show_own(here, durable);
@@ -94,59 +94,59 @@ impl Node {
         range: RangeId,
         state: &State,
         leads: bool,
-        marks_stay: bool,
+        keep_watermarks: bool,
     ) {
-        self.clock = self.clock.max(state.stamp.time.0);
+        self.clock = self.clock.max(state.commit_ts.time.0);
         let Some(replica) = self.replicas.get_mut(&range).filter(|replica| replica.is_open) else {
             return;
         };
         self.members.applied(range, state.members_at as u64, state.members.iter().copied());
-        let begins = !replica.follows && (leads || state.takes(here).is_some());
+        let begins = !replica.follows && (leads || state.state_of(here).is_some());
         replica.follows |= begins;
         if !replica.follows {
             return;
         }
         for (origin, of) in state.origins.iter() {
-            self.marks.folded(range, *origin, of.folded);
+            self.watermarks.folded(range, *origin, of.folded);
             self.visible.folded(range, *origin, of.folded);
-            self.marks.seal(range, *origin, of.takes == Takes::Sealed);
+            self.watermarks.seal(range, *origin, of.state == OriginState::Sealed);
         }
-        if !marks_stay {
-            self.marks.retain_origins(range, |origin| state.origins.contains_key(&origin));
+        if !keep_watermarks {
+            self.watermarks.retain_origins(range, |origin| state.origins.contains_key(&origin));
             self.visible.retain_origins(range, |origin| state.origins.contains_key(&origin));
         }
         // Deltas that an earlier incarnation held are still on disk.
-        let noted = self.noted.held.get(&range).filter(|_| begins);
-        for (origin, noted) in noted.into_iter().flatten() {
-            let folded = self.marks.of(range, *origin).unwrap_or_default();
-            self.marks.lift(range, *origin, folded, *noted);
+        let persisted = self.persisted.held.get(&range).filter(|_| begins);
+        for (origin, persisted) in persisted.into_iter().flatten() {
+            let folded = self.watermarks.of(range, *origin).unwrap_or_default();
+            self.watermarks.lift(range, *origin, folded, *persisted);
         }
         self.advance(here);
     }
 
     pub(crate) fn advance(&mut self, here: NodeId) {
-        self.visible.advance(here, &self.marks, |_: &Dependencies| true);
+        self.visible.advance(here, &self.watermarks, |_: &Dependencies| true);
     }
 
     /// Persists the node's progress, which it may then report.
-    pub(crate) fn note(&mut self, states: impl Fn(RangeId, usize) -> CommitTimestamp) {
-        for origin in self.marks.origins() {
-            self.noted.shown.raise(origin, self.visible.of(origin));
+    pub(crate) fn persist(&mut self, states: impl Fn(RangeId, usize) -> CommitTimestamp) {
+        for origin in self.watermarks.origins() {
+            self.persisted.shown.raise(origin, self.visible.of(origin));
         }
         for (range, replica) in self.replicas.iter_mut().filter(|(_, replica)| replica.is_open) {
             replica.synced = replica.applied;
             let applied = states(*range, replica.applied);
-            let noted = self.noted.logs.entry(*range).or_default();
-            *noted = applied.max(*noted);
+            let persisted = self.persisted.logs.entry(*range).or_default();
+            *persisted = applied.max(*persisted);
             if replica.follows {
-                self.noted.held.insert(*range, self.marks.of_range(*range).collect());
+                self.persisted.held.insert(*range, self.watermarks.of_range(*range).collect());
             }
         }
     }
 
     /// Restarts the node: its memory is lost, and no replica is open yet.
     pub(crate) fn restart(&mut self, here: NodeId) {
-        self.marks = Watermarks::default();
+        self.watermarks = Watermarks::default();
         self.visible = Visible::default();
         self.followers = Followers::default();
         self.applied = Applied::default();
@@ -157,15 +157,15 @@ impl Node {
             replica.applied = replica.synced;
             self.members.expect(*range);
         }
-        self.lift(here);
+        self.advance_frontier(here);
     }
 
     pub(crate) fn delete(&mut self, range: RangeId) {
         self.replicas.remove(&range);
-        self.marks.forget(range);
+        self.watermarks.forget(range);
         self.visible.forget(range);
         self.members.forget(range);
-        self.noted.held.remove(&range);
+        self.persisted.held.remove(&range);
     }
 
     /// The stable timestamp of its own stream, if these nodes share a range with it.
@@ -175,21 +175,24 @@ impl Node {
     }
 
     /// The origin timestamps up to which tokens may omit writes, as far as this node knows.
-    pub(crate) fn unsaid(&self) -> OriginTimestamps {
-        let mut unsaid = self.noted.shown.clone();
-        unsaid.join(&self.stable);
-        unsaid
+    pub(crate) fn omitted(&self) -> OriginTimestamps {
+        let mut omitted = self.persisted.shown.clone();
+        omitted.join(&self.stable);
+        omitted
     }
 
     /// Whether a replica that may serve has everything that an empty token omits.
-    pub(crate) fn has_unsaid(
+    pub(crate) fn has_omitted(
         &self,
         here: NodeId,
         range: RangeId,
         applied: CommitTimestamp,
     ) -> bool {
-        let told = self.noted.logs.get(&range).copied().unwrap_or_default();
-        applied >= told
-            && self.visible.unreadable(here, Some(range), &self.unsaid(), &self.marks).is_none()
+        let report = self.persisted.logs.get(&range).copied().unwrap_or_default();
+        applied >= report
+            && self
+                .visible
+                .unreadable(here, Some(range), &self.omitted(), &self.watermarks)
+                .is_none()
     }
 }

@@ -18,12 +18,12 @@ pub(crate) enum Rule {
     /// A sealed origin is removed after every other member has applied its seal (pitfall M15).
     WaitBeforeRemoval,
     /// The watermark of a removed origin is dropped (pitfall M16).
-    MarksGoWithTheOrigin,
+    WatermarkDroppedWithOrigin,
     /// A leader that was never an origin folds everything before a write that removes the writes its session
     /// saw.
-    StrangerFoldsAll,
+    NonOriginFoldsAll,
     /// Tokens keep their dependencies on a log-only range, because every replica serves causal reads there.
-    LogOnlyIsNamed,
+    LogOnlyStaysInTokens,
 }
 
 impl Rule {
@@ -35,8 +35,8 @@ impl Rule {
         Self::SealedServesNothing,
         Self::StopBeforeReport,
         Self::WaitBeforeRemoval,
-        Self::MarksGoWithTheOrigin,
-        Self::StrangerFoldsAll,
-        Self::LogOnlyIsNamed,
+        Self::WatermarkDroppedWithOrigin,
+        Self::NonOriginFoldsAll,
+        Self::LogOnlyStaysInTokens,
     ];
 }

@@ -25,20 +25,20 @@ type Action = fn(&mut World);
 const WORK: [(usize, Action); 8] = [
     (16, World::write),
     (16, World::pull_some),
-    (8, World::tell_some),
+    (8, World::report_some),
     (8, World::deliver),
-    (8, World::conclude_some),
+    (8, World::compute_stable_some),
     (10, World::apply_some),
     (3, World::open_some),
     (8, World::control_all),
 ];
 
 /// Actions that each occur in half of the runs.
-const TROUBLE: [(usize, Action); 6] = [
+const FAULTS: [(usize, Action); 6] = [
     (2, World::lag),
     (1, World::cut),
     (1, World::restart),
-    (2, World::lift),
+    (2, World::advance_frontier),
     (2, World::fold_some),
     (4, World::clear),
 ];
@@ -60,7 +60,7 @@ pub(crate) struct World {
     /// The number of times that a replica could have served a causal read.
     pub(crate) served: usize,
     /// A violation: a write that removed less than its session saw.
-    ended_less: Option<String>,
+    incomplete_removal: Option<String>,
 }
 
 struct Range {
@@ -90,7 +90,7 @@ impl World {
             stable: BTreeMap::new(),
             directories: BTreeMap::new(),
             served: 0,
-            ended_less: None,
+            incomplete_removal: None,
         };
         world.create(RangeId(1), true);
         let with_streams = if world.chance(1, 2) { 1 } else { 2 };
@@ -129,9 +129,9 @@ impl World {
     /// Runs random steps with a check after each. Then finishes all changes in progress, and none may be
     /// stuck.
     pub(crate) fn run(&mut self) -> Result<(), String> {
-        let trouble = TROUBLE.into_iter().filter(|_| self.chance(1, 2));
+        let faults = FAULTS.into_iter().filter(|_| self.chance(1, 2));
         let often = |(weight, act)| vec![act; weight];
-        let actions: Vec<_> = trouble.chain(WORK).flat_map(often).collect();
+        let actions: Vec<_> = faults.chain(WORK).flat_map(often).collect();
         for _ in 0..STEPS {
             actions[self.below(actions.len())](self);
             self.check()?;
@@ -222,11 +222,11 @@ impl World {
     }
 
     fn follow_log(&mut self, at: usize, node: NodeId) {
-        let marks_stay = self.leaves_out(Rule::MarksGoWithTheOrigin);
+        let keep_watermarks = self.leaves_out(Rule::WatermarkDroppedWithOrigin);
         let range = &self.ranges[at];
         let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let Some(replica) = of_node.replicas.get(&range.id) else { return };
         let (state, leads) = (range.log.at(replica.applied), range.leader == node);
-        of_node.follow_log(node, range.id, state, leads && !range.log_only, marks_stay);
+        of_node.follow_log(node, range.id, state, leads && !range.log_only, keep_watermarks);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use latitude_types::{CommitTimestamp, NodeId, OriginTimestamps, Timestamp};
 
 use super::World;
-use crate::members::log::{Entry, Takes};
+use crate::members::log::{Entry, OriginState};
 use crate::members::rule::Rule;
 
 /// A running change of a range's members.
@@ -13,9 +13,9 @@ pub(super) struct Change {
     node: NodeId,
     joins: bool,
     /// A log index, and the members that have confirmed applying it and counting its members.
-    answers: (usize, BTreeSet<NodeId>),
+    confirmations: (usize, BTreeSet<NodeId>),
     /// Set when all members have confirmed, to a time at or above all their clocks.
-    answered: Option<Timestamp>,
+    confirmed: Option<Timestamp>,
 }
 
 impl Change {
@@ -56,7 +56,7 @@ impl World {
             let leader = fit[self.below(fit.len())];
             let range = &mut self.ranges[at];
             if let Some(change) = range.change.as_mut().filter(|_| range.leader != leader) {
-                (change.answers, change.answered) = Default::default();
+                (change.confirmations, change.confirmed) = Default::default();
             }
             range.leader = leader;
         }
@@ -74,7 +74,7 @@ impl World {
         let held = |(origin, folded): (NodeId, Timestamp)| {
             let held = match origin == range.leader {
                 true => leader.frontier.durable(),
-                false => leader.marks.of(range.id, origin)?,
+                false => leader.watermarks.of(range.id, origin)?,
             };
             (held > folded).then_some((origin, held))
         };
@@ -99,7 +99,7 @@ impl World {
         for origin in &behind {
             let clock = needed(*origin).0;
             self.node(*origin).merge(clock);
-            self.node(*origin).lift(*origin);
+            self.node(*origin).advance_frontier(*origin);
             self.pull(leader, *origin, false);
         }
         if !behind.is_empty() {
@@ -118,9 +118,9 @@ impl World {
         self.elect(at);
         let range = &self.ranges[at];
         let (leader, of_leader) = (range.leader, &self.nodes[&range.leader]);
-        let is_origin = range.log.now().takes(leader).is_some();
-        let has_folded = if is_origin || self.leaves_out(Rule::StrangerFoldsAll) {
-            let mut seen: OriginTimestamps = of_leader.unsaid();
+        let is_origin = range.log.now().state_of(leader).is_some();
+        let has_folded = if is_origin || self.leaves_out(Rule::NonOriginFoldsAll) {
+            let mut seen: OriginTimestamps = of_leader.omitted();
             seen.raise(leader, of_leader.frontier.durable());
             self.has_folded(at, |origin| seen.of(origin))
         } else {
@@ -129,7 +129,8 @@ impl World {
             self.has_folded(at, |_| clock)
         };
         if has_folded {
-            self.ended_less = self.ended_less.take().or_else(|| self.missing_in_base(at));
+            self.incomplete_removal =
+                self.incomplete_removal.take().or_else(|| self.missing_in_base(at));
             self.append(at, Entry::Write);
         }
     }
@@ -160,8 +161,8 @@ impl World {
         if is_possible {
             // The directory adds a new node late, and drops a leaving one early.
             range.records.push(others);
-            let (answers, answered) = Default::default();
-            range.change = Some(Change { node, joins, answers, answered });
+            let (confirmations, confirmed) = Default::default();
+            range.change = Some(Change { node, joins, confirmations, confirmed });
         }
     }
 
@@ -184,15 +185,15 @@ impl World {
             self.publish(at);
             return None;
         }
-        let Some(answered) = change.answered else {
+        let Some(confirmed) = change.confirmed else {
             let all = self.leaves_out(Rule::WaitBeforeAdmission)
-                || self.ask(at, &mut change, state.members_at);
+                || self.confirm(at, &mut change, state.members_at);
             if all && applied >= state.members_at {
-                change.answered = Some(Timestamp(self.nodes[&leader].clock));
+                change.confirmed = Some(Timestamp(self.nodes[&leader].clock));
             }
             return Some(change);
         };
-        if !self.leaves_out(Rule::FoldBeforeAdmission) && !self.has_folded(at, |_| answered) {
+        if !self.leaves_out(Rule::FoldBeforeAdmission) && !self.has_folded(at, |_| confirmed) {
             return Some(change);
         }
         self.admit(at, node);
@@ -214,19 +215,19 @@ impl World {
             }
             return Some(change);
         }
-        match state.takes(node) {
-            Some(Takes::Active) => {
+        match state.state_of(node) {
+            Some(OriginState::Active) => {
                 self.append(at, Entry::Seal(node));
                 return Some(change);
             }
-            Some(Takes::Sealing) => {
+            Some(OriginState::Sealing) => {
                 self.seal(at, node);
                 return Some(change);
             }
-            Some(Takes::Sealed) => {
+            Some(OriginState::Sealed) => {
                 let sealed_at = self.ranges[at].log.sealed_at(node);
                 if !self.leaves_out(Rule::WaitBeforeRemoval)
-                    && !self.ask(at, &mut change, sealed_at)
+                    && !self.confirm(at, &mut change, sealed_at)
                 {
                     return Some(change);
                 }
@@ -246,10 +247,10 @@ impl World {
         let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let replica = of_node.replicas.get_mut(&id).expect("an origin has a replica");
         let has_stopped = replica.is_open
-            && self.ranges[at].log.at(replica.applied).takes(node) == Some(Takes::Sealing);
+            && self.ranges[at].log.at(replica.applied).state_of(node) == Some(OriginState::Sealing);
         if has_stopped || self.without == Some(Rule::StopBeforeReport) {
             replica.synced = replica.applied;
-            let last = of_node.lift(node);
+            let last = of_node.advance_frontier(node);
             let clock = of_node.clock;
             self.node(leader).merge(clock);
             self.append(at, Entry::Fold(vec![(node, last)]));
@@ -259,25 +260,25 @@ impl World {
 
     /// Checks that one more member has applied an entry and counts its members. Returns whether all others
     /// have.
-    fn ask(&mut self, at: usize, change: &mut Change, index: usize) -> bool {
+    fn confirm(&mut self, at: usize, change: &mut Change, index: usize) -> bool {
         let (id, leader) = (self.ranges[at].id, self.ranges[at].leader);
-        if change.answers.0 != index {
-            change.answers = (index, BTreeSet::new());
+        if change.confirmations.0 != index {
+            change.confirmations = (index, BTreeSet::new());
         }
         let members = self.ranges[at].log.now().members.clone();
         let is_silent =
-            |member: &&NodeId| **member != change.node && !change.answers.1.contains(member);
+            |member: &&NodeId| **member != change.node && !change.confirmations.1.contains(member);
         let silent: Vec<_> = members.iter().filter(is_silent).copied().collect();
-        let Some(asked) = silent.first().copied() else { return true };
-        let of_asked = self.node(asked);
-        let replica = of_asked.replicas.get_mut(&id).expect("it is a member");
+        let Some(member) = silent.first().copied() else { return true };
+        let of_member = self.node(member);
+        let replica = of_member.replicas.get_mut(&id).expect("it is a member");
         if replica.is_open && replica.applied >= index {
             replica.synced = replica.applied;
-            let clock = of_asked.clock;
+            let clock = of_member.clock;
             self.node(leader).merge(clock);
-            change.answers.1.insert(asked);
+            change.confirmations.1.insert(member);
         }
-        silent.len() == 1 && change.answers.1.contains(&asked)
+        silent.len() == 1 && change.confirmations.1.contains(&member)
     }
 
     /// Updates the directory to the current members.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use latitude_types::{NodeId, Timestamp};
 
 use super::{Range, World};
-use crate::members::log::{State, Takes};
+use crate::members::log::{OriginState, State};
 use crate::members::node::{Node, Replica};
 use crate::members::rule::Rule;
 
@@ -19,20 +19,20 @@ impl World {
                 };
                 let state = range.log.at(replica.applied);
                 if self.may_serve(*here, replica, state)
-                    && node.has_unsaid(*here, range.id, state.stamp)
+                    && node.has_omitted(*here, range.id, state.commit_ts)
                 {
                     self.served += 1;
                     self.check_read(range, *here, node, replica.applied)?;
                 }
             }
         }
-        self.ended_less.take().map_or(Ok(()), Err)
+        self.incomplete_removal.take().map_or(Ok(()), Err)
     }
 
     fn may_serve(&self, here: NodeId, replica: &Replica, state: &State) -> bool {
-        match state.takes(here) {
+        match state.state_of(here) {
             _ if replica.log_only => true,
-            Some(takes) => takes == Takes::Active || self.leaves_out(Rule::SealedServesNothing),
+            Some(of) => of == OriginState::Active || self.leaves_out(Rule::SealedServesNothing),
             None => false,
         }
     }
@@ -46,7 +46,7 @@ impl World {
         applied: usize,
     ) -> Result<(), String> {
         let state = range.log.at(applied);
-        if state.stamp < range.by_all {
+        if state.commit_ts < range.by_all {
             let id = range.id;
             return Err(format!(
                 "{here} serves {id} without an entry reported as applied everywhere"
@@ -54,15 +54,15 @@ impl World {
         }
         for (origin, writes) in range.writes.iter().filter(|(origin, _)| **origin != here) {
             let base = state.base.get(origin).copied().unwrap_or_default();
-            let held = node.marks.of(range.id, *origin).unwrap_or_default();
+            let held = node.watermarks.of(range.id, *origin).unwrap_or_default();
             let has = base.max(held.min(node.visible.of(*origin)));
             let mut lacks =
                 writes.range(has.next()..).take_while(|(at, _)| **at <= self.stable_of(*origin));
             // A token includes the entry that admitted the origin, unless every replica has applied it.
-            let unnamed = |admitted: usize| {
-                admitted <= applied || range.log.at(admitted).stamp <= range.by_all
+            let is_omitted = |admitted: usize| {
+                admitted <= applied || range.log.at(admitted).commit_ts <= range.by_all
             };
-            if let Some((at, _)) = lacks.find(|(_, admitted)| unnamed(**admitted)) {
+            if let Some((at, _)) = lacks.find(|(_, admitted)| is_omitted(**admitted)) {
                 let id = range.id;
                 return Err(format!(
                     "{here} serves {id} without the stable write of {origin} at {at}"
@@ -113,12 +113,12 @@ impl World {
         }
         self.messages.clear();
         let durable: BTreeMap<_, _> =
-            nodes.iter().map(|node| (*node, self.node(*node).lift(*node))).collect();
+            nodes.iter().map(|node| (*node, self.node(*node).advance_frontier(*node))).collect();
         for node in &nodes {
             nodes.iter().for_each(|origin| self.pull(*node, *origin, false));
         }
         for _ in 0..20 {
-            nodes.iter().for_each(|node| self.tell(*node));
+            nodes.iter().for_each(|node| self.send_reports(*node));
         }
         while let Some((to, clock, message)) = self.messages.pop() {
             self.receive(to, clock, message);
@@ -126,11 +126,11 @@ impl World {
         for (origin, durable) in durable {
             for (here, node) in &self.nodes {
                 let shown = node.visible.of(origin);
-                if node.marks.taking().contains(&origin) && shown < durable {
+                if node.watermarks.taking().contains(&origin) && shown < durable {
                     return Err(format!("at {here}, V of {origin} is stuck at {shown}"));
                 }
             }
-            let stable = self.conclude(origin);
+            let stable = self.compute_stable(origin);
             if stable < durable {
                 return Err(format!("the stable timestamp of {origin} is stuck at {stable}"));
             }

@@ -5,12 +5,12 @@ use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
 use super::controller::Change;
 use super::{NODES, World};
-use crate::members::log::{Entry, Takes};
+use crate::members::log::{Entry, OriginState};
 use crate::members::rule::Rule;
 
 pub(super) enum Message {
     /// A node's progress in the stream and the logs of another.
-    Told { from: NodeId, told: Told, logs: Vec<(RangeId, CommitTimestamp)> },
+    Report { from: NodeId, report: Told, logs: Vec<(RangeId, CommitTimestamp)> },
     /// A piece of an origin's stream.
     Stretch {
         origin: NodeId,
@@ -29,7 +29,7 @@ impl World {
         self.cut = (node.unwrap_or_else(|| self.any_node()), self.any_node());
     }
 
-    fn hears(&self, node: NodeId, other: NodeId) -> bool {
+    fn can_reach(&self, node: NodeId, other: NodeId) -> bool {
         self.cut != (node, other) && self.cut != (other, node)
     }
 
@@ -42,20 +42,20 @@ impl World {
         }
         let of_node = self.nodes.get_mut(&node).expect("the node exists");
         let Some(replica) = of_node.replicas.get(&range.id).filter(|it| it.is_open) else { return };
-        if range.log.at(replica.applied).takes(node) != Some(Takes::Active) {
+        if range.log.at(replica.applied).state_of(node) != Some(OriginState::Active) {
             return;
         }
-        let position = of_node.tick();
-        assert!(of_node.frontier.give(position));
-        of_node.frontier.synced(position);
-        of_node.visible.show_own(node, position);
+        let origin_ts = of_node.tick();
+        assert!(of_node.frontier.give(origin_ts));
+        of_node.frontier.synced(origin_ts);
+        of_node.visible.show_own(node, origin_ts);
         let admitted = range.admitted[&node];
-        range.writes.entry(node).or_default().insert(position, admitted);
+        range.writes.entry(node).or_default().insert(origin_ts, admitted);
     }
 
-    pub(super) fn lift(&mut self) {
+    pub(super) fn advance_frontier(&mut self) {
         let node = self.any_node();
-        self.node(node).lift(node);
+        self.node(node).advance_frontier(node);
     }
 
     /// A node pulls the streams of some origins.
@@ -71,13 +71,13 @@ impl World {
 
     /// A node pulls an origin's stream. The reply arrives at once or later.
     pub(super) fn pull(&mut self, node: NodeId, origin: NodeId, late: bool) {
-        if node == origin || !self.hears(node, origin) {
+        if node == origin || !self.can_reach(node, origin) {
             return;
         }
         let to = self.node(origin).frontier.durable();
-        let stable = self.conclude(origin);
+        let stable = self.compute_stable(origin);
         let (of_node, of_origin) = (&self.nodes[&node], &self.nodes[&origin]);
-        let kept = |range| Some((range, of_node.marks.kept(range, origin)?.1));
+        let kept = |range| Some((range, of_node.watermarks.kept(range, origin)?.1));
         let wanted: Vec<_> = of_origin.replicas.keys().filter_map(|range| kept(*range)).collect();
         let Some(from) = wanted.iter().map(|(_, streamed)| *streamed).min() else { return };
         let ranges = wanted.into_iter().map(|(range, _)| range).collect();
@@ -89,29 +89,29 @@ impl World {
         }
     }
 
-    pub(super) fn tell_some(&mut self) {
+    pub(super) fn report_some(&mut self) {
         for node in (1..=NODES).map(NodeId) {
             if self.chance(1, 2) {
-                self.tell(node);
+                self.send_reports(node);
             }
         }
     }
 
     /// A node persists its progress and reports it to some others.
-    pub(super) fn tell(&mut self, from: NodeId) {
+    pub(super) fn send_reports(&mut self, from: NodeId) {
         let ranges = &self.ranges;
         let of_node = self.nodes.get_mut(&from).expect("the node exists");
-        of_node.note(|id, applied| {
+        of_node.persist(|id, applied| {
             let range = ranges.iter().find(|range| range.id == id).expect("it exists");
-            range.log.at(applied).stamp
+            range.log.at(applied).commit_ts
         });
         for to in (1..=NODES).map(NodeId).filter(|to| *to != from) {
-            if self.hears(to, from) && self.chance(2, 3) {
+            if self.can_reach(to, from) && self.chance(2, 3) {
                 let of_node = &self.nodes[&from];
-                let shown = of_node.noted.shown.of(to);
-                let told = Told { shown, ..Told::default() };
-                let logs = of_node.noted.logs.iter().map(|(range, at)| (*range, *at)).collect();
-                self.messages.push((to, of_node.clock, Message::Told { from, told, logs }));
+                let shown = of_node.persisted.shown.of(to);
+                let report = Told { shown, ..Told::default() };
+                let logs = of_node.persisted.logs.iter().map(|(range, at)| (*range, *at)).collect();
+                self.messages.push((to, of_node.clock, Message::Report { from, report, logs }));
             }
         }
     }
@@ -129,13 +129,13 @@ impl World {
         let node = self.node(to);
         node.merge(clock);
         match message {
-            Message::Told { from, told, logs } => {
-                node.followers.hear(from, told);
+            Message::Report { from, report, logs } => {
+                node.followers.hear(from, report);
                 logs.into_iter().for_each(|(range, at)| node.applied.hear(range, from, at));
             }
             Message::Stretch { origin, ranges, from, to: up_to, stable } => {
                 for range in ranges {
-                    node.marks.lift(range, origin, from, up_to);
+                    node.watermarks.lift(range, origin, from, up_to);
                 }
                 node.advance(to);
                 node.stable.raise(origin, stable);
@@ -143,14 +143,14 @@ impl World {
         }
     }
 
-    pub(super) fn conclude_some(&mut self) {
+    pub(super) fn compute_stable_some(&mut self) {
         let node = self.any_node();
-        self.conclude(node);
+        self.compute_stable(node);
     }
 
     /// Computes the limits up to which tokens may omit dependencies: the stable timestamp of a node's stream,
     /// and the commit timestamps that all replicas have applied.
-    pub(super) fn conclude(&mut self, node: NodeId) -> Timestamp {
+    pub(super) fn compute_stable(&mut self, node: NodeId) -> Timestamp {
         let of_node = &self.nodes[&node];
         let mut members = of_node.members.clone();
         if self.leaves_out(Rule::OpenFirst) {
@@ -166,11 +166,11 @@ impl World {
         }
         let has_streams = |id| self.ranges.iter().any(|range| range.id == id && !range.log_only);
         let stable = of_node.own_stable(node, members.sharers(has_streams));
-        let all_omit = self.leaves_out(Rule::LogOnlyIsNamed);
+        let all_omit = self.leaves_out(Rule::LogOnlyStaysInTokens);
         for range in self.ranges.iter_mut().filter(|range| all_omit || !range.log_only) {
             let Some(members) = members.of(range.id) else { continue };
             let of_node = self.nodes.get_mut(&node).expect("the node exists");
-            let own = of_node.noted.logs.get(&range.id).copied().unwrap_or_default();
+            let own = of_node.persisted.logs.get(&range.id).copied().unwrap_or_default();
             of_node.applied.hear(range.id, node, own);
             let by_all = of_node.applied.by_all(range.id, members.iter().copied());
             range.by_all = by_all.max(range.by_all);
