@@ -32,7 +32,7 @@
 
 mod hybrid;
 mod offset;
-mod others;
+mod peers;
 mod physical;
 mod slew;
 
@@ -41,5 +41,5 @@ pub use hybrid::{
     MAX_CLOCK_OFFSET_DEFAULT, Reading, ReceiveError, Refusal,
 };
 pub use offset::{Judge, Offset, OffsetQuorum};
-pub use others::{OtherClocks, WallVerdict, judge_wall, majority_time};
+pub use peers::{OtherClocks, WallVerdict, judge_wall, majority_time};
 pub use physical::{ManualClock, PhysicalClock, SkewedClock};

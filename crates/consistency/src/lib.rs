@@ -19,21 +19,21 @@
 //! This crate does not know how a read is executed or where the log is.
 
 mod closed;
+mod deps;
 #[cfg(test)]
 mod fuzz;
 mod ids;
 mod lease;
 mod level;
-mod past;
 mod rounds;
 mod serving;
 mod token;
 
 pub use closed::{Closed, ClosedTimes, LogPlace, closed_up_to, staleness};
+pub use deps::{Demand, demand};
 pub use ids::{Origin, OriginStatus, check_id_age, local_id_may_be_dropped, log_id_may_be_dropped};
 pub use lease::{ClockLook, Grant, LeaseRule, lease_usable, silence_after_start};
 pub use level::{KeyspaceLevels, Operation, Plan, Route, plan};
-pub use past::{Demand, demand};
 pub use rounds::{Completed, NextRound, ROUND_SPACING_MIN, ROUNDS_IN_FLIGHT_MAX, RoundId, Rounds};
 pub use serving::{Known, SequentialRead};
 pub use token::{TOKEN_LEN_MAX, Token};
