@@ -15,7 +15,7 @@ use crate::slew::Slew;
 /// The default of ε, the largest difference between two healthy clocks.
 pub const MAX_CLOCK_OFFSET_DEFAULT: Duration = Duration::from_millis(500);
 
-/// How far ahead of the clock a new bound is. A disk may stall this long before the clock stops.
+/// The lead of a new bound over the clock. A disk may stall this long before the clock stops.
 pub const BOUND_RESERVE: Duration = Duration::from_secs(3);
 
 /// A higher bound is requested when less than this is left.
