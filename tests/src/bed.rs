@@ -10,7 +10,7 @@ use latitude_jepsen::Target;
 use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, RoundTrips, US};
 use tokio::sync::{Mutex, MutexGuard};
 
-/// The time limit for everything that must happen, even on a busy machine.
+/// The time limit for every wait, long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The clusters of one test executable run one after the other: two at once would slow each other down.
@@ -63,7 +63,8 @@ impl Bed {
             .await
     }
 
-    /// Starts a cluster that `shape` configures. Waits until no other cluster of this executable runs.
+    /// Starts a cluster with the settings of `configure`. Waits until no other cluster of this executable
+    /// runs.
     ///
     /// # Errors
     /// If the cluster does not start.
@@ -95,11 +96,11 @@ impl Bed {
         Client::builder().seeds(seeds).region(region).timeout(PATIENCE).build()
     }
 
-    /// The number that the cluster has given a node, which is counted from 0 here. The cluster and the
+    /// The id that the cluster has assigned to the node with this index, counted from 0. The cluster and the
     /// testbed number nodes independently: a process called n1 need not be the node n1.
     ///
     /// # Errors
-    /// If the node does not answer.
+    /// If the node is unreachable.
     pub async fn number(&self, node: usize) -> Result<u32> {
         let address = self.cluster.node(node).address().to_string();
         Ok(self.client(EU).status_of(&address).await?.node)
@@ -113,7 +114,7 @@ impl Bed {
         self.keyspace_of(name, ranges, wire::ValueType::Register).await
     }
 
-    /// The same as [`Bed::keyspace`], for any type of value.
+    /// The same as [`Fixture::keyspace`], for any type of value.
     ///
     /// # Errors
     /// If the cluster refuses.
@@ -176,7 +177,7 @@ impl Bed {
         .await
     }
 
-    /// The cluster as the load of `latitude-jepsen` uses it.
+    /// The cluster as a target for the load of `latitude-jepsen`.
     pub fn target(&self) -> Target {
         let clients = regions().map(|region| (region.to_owned(), self.client(region)));
         let nodes = self.cluster.nodes().iter();

@@ -1,15 +1,15 @@
 //! Shared parts of the black-box tests: a cluster of processes, clients in its regions, recorded load.
 //!
 //! ```text
-//!   Bed ── Cluster (testbed: processes, links) ── logs, stores, history: one directory, kept on failure
+//!   Fixture ── Cluster (testbed: processes, links) ── logs, stores, history: one directory, kept on failure
 //!    ├─ client(region)   the SDK
 //!    ├─ raw(node)        one node by bare gRPC
 //!    ├─ Load             recorded processes (latitude-jepsen) ─▶ history ─▶ checker
 //!    └─ litmus           small programs ─▶ outcomes ─▶ checker
 //! ```
 //!
-//! These tests contain only what needs real processes, disks or sockets. Waits have long time limits and end
-//! in an error that names the condition. No test checks how long something took.
+//! These tests cover only behaviour that needs real processes, disks or sockets. Waits have long time limits,
+//! and fail with an error that names the condition. No test checks a latency.
 
 pub mod bed;
 pub mod litmus;

@@ -118,7 +118,7 @@ async fn session(keyspace: &Keyspace, steps: &[Step], run: usize) -> Result<Vec<
     Ok(seen)
 }
 
-/// The key that a program calls `name`, in this run. It is in another range than the run's other keys.
+/// The key for a program's variable `name` in this run. It is in another range than the run's other keys.
 fn key(name: &str, run: usize) -> String {
     let place = name.bytes().map(usize::from).sum::<usize>() * LETTERS.len() / 3 + run;
     format!("{}-{run}-{name}", LETTERS[place % LETTERS.len()] as char)

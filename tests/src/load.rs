@@ -1,4 +1,4 @@
-//! Recorded load, with the least that a test with one fault wants of it.
+//! A recorded load, with the minimum numbers of operations that a test with one fault needs.
 
 use std::ops::{Deref, DerefMut};
 
@@ -78,13 +78,13 @@ impl Load {
     }
 }
 
-/// The minimum numbers for a history that can show something.
+/// The minimum counts for a meaningful history.
 struct Wanted {
     /// Operations that succeeded; a fifth of them after the fault.
     ok: u64,
     /// Operations that continued a session by its token.
     handed_on: u64,
-    /// Sequential reads that a replica answered by its closed timestamp.
+    /// Sequential reads that a replica served by its closed timestamp.
     by_closed_time: u64,
 }
 

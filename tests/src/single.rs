@@ -86,7 +86,7 @@ impl Single {
         Ok(())
     }
 
-    /// Waits until the node exits by itself with an error. Returns its output.
+    /// Waits until the node exits with an error. Returns its output.
     ///
     /// # Errors
     /// If it keeps running, or exits successfully.

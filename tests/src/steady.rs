@@ -28,7 +28,7 @@ impl Steady {
         Self::with_clients(|region| bed.client(region), keyspace)
     }
 
-    /// The same, with a client of one's own for each region.
+    /// The same, with a custom client for each region.
     pub fn with_clients(client: impl Fn(&str) -> Client, keyspace: &str) -> Self {
         let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let mut workers = JoinSet::new();
@@ -66,15 +66,15 @@ impl Steady {
         Self { workers, done, stop }
     }
 
-    /// The number of operations answered so far.
+    /// The number of operations completed so far.
     pub fn done(&self) -> u64 {
         self.done.load(Ordering::SeqCst)
     }
 
-    /// Waits until `operations` more operations are answered.
+    /// Waits until `operations` more operations have completed.
     ///
     /// # Errors
-    /// If a client sees an error, or they are not answered in time.
+    /// If a client sees an error, or they do not complete in time.
     pub async fn advance(&mut self, operations: u64) -> Result<()> {
         let (from, deadline) = (self.done(), Instant::now() + PATIENCE);
         while self.done() < from + operations {

@@ -1,5 +1,5 @@
-//! Bad input over real gRPC. Each request is refused with its own reason and a sentence that says what to do;
-//! none causes a panic, hangs or loses a write. Also tests the largest values, over long distances.
+//! Bad input over real gRPC. Each request is rejected with its own reason and an explanation, and none causes
+//! a panic, hangs or loses a write. Also tests the largest values over long distances.
 
 mod sequential;
 
@@ -80,7 +80,7 @@ fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
     Operation::Put(v1::Put { key: key.into(), value: value.into(), ..v1::Put::default() })
 }
 
-/// Returns for each command what is wrong with it, and the reason for its refusal.
+/// Invalid commands, each with a description and the expected reason.
 fn bad_commands(keyspace_id: u32) -> Vec<(&'static str, v1::Command, Reason)> {
     let with = |operation| raw::command(KEYSPACE, operation);
     let at = |level, operation| v1::Command { level, ..with(operation) };
@@ -171,7 +171,7 @@ fn ensure_refused(what: &str, error: &Error, reasons: &[Reason]) -> Result<()> {
 }
 
 async fn a_deadline_that_passes_is_told(node: &Raw) -> Result<()> {
-    // The quorum is an ocean away, so one millisecond passes before it can answer.
+    // The quorum is an ocean away, so it cannot reply within one millisecond.
     let command = v1::Command { timeout_ms: 1, ..raw::command(KEYSPACE, get("k")) };
     let error = node.execute(command).await.err().context("an ocean was crossed in 1 ms")?;
     ensure_refused("a deadline", &error, &[Reason::DeadlinePast, Reason::DeadlineExceeded])
@@ -195,7 +195,7 @@ async fn a_batch_too_large_is_refused(node: &Raw) -> Result<()> {
     Ok(())
 }
 
-/// Sends these bytes as a message. Returns the node's answer.
+/// Sends these bytes as a message. Returns the node's reply.
 async fn said(node: &Raw, call: &str, bytes: Bytes) -> Result<Result<Option<Bytes>, Status>> {
     let path = format!("/latitude.v1.Latitude/{call}").parse()?;
     let mut grpc = tonic::client::Grpc::new(node.channel());
@@ -288,7 +288,7 @@ async fn bytes_that_are_no_message_are_refused(node: &Raw) -> Result<()> {
     Ok(())
 }
 
-/// The SDK refuses what every server would refuse, and passes on the server's errors.
+/// The SDK rejects requests that every server would reject, and returns the server's errors.
 async fn the_sdk_tells_the_same(client: &Client) -> Result<()> {
     let keyspace = client.keyspace(KEYSPACE);
     let long = vec![b'k'; 4097];
@@ -385,8 +385,8 @@ async fn large_conditions_commit_side_by_side(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Reads that finish together may exceed the size of a message. A stream sends several messages. A batch is
-/// one message, and answers only the reads that fit. Writes in the same batch are not lost.
+/// The replies to concurrent reads may exceed the size of a message. A stream sends several messages. A batch
+/// is one message, and returns only the reads that fit. Writes in the same batch are not lost.
 async fn answers_too_large_for_one_message_are_sent_in_several(
     bed: &Bed,
     client: &Client,

@@ -1,4 +1,4 @@
-//! `latitude bench` cleans up after itself, and says which programs it cannot measure.
+//! `latitude bench` cleans up after itself, and rejects programs that it cannot measure.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! `latitude certs`, and what running nodes do with its files.
+//! `latitude certs`, and how running nodes use its files.
 
 use std::fs;
 use std::path::PathBuf;
@@ -116,7 +116,7 @@ async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()
     desk.refuses("certs revoke nobody", "neither a file nor a client")?;
     desk.run("certs revoke stolen/client.root.crt")?;
     desk.run("certs revoke us1/node.crt")?;
-    // `--out` brings the list along.
+    // `--out` also copies the revocation list.
     desk.run("certs client ada --out eu1")?;
     desk.run("certs revoke ada").err().context("ada's certificate is in eu1, not in certs")?;
     eventually("the thief's open connection ends", async || {

@@ -132,7 +132,7 @@ async fn a_client_that_reads_no_answers_is_not_kept_them_all() -> Result<()> {
     })
     .await?;
 
-    // Other clients are served while the node answers several hundred of the requests.
+    // Other clients are served while the node executes several hundred of the scans.
     for row in 0..10 * ROWS {
         let get = v1::Get { key: format!("row {:02}", row % ROWS).into() };
         reader.execute(raw::command("default", Operation::Get(get))).await?;
@@ -144,7 +144,7 @@ async fn a_client_that_reads_no_answers_is_not_kept_them_all() -> Result<()> {
     drop(link);
     eventually("nothing waits once the client is gone", async || {
         let waiting = counted(node.address(), "latitude_unsent_bytes").await?;
-        // Only the answer to this request may be waiting.
+        // Only the reply to this request may be buffered.
         ensure!(waiting < ROW_LEN, "{waiting} bytes");
         Ok(())
     })
@@ -237,7 +237,7 @@ async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
     Ok(())
 }
 
-/// Regression test: it waited 10 s for an heir.
+/// The node must not wait 10 s for a successor that cannot exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_of_a_cluster_stops_without_a_hand_over() -> Result<()> {
     let bed = Bed::start("stopping-last", |builder| builder.nodes_in(&["eu"; 3]).without_wan());
@@ -257,7 +257,7 @@ async fn the_last_node_of_a_cluster_stops_without_a_hand_over() -> Result<()> {
     Ok(())
 }
 
-/// Regression test: the node waited for a voter with every entry, and under load over a distance there is none.
+/// The node must not wait for a voter with every entry: under load over a long distance there is none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<()> {
     let bed = Bed::start("stopping-busy", |builder| builder.wan(RoundTrips::published())).await?;

@@ -39,8 +39,8 @@ async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
     .await
 }
 
-/// One node becomes three. The first loses its disk and starts again with an empty one: it takes its old place without a
-/// command. Then all are started at other addresses, and one leaves for a fourth.
+/// One node becomes three. The first loses its disk and restarts with an empty one, and replaces its old self
+/// automatically. Then all restart at other addresses, and a fourth node replaces one that leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     let dir = Kept::new("elastic")?;
@@ -60,7 +60,7 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     let first = start(dir.path(), "n1-empty", at[0], &at)?;
     eventually("the empty node has replicas", async || {
         let nodes = all.admin().nodes().await?;
-        // It has a number of its own.
+        // It has a new node id.
         let empty = nodes.iter().find(|node| node.node == 4);
         ensure!(empty.is_some_and(|node| node.live && node.replicas == 2), "{nodes:?}");
         Ok(())
@@ -149,7 +149,7 @@ impl Absent {
         Ok(third)
     }
 
-    /// Its status, once it has announced its place.
+    /// The third node's status, once it has announced its address and zone.
     async fn announced(&self, third: &Single) -> Result<NodeStatus> {
         logs(third, ANNOUNCED).await?;
         // A later write to the meta range, so that the list has the node's record.
@@ -185,7 +185,7 @@ async fn a_node_that_returns_at_another_address_is_still_leaving() -> Result<()>
     Ok(())
 }
 
-/// With the wrong flags no peer reaches the node, so its own directory keeps the record from before.
+/// With the wrong flags no peer reaches the node, so its own directory keeps the old record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_corrects_its_record_after_a_start_with_wrong_flags() -> Result<()> {
     let mut absent = Absent::new("corrects").await?;

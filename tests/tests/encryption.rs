@@ -1,4 +1,4 @@
-//! Encrypted clusters: who is accepted, and how a running cluster goes over to TLS.
+//! Encrypted clusters: which clients are accepted, and how a running cluster switches to TLS.
 
 use std::fs;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
     let refused = PeerClient::new(channel).identify(IdentifyRequest::default()).await;
     let refused = refused.err().context("a client was served as a node")?;
     ensure!(error_from_status(&refused).reason == Reason::PermissionDenied, "{refused:?}");
-    // An unknown method is no question of rights.
+    // An unknown method is `Unimplemented`, regardless of permissions.
     for name in [None, Some("root")] {
         let channel = net::channel(Arc::new(tls_of(&certs, name)?), &address, PATIENCE)?;
         let mut grpc = tonic::client::Grpc::new(channel);
@@ -160,7 +160,7 @@ async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<(
         );
     }
 
-    // Open connections do not keep a right that was taken away.
+    // Open connections do not keep a revoked right.
     root.set_user("ada", Change::Remove, &[]).await?;
     eventually("every node knows that the user is gone", async || {
         ensure!(keyspace.get("eu/1").await.map_err(reason).is_err(), "it still reads");
@@ -181,7 +181,7 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
     let mut load = Steady::with_clients(|region| client(&bed, region, tls.clone()), "default");
     load.advance(20).await?;
 
-    // Clients that show how far the nodes have come.
+    // Clients that probe which authorities the nodes trust.
     let kept = |name: &str| dirs[2].path().join(name);
     let (certificate, key) = live.client("root");
     fs::copy(certificate, kept("old.crt"))?;

@@ -72,7 +72,7 @@ async fn lose(bed: &Bed, ids: &Ids, key: &'static str, operation: Operation) -> 
     let link = wan.link("eu", 1).context("n2 is not in eu")?;
     // The same node, directly and through the link that will be cut.
     let (near, far) = (Raw::to(bed.cluster().node(1).address())?, Raw::to(link.address())?);
-    // Open the connection before its way back is cut.
+    // Open the connection before its return direction is cut.
     let id = ids.next(far.clock().await?);
     link.back().cut();
     let command = with_id(operation.clone(), &id);

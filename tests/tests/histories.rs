@@ -70,7 +70,8 @@ async fn levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
     Ok(())
 }
 
-/// A leader that was paused while another one was elected must not answer the queued reads from its old state.
+/// A leader that was paused while another one was elected must not serve the queued reads from its stale
+/// state.
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_the_leader_is_paused_with_reads_queued_on_it() -> Result<()> {
     let (bed, mut load) = loaded("leader-paused").await?;
@@ -126,7 +127,7 @@ async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> 
     Ok(())
 }
 
-/// A node whose clock is ten seconds ahead is fenced: its clock stamps nothing, and sessions that reach it
+/// A node whose clock is ten seconds ahead is fenced: it assigns no timestamps, and sessions that reach it
 /// continue at the other nodes. At the same time, another node receives nothing from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result<()> {

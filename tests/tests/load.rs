@@ -1,4 +1,4 @@
-//! Size and load decide where ranges split and live, on real processes.
+//! Size and load decide where ranges split and where their replicas are placed, on real processes.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
 const FLAGS: &str = "--round-trip-max 100ms --split-size 10MiB --hot-rate 40 --load-window 2s";
-/// The places of two nodes in the testbed.
+/// The indexes of two nodes in the testbed.
 const IN_US: usize = 2;
 const IN_AP: usize = 3;
 
@@ -101,7 +101,7 @@ async fn a_hot_spot_is_split_and_led_by_several_nodes(bed: &Bed) -> Result<()> {
 async fn a_large_range_splits_and_spreads(bed: &Bed) -> Result<()> {
     run(bed, "admin keyspace create large --place eu=1")?;
     let large = bed.client(EU).keyspace("large");
-    // Sizes are those on disk: it takes more than a write buffer of bytes that cannot be compressed.
+    // Sizes are measured on disk, so write more than a write buffer of incompressible bytes.
     let value = |n| {
         let mut value = vec![0; 512 << 10];
         SmallRng::seed_from_u64(n).fill_bytes(&mut value);
@@ -165,7 +165,7 @@ async fn says(bed: &Bed, line: &str, words: &str) -> Result<()> {
     .await
 }
 
-/// Runs a command line, which must succeed, and returns what it prints.
+/// Runs a command line that must succeed. Returns its stdout.
 fn run(bed: &Bed, line: &str) -> Result<String> {
     let mut command = Command::new(binary()?);
     command.args(line.split(' ')).env("LATITUDE_TO", bed.cluster().node(0).address().to_string());

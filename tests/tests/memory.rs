@@ -28,7 +28,7 @@ struct Load {
     timeout_s: u64,
 }
 
-/// What the remaining node did.
+/// The results at the remaining node.
 struct Outcome {
     /// The bytes of the causal writes that it accepted before the first refusal.
     accepted: usize,

@@ -64,7 +64,7 @@ async fn tasks_that_share_a_client_mix_levels_and_miss_nothing() -> Result<()> {
     let tasks = (0..8u32).map(|task| {
         let keyspace = client.clone().keyspace(CAUSAL);
         tokio::spawn(async move {
-            // Alternate local and log writes of one key. Eventual reads are left out: they promise nothing.
+            // Alternate local and log writes of one key. Eventual reads are left out: they guarantee nothing.
             for turn in 0..TIMES {
                 let writes = Level::ALL[turn as usize % 4];
                 let reads = Level::ALL[(turn / 4) as usize % 3];

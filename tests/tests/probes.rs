@@ -1,4 +1,4 @@
-//! What probes and dashboards request from a node: liveness, readiness, and metrics.
+//! The endpoints for probes and dashboards: liveness, readiness, and metrics.
 
 use std::collections::BTreeSet;
 

@@ -81,7 +81,7 @@ fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
     Ok(text)
 }
 
-/// `is_upgraded`: whether the first node can answer `can-stop` before its restart.
+/// `is_upgraded`: whether the first node supports `can-stop` before its restart.
 async fn restart_in_turn(bed: &Bed, load: &mut Steady, is_upgraded: bool) -> Result<()> {
     let nodes = bed.cluster().nodes();
     for (index, node) in nodes.iter().enumerate() {

@@ -13,7 +13,7 @@ use latitude_tests::eventually;
 use latitude_tests::single::Single;
 use tokio::time::timeout;
 
-/// The store and the address of one node, which variables name.
+/// The store and the address of one node, which are passed in environment variables.
 struct Place {
     dir: Kept,
     address: SocketAddr,

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 const AN_HOUR_AHEAD: [&str; 2] = ["--clock-skew-ms", "3600000"];
 
-/// A user who enters both lines at once gets an answer to the second, whichever command it is.
+/// A command that is entered immediately after `start` succeeds, whichever command it is.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_after_the_first_start_is_served() -> Result<()> {
     let dir = Kept::new("first")?;
@@ -64,7 +64,7 @@ async fn one_node_and_two_that_join_at_once_are_three() -> Result<()> {
         })
         .await?;
     }
-    // A bug once added a fourth node after a round of messages.
+    // No fourth node may appear after further rounds of messages.
     sleep(Duration::from_secs(3)).await;
     for node in others.iter().chain([&first]) {
         let known = numbers(node).await?;
@@ -79,7 +79,7 @@ async fn one_node_and_two_that_join_at_once_are_three() -> Result<()> {
     Ok(())
 }
 
-/// Regression test: the node waited for an hour and reacted to nothing.
+/// The node must stay responsive, and not wait an hour for its clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_clock_is_wrong_at_its_start_says_so_ends_when_told_and_comes_back()
 -> Result<()> {

@@ -138,7 +138,7 @@ async fn is_live(bed: &Bed, number: u32) -> Result<bool> {
 }
 
 /// Waits until the node with this number is not live, and checks again a little later: another node at its
-/// address must not be taken for it.
+/// address must not be mistaken for it.
 async fn not_live(bed: &Bed, number: u32) -> Result<()> {
     let missed = async || {
         ensure!(!is_live(bed, number).await?, "n{number} passes for live");
@@ -300,7 +300,8 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
     Ok(())
 }
 
-/// A conditional write reads the old value at every replica, so one of them meets the damaged block while it applies.
+/// A conditional write reads the old value at every replica, so one of them reads the damaged block while it
+/// applies the entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Result<()> {
     let bed = Bed::three("table", Duration::from_millis(2)).await?;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// The address that clients are given.
 const TUNNEL: &str = "tunnel:7400";
 
-/// What happens to a connection to an address.
+/// The fate of a connection to an address.
 #[derive(Clone)]
 enum Path {
     To(String),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use latitude_clock::PhysicalClock;
 
-/// When every simulation begins: 2026-01-01 00:00:00 UTC, in microseconds since 1970.
+/// The start time of every simulation: 2026-01-01 00:00:00 UTC, in microseconds since 1970.
 const BEGIN_US: u64 = 1_767_225_600_000_000;
 
 /// Simulated time. Clones share it.
@@ -16,7 +16,7 @@ pub(crate) struct SimClock {
 }
 
 impl SimClock {
-    /// Notes the elapsed time at the end of a step.
+    /// Records the elapsed time at the end of a step.
     pub(crate) fn stepped(&self, elapsed_us: u64) {
         self.stepped_us.store(elapsed_us, Ordering::Relaxed);
     }
@@ -44,7 +44,7 @@ impl PhysicalClock for SimClock {
 #[derive(Clone, Debug)]
 pub(crate) struct NodeClock {
     sim: SimClock,
-    /// The time at which the clocks were stopped; [`RUNS`] while they run.
+    /// The time at which the clocks were stopped; [`RUNNING`] while they run.
     stands_at_us: Arc<AtomicU64>,
 }
 

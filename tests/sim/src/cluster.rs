@@ -47,7 +47,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Segments in flight in one direction of a connection.
 const TCP_CAPACITY: usize = 65_536;
 
-/// How a cluster is laid out.
+/// The topology and settings of a cluster.
 #[derive(Clone, Debug)]
 pub struct Layout {
     /// The seed of all randomness.
@@ -59,23 +59,24 @@ pub struct Layout {
     pub nodes: u32,
     /// Regions, assigned to the nodes in turn.
     pub regions: Vec<String>,
-    /// Latency of a message within a region: least and most.
+    /// Minimum and maximum latency of a message within a region.
     pub near: (Duration, Duration),
-    /// Latency of a message between regions: least and most.
+    /// Minimum and maximum latency of a message between regions.
     pub far: (Duration, Duration),
-    /// When logs are shortened, and how fast snapshots are sent.
+    /// Log compaction thresholds and the snapshot rate limit.
     pub snapshots: SnapshotSettings,
-    /// How strict reads are proved.
+    /// How a leader confirms its leadership for strict reads.
     pub read_mode: ReadMode,
     /// The limits above which a node refuses requests.
     pub limits: Limits,
-    /// Whether replicas move by themselves.
+    /// Whether replicas are rebalanced automatically.
     pub rebalance: bool,
-    /// Node 1 makes a cluster by itself, and the others join it; else all found it together.
+    /// Node 1 initializes the cluster alone and the others join it. Otherwise all nodes initialize it
+    /// together.
     pub founded_by_one: bool,
-    /// A node that has not answered for so long is lost: its replicas are replaced.
+    /// The replicas of a node that is unreachable for this long are replaced.
     pub replace_after: Duration,
-    /// Nodes give the worst answers that levels allow.
+    /// Nodes return the weakest results that each level allows.
     pub adversary: bool,
 }
 
@@ -104,7 +105,7 @@ impl Layout {
         Self { regions: vec!["ap".into(), "eu".into(), "us".into()], ..Self::small(seed) }
     }
 
-    /// The same nodes, reading by leases.
+    /// The same layout with lease reads.
     pub fn with_leases(self) -> Self {
         Self { read_mode: ReadMode::Lease, ..self }
     }
@@ -114,7 +115,7 @@ impl Layout {
         self.regions.get(at).cloned().unwrap_or_default()
     }
 
-    /// Raft's settings on its nodes.
+    /// The Raft settings of its nodes.
     pub fn settings(&self) -> Settings {
         Settings::for_round_trip(self.round_trip_max())
     }
@@ -149,7 +150,7 @@ pub struct Cluster {
     clients: u32,
     /// Hosts and their regions, in the order in which they were added.
     hosts: Vec<(Arc<str>, String)>,
-    /// The step of a snapshot at which nodes lose power, and how many more of them do.
+    /// The snapshot step at which nodes lose power, and the number of crashes that remain.
     armed: Arc<Mutex<Option<(Step, u32)>>>,
 }
 
@@ -160,7 +161,7 @@ struct Site {
     ports_clock: NodeClock,
     clock: Arc<SkewedClock<NodeClock>>,
     pace: Pace,
-    /// The number of faults that have it paused.
+    /// The number of faults that currently pause the node.
     paused: u32,
     up: bool,
     failure: Failure,
@@ -182,22 +183,22 @@ impl<T> Pending<T> {
         &self.host
     }
 
-    /// The result, once, if it is there.
+    /// Takes the result, if the client has finished.
     pub fn take(&self) -> Option<T> {
         self.result.lock().expect(NO_PANIC).take()
     }
 
-    /// Whether the result is there.
+    /// Whether the client has finished and its result has not been taken.
     pub fn is_ready(&self) -> bool {
         self.result.lock().expect(NO_PANIC).is_some()
     }
 }
 
-/// What a client's program is given.
+/// The environment of a client's program.
 pub struct ClientHost {
-    /// The SDK, connected to nothing yet.
+    /// An SDK client that has not connected yet.
     pub client: Client,
-    /// Randomness of its own.
+    /// The client's own random number generator.
     pub random: SmallRng,
     /// The client's region.
     pub region: String,
@@ -210,18 +211,18 @@ pub struct ClientHost {
 }
 
 impl ClientHost {
-    /// Notes what the receipt of a read says: everything below `time` in the range is among the entries up to
-    /// `index`.
+    /// Records the claim of a read receipt: every entry of the range with a commit timestamp below `time` is
+    /// at or before `index`.
     pub fn told(&self, range: RangeId, index: u64, time: Timestamp) {
         self.invariants.told(&self.host, range, index, time);
     }
 
-    /// Notes that a write was acknowledged.
+    /// Records that a write was acknowledged.
     pub fn acknowledged(&self, version: &WriteTime) {
         self.invariants.acknowledged(&self.host, version);
     }
 
-    /// Notes that a session which had seen nothing above `seen` was told that it wrote this.
+    /// Records an acknowledged write of a session that had observed no timestamp above `seen`.
     pub fn wrote(&self, seen: Timestamp, version: &WriteTime) {
         self.invariants.wrote(&self.host, seen, version);
     }
@@ -232,7 +233,7 @@ impl ClientHost {
         self.client = (self.build)(self.random.random(), at);
     }
 
-    /// Sends one command to one node as it is, and does not retry it.
+    /// Sends one command unchanged to one node, without retries.
     pub async fn send(
         &self,
         node: u32,
@@ -269,13 +270,13 @@ pub(crate) const NO_PANIC: &str = "nothing panics while it holds this";
 impl Cluster {
     /// Lays out a cluster; its nodes start with the first step and wait for [`Cluster::init`].
     pub fn new(layout: Layout) -> Self {
-        // Seeds what openraft draws on this thread, for all nodes, in the order of their steps.
+        // Seeds openraft's thread-local generator, which all nodes use in the order of their steps.
         seed_thread_rng(derive(layout.seed, "openraft"));
         align_task_ids();
         let sim = turmoil::Builder::new()
             .rng_seed(derive(layout.seed, "turmoil"))
             .tick_duration(layout.tick)
-            // Runs end by their own bounds.
+            // Each run has its own, shorter time limit.
             .simulation_duration(Duration::from_secs(86_400))
             .tcp_capacity(TCP_CAPACITY)
             .min_message_latency(layout.near.0)
@@ -393,12 +394,12 @@ impl Cluster {
         (1..=self.layout.nodes).map(address_of).collect()
     }
 
-    /// The layout that it was made with.
+    /// The cluster's layout.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// The nodes.
+    /// The node numbers.
     pub fn nodes(&self) -> Vec<u32> {
         self.nodes.keys().copied().collect()
     }
@@ -413,7 +414,7 @@ impl Cluster {
         &self.trace
     }
 
-    /// How often the invariants were checked. A run in which this is 0 shows nothing.
+    /// How often the invariants were checked. A run with no checks proves nothing.
     pub fn invariants_looked_at(&self) -> u64 {
         self.invariants.looked_at()
     }
@@ -514,7 +515,7 @@ impl Cluster {
         for node in self.nodes() {
             let site = self.site(node);
             if site.crash_point.take_reached() {
-                // The node lost its disk with its power, so an error that it reported is no failure of its own.
+                // The power loss caused any error that the node reported, so that error is not a failure.
                 site.failure.lock().expect(NO_PANIC).take();
                 self.crash(node, Crash::PowerLost);
             }
@@ -540,7 +541,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notes that the keyspace of a range is dropped, so that its replicas may be deleted.
+    /// Records that the keyspace of a range is dropped, so that its replicas may be deleted.
     pub fn range_dropped(&self, range: RangeId) {
         self.invariants.dropped(range);
     }

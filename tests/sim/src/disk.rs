@@ -1,4 +1,4 @@
-//! The store of a host: an engine in memory that the invariants watch, and syncs that take time.
+//! The store of a host: an in-memory engine that the invariants observe, and syncs that take time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::invariants::Invariants;
 use crate::trace::{Kind, Trace};
 
-/// The engine in memory. Every write is recorded in the trace and checked by the invariants.
+/// The in-memory engine. Every write is recorded in the trace and checked by the invariants.
 pub(crate) struct SimEngine {
     engine: MemoryEngine,
     host: Arc<str>,
@@ -80,7 +80,7 @@ impl Engine for SimEngine {
 
     fn replace(&self, set: SetName, done: Done) {
         let before = self.engine.snapshot();
-        // The engine in memory has replaced the rows when this returns.
+        // The in-memory engine replaces the rows synchronously.
         self.engine.replace(set, done);
         self.invariants.replaced(&self.host, &*before, &self.engine);
         self.trace.note(Kind::Wrote, &self.host, &self.host, &set.0.to_le_bytes());
@@ -156,7 +156,7 @@ impl Pace {
     }
 }
 
-/// A sync of 1 to 3 ms, longer on a slow disk. It covers what was written until some moment during the sync.
+/// A sync of 1 to 3 ms, longer on a slow disk. It persists the writes up to a random moment during the sync.
 pub(crate) struct SlowFlush {
     engine: Arc<dyn Engine>,
     random: SmallRng,

@@ -1,8 +1,8 @@
-//! Staleness bounds: a read that asked for an answer no staler than `b` sees every write that was
-//! acknowledged more than `b` before the read was sent. A strict read has a bound of zero.
+//! Staleness bounds: a read with the bound `b` sees every write that was acknowledged more than `b` before
+//! the read was sent. A strict read has a bound of zero.
 //!
-//! Contract 1.3: a read may carry `max_staleness`, and a replica that cannot prove it does not answer from
-//! its own state. Simulated time is true time here, independent of the nodes' clocks.
+//! Contract 1.3: a read may carry `max_staleness`, and a replica that cannot prove the bound does not serve
+//! the read from its own state. Simulated time is true time here, independent of the nodes' clocks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -20,7 +20,7 @@ pub(crate) struct Freshness(Mutex<BTreeMap<u32, Writes>>);
 struct Writes {
     /// Acknowledged writes: when, with which version, and whether they deleted the key.
     acknowledged: Vec<(Duration, WriteTime, bool)>,
-    /// Deletes that have begun and were neither acknowledged nor refused: each may be why a key is absent.
+    /// Deletes that were sent and neither acknowledged nor rejected. Each may explain an absent key.
     deletes_open: u32,
 }
 
@@ -52,7 +52,7 @@ impl Freshness {
         change(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default());
     }
 
-    /// Checks the version that a read saw, by when it was sent and its bound.
+    /// Checks the version that a read returned against its send time and its bound.
     ///
     /// # Errors
     /// The version is older than the bound allows.

@@ -1,28 +1,28 @@
-//! Invariants that must hold at every moment of every run, checked where a node meets its disk.
+//! Invariants that must hold at every moment of every run. Most are checked when a node writes to its disk.
 //!
 //! ```text
 //!   node ── write(batch) ──▶ Invariants ──▶ disk
-//!                             ├─ bound     INV-1  nothing is applied above the durable bound
-//!                             ├─ logs      INV-11 a replica goes once it is no member
-//!   both ─────────────────────├─ merged    INV-2  a question's clock comes before its effect, an answer's last
-//!                             ├─ stamps    INV-3  commit timestamps rise
-//!   client ── receipt ───────▶├─ closed    INV-4  what was closed stays closed
-//!   step ──── marks ─────────▶├─ frontier  INV-5  what is said of local writes is durable
-//!   wire ──── message ───────▶├─ held      INV-6  marks are over what is held
-//!                             ├─ stretches INV-6  what is sent of a stream is all of it
-//!                             ├─ shown     INV-7  what is shown is shown with its causes
-//!                             ├─ ids       INV-8  each id takes effect once
-//!                             ├─ folds     INV-8  each local write is folded once, none is left out
-//!                             ├─ values    INV-8  what keys hold is what their types say of the log's writes
-//!                             ├─ replay    INV-9  the base is a function of the log alone
-//!                             ├─ replicas  INV-9  at the same entry all are the same
-//!                             ├─ logs             log matching, leader completeness, append-only, what stays, votes
-//!                             ├─ applied          state machine safety
-//!                             ├─ committed        what is applied is durable on a quorum
-//!                             └─ fenced           a clock that is far ahead is not followed
+//!                             ├─ bound        INV-1  nothing is applied above the durable clock bound
+//!                             ├─ logs         INV-11 a replica is deleted only after it has left its range
+//!   both ─────────────────────├─ clock_merge  INV-2  a request's clock is merged first, a reply's is read last
+//!                             ├─ commit_ts    INV-3  commit timestamps increase
+//!   client ── receipt ───────▶├─ closed       INV-4  no entry commits below a closed timestamp
+//!   step ──── watermarks ────▶├─ frontier     INV-5  reported local writes are durable
+//!   wire ──── message ───────▶├─ watermarks   INV-6  watermarks cover only stored deltas
+//!                             ├─ stretches    INV-6  a stretch has no gaps
+//!                             ├─ visibility   INV-7  a delta is visible only with its dependencies
+//!                             ├─ ids          INV-8  each id takes effect once
+//!                             ├─ folds        INV-8  each local write is folded exactly once
+//!                             ├─ values       INV-8  each key matches a model of its type
+//!                             ├─ replay       INV-9  the base is a function of the log alone
+//!                             ├─ replicas     INV-9  replicas are equal at the same index
+//!                             ├─ logs                matching, leader completeness, append-only, retention, votes
+//!                             ├─ applied             state machine safety
+//!                             ├─ committed           applied entries are durable on a quorum
+//!                             └─ fenced              no node adopts a clock that is far ahead
 //! ```
 //!
-//! A violation stops the run at the end of its step; nothing is thrown inside the node.
+//! A violation stops the run at the end of its step. It causes no error or panic inside the node.
 
 mod applied;
 mod bound;
@@ -91,7 +91,7 @@ struct Inner {
     held: BTreeSet<(Arc<str>, RangeId)>,
     /// Ranges whose replicas may be deleted.
     dropped: BTreeSet<RangeId>,
-    /// The members of each range by the newest configuration that any replica has applied, and its index.
+    /// The members of each range in the newest configuration that any replica has applied, and its index.
     members: BTreeMap<RangeId, (u64, BTreeSet<NodeId>)>,
     violations: Vec<Violation>,
     /// The number of batches with applied entries that were checked.
@@ -129,7 +129,7 @@ impl Inner {
         found
     }
 
-    /// Follows the entries of a range from here on, if no other store has applied more of it.
+    /// Starts to replay a range from this store, if no other store has applied more of it.
     fn follow(&mut self, range: RangeId, from: Option<u64>, store: &dyn View) {
         let Some(from) = from.filter(|_| !self.replays.follows(range)) else { return };
         if self.entries.of(range).last().is_none_or(|(index, _)| index <= from) {
@@ -239,7 +239,7 @@ impl Invariants {
         inner.note(host, found);
     }
 
-    /// A host has installed a snapshot: it must now hold the rows that it would have by applying the log.
+    /// A host has installed a snapshot: it must have the same rows as if it had applied the log.
     pub(crate) fn replaced(&self, host: &Arc<str>, before: &dyn View, after: &dyn View) {
         let mut inner = self.lock();
         inner.replacements += 1;
@@ -262,20 +262,20 @@ impl Invariants {
         inner.note(host, found);
     }
 
-    /// The receipt of a read said that everything below `time` is among the entries up to `index`.
+    /// A read receipt claims that every entry with a commit timestamp below `time` is at or before `index`.
     pub(crate) fn told(&self, client: &str, range: RangeId, index: u64, time: Timestamp) {
         let mut inner = self.lock();
         let found = inner.closed.told(range, index, time);
         inner.note(client, found.into_iter().collect());
     }
 
-    /// A client was told that it wrote this version, in a session that had seen nothing above `seen`.
+    /// A write with this version was acknowledged to a session that had observed no timestamp above `seen`.
     pub(crate) fn wrote(&self, client: &str, seen: Timestamp, version: &WriteTime) {
         let found = merged::wrote(seen, version.time);
         self.lock().note(client, found.into_iter().collect());
     }
 
-    /// A client was told that it wrote this version.
+    /// A write with this version was acknowledged to a client.
     pub(crate) fn acknowledged(&self, client: &str, version: &WriteTime) {
         let mut inner = self.lock();
         let found = inner.ids.acknowledged(version);
@@ -283,7 +283,7 @@ impl Invariants {
         inner.note(client, found.into_iter().collect());
     }
 
-    /// A step has ended; these are the host's marks of local writes.
+    /// Checks a host's watermarks at the end of a step.
     pub(crate) fn marks(&self, host: &Arc<str>, marks: &LocalMarks) {
         let mut inner = self.lock();
         let inner = &mut *inner;
@@ -346,7 +346,8 @@ impl Invariants {
     /// timestamp.
     pub(crate) fn winners(&self) -> Vec<(WriteTime, Key, Content, CommitTimestamp)> {
         let inner = self.lock();
-        // The rows show only what is left after an entry; the replay also has what the same entry replaced.
+        // Rows have only the final value after an entry. The replay also has values that the same entry
+        // overwrote.
         let seen = inner.folds.winners();
         let seen = seen.map(|(time, key, content, at)| (*time, key.clone(), content.clone(), at));
         let mut winners = BTreeMap::new();
@@ -375,7 +376,7 @@ impl Invariants {
         self.lock().dropped.insert(range);
     }
 
-    /// A replica that is missing from these stores, though no disk has lost anything synced.
+    /// Finds a replica that is missing from these stores, although no disk has lost synced data.
     pub(crate) fn lost_replica(&self, stores: &[(Arc<str>, &dyn View)]) -> Option<Violation> {
         let inner = self.lock();
         stores.iter().find_map(|(host, store)| {

@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The most bytes that are read at once.
+/// The maximum size of one read, in bytes.
 const PIECE_MAX: usize = 16 << 10;
-/// How often a due piece checks whether its link is still held.
+/// How often a piece that is due checks whether its link is still held.
 const HELD_FOR: Duration = Duration::from_millis(5);
 
-/// Bytes that were received and may not be read yet.
+/// Bytes that were received but are not readable yet.
 #[derive(Default)]
 pub(crate) struct Late {
     /// Each piece with its due time. An empty piece is the end of the stream.
@@ -35,7 +35,7 @@ impl Late {
         self.pieces.is_empty()
     }
 
-    /// Receives what has arrived, due `delay` from now, and reads what is due, unless the link is held.
+    /// Buffers newly arrived bytes for `delay`, and reads those that are due, unless the link is held.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,22 +1,22 @@
-//! A cluster from a seed: the code of the node and of the client, under simulated time, network and
-//! disks.
+//! Deterministic simulation of a cluster: the production node and client code, with simulated time, network
+//! and disks.
 //!
 //! ```text
 //!   seed ─┬─▶ Cluster ── turmoil ─┬─ node-1: Node::start ── ports: SimNet, SimClock, SimEngine, SlowFlush
 //!         │                       ├─ node-2: …                  │                       │
 //!         │                       └─ client-1: the SDK          ▼                       ▼
 //!         ├─▶ Workload ─▶ history ─▶ checker                  Trace                 Invariants
-//!         └─▶ faults, then none ─▶ everything must serve again
+//!         └─▶ faults, then healing ─▶ every range must serve again
 //! ```
 //!
-//! Everything runs on one thread and everything random follows from the seed, so a run with the same
-//! seed is the same run, to the last byte on the network. [`Trace`] holds its fingerprint, and
-//! `tests/determinism.rs` compares two.
+//! Everything runs on one thread and all randomness derives from the seed, so the same seed gives the same
+//! run, to the last byte on the network. [`Trace`] has its fingerprint, and `tests/determinism.rs` compares
+//! two runs.
 //!
-//! This crate implements ports and nothing else of a node: what it runs is what runs in production.
+//! This crate implements only the node's ports. All other node code is the production code.
 //!
-//! HAZARD: the simulated TCP does not retransmit. Bytes lost in a partition are missing from the connection
-//! for good, and only a deadline ends the wait for them. A real network is kinder.
+//! HAZARD: the simulated TCP does not retransmit. Bytes lost in a partition never arrive, and only a timeout
+//! ends the wait for them. This is harsher than a real network.
 //!
 //! Sources: FoundationDB's simulation (Zhou et al., SIGMOD 2021); turmoil.
 

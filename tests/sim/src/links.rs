@@ -1,15 +1,15 @@
 //! The faults of the links between hosts: cuts, holds, delays and resets.
 //!
-//! Faults overlap, so they are counted: a way works again when the last fault that cut it is over.
+//! Faults overlap, so they are reference-counted: a direction works again when its last cut ends.
 //!
-//! | fault | what is sent while it lasts |
+//! | fault | effect on the data that is sent during it |
 //! | --- | --- |
-//! | cut (one way) | is lost, and its connection stays broken: nothing is retransmitted |
-//! | hold (both ways) | arrives when the last hold is over, all at once |
-//! | delay (one way) | arrives later, in order |
-//! | reset | the connection breaks at one end; the other end gets what was in flight, then the reset |
+//! | cut (one direction) | lost, and the connection stays broken: nothing is retransmitted |
+//! | hold (both directions) | delivered all at once when the last hold ends |
+//! | delay (one direction) | delivered later, in order |
+//! | reset | the connection breaks at one end; the other end receives the data in flight, then the reset |
 //!
-//! While a link is held, messages are kept; those of a way that is still cut when the hold ends are lost.
+//! A held link buffers messages. They are lost if their direction is still cut when the hold ends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,22 +20,22 @@ use std::time::Duration;
 
 /// A host's name.
 pub(crate) type Host = Arc<str>;
-/// From one host to another.
+/// One direction of a link: sender and receiver.
 pub(crate) type Way = (Host, Host);
 
-/// The ways between all hosts of a cluster. Clones are the same.
+/// The links between all hosts of a cluster. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The number of cuts of each way.
+    /// The number of cuts of each direction.
     cuts: BTreeMap<Way, u32>,
     /// The number of holds of each link, by its ends in order.
     holds: BTreeMap<Way, u32>,
-    /// The additional latency of each way, by all faults together.
+    /// The total additional latency of each direction.
     delays: BTreeMap<Way, Duration>,
-    /// Open connections, by the host of this end and that of the other.
+    /// Open connections, by local host and remote host.
     connections: BTreeMap<Way, Vec<Weak<Breaker>>>,
 }
 
@@ -50,7 +50,7 @@ impl Links {
         discount(&mut self.lock().cuts, &(Arc::clone(from), Arc::clone(to)))
     }
 
-    /// Removes every cut. Returns the ways that had one.
+    /// Removes every cut. Returns the directions that had one.
     pub(crate) fn mend_all(&self) -> Vec<Way> {
         std::mem::take(&mut self.lock().cuts).into_keys().collect()
     }
@@ -70,12 +70,12 @@ impl Links {
         std::mem::take(&mut self.lock().holds).into_keys().collect()
     }
 
-    /// Adds a delay to what `from` sends to `to`.
+    /// Adds a delay to the direction from `from` to `to`.
     pub(crate) fn delay(&self, from: &Host, to: &Host, more: Duration) {
         *self.lock().delays.entry((Arc::clone(from), Arc::clone(to))).or_default() += more;
     }
 
-    /// Removes that much of the delay.
+    /// Reduces the delay by `less`.
     pub(crate) fn hasten(&self, from: &Host, to: &Host, less: Duration) {
         let (mut state, way) = (self.lock(), (Arc::clone(from), Arc::clone(to)));
         if let Some(delay) = state.delays.get_mut(&way) {
@@ -91,12 +91,12 @@ impl Links {
         !std::mem::take(&mut self.lock().delays).is_empty()
     }
 
-    /// The additional latency of a way.
+    /// The additional latency of a direction.
     pub(crate) fn delay_of(&self, way: &Way) -> Duration {
         self.lock().delays.get(way).copied().unwrap_or_default()
     }
 
-    /// Whether nothing gets from one to the other.
+    /// Whether the direction from `from` to `to` is cut.
     pub(crate) fn is_cut(&self, from: &str, to: &str) -> bool {
         self.lock().cuts.keys().any(|(cut_from, cut_to)| (&**cut_from, &**cut_to) == (from, to))
     }
@@ -105,7 +105,7 @@ impl Links {
         self.lock().holds.contains_key(&link(a, b))
     }
 
-    /// A connection was made; `host` holds this end of it.
+    /// Registers `host`'s end of a new connection.
     pub(crate) fn connected(&self, host: &Host, peer: &Host) -> Arc<Breaker> {
         let breaker = Arc::new(Breaker::default());
         let way = (Arc::clone(host), Arc::clone(peer));
@@ -116,7 +116,7 @@ impl Links {
         breaker
     }
 
-    /// Breaks the end at `host` of all its connections to `peer`. Returns how many there were.
+    /// Resets `host`'s end of all its connections to `peer`. Returns their number.
     pub(crate) fn reset(&self, host: &Host, peer: &Host) -> usize {
         let broken = self.lock().connections.remove(&(Arc::clone(host), Arc::clone(peer)));
         let broken = broken.into_iter().flatten().filter_map(|breaker| breaker.upgrade());
@@ -160,7 +160,7 @@ pub(crate) struct Breaker {
     waiting: Mutex<[Option<Waker>; 2]>,
 }
 
-/// Which half of a connection.
+/// A half of a connection.
 #[derive(Clone, Copy)]
 pub(crate) enum Half {
     Read = 0,
@@ -174,7 +174,7 @@ impl Breaker {
         waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
     }
 
-    /// Passes a poll on unless the connection is broken.
+    /// Forwards a poll unless the connection is broken.
     pub(crate) fn guard<T>(
         &self,
         half: Half,

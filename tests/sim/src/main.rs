@@ -1,16 +1,16 @@
-//! `latitude-sim` runs seeds and reports what it found.
+//! `latitude-sim` runs seeds and reports violations.
 //!
 //! ```text
-//!   --seeds 0..200            each of them, a line each, then a summary
-//!   --seeds 0.. --minutes 90  as many as there is time for
-//!   --long --seeds 0..20      a quarter of an hour each, so that what is kept for ten minutes expires
-//!   --seed 17 --trace t.txt   one seed again, with every event
+//!   --seeds 0..200            one line per seed, then a summary
+//!   --seeds 0.. --minutes 90  as many seeds as fit into 90 minutes
+//!   --long --seeds 0..20      about 15 minutes each, so that ids and tombstones expire
+//!   --seed 17 --trace t.txt   replay one seed, and write every event
 //! ```
 //!
-//! A seed runs on one thread, and seeds are independent, so `--jobs` runs several side by side, each in its
+//! A seed runs on one thread, and seeds are independent, so `--jobs` runs several in parallel, each in its
 //! own process.
 //!
-//! Exit status: 0 if nothing wrong was found, 1 if something was, 2 if the arguments are wrong.
+//! Exit status: 0 if all checks passed, 1 if one failed, 2 if the arguments are invalid.
 
 #![expect(clippy::print_stdout, reason = "a command-line tool talks on its standard output")]
 
@@ -36,45 +36,45 @@ use tracing_subscriber::EnvFilter;
 /// How long a nightly run lasts.
 const NIGHTLY_MINUTES: f64 = 240.0;
 
-/// Simulates clusters, each from a seed, and says what was wrong.
+/// Simulate a cluster for each seed and report violations
 #[derive(Parser, Debug)]
 #[command(name = "latitude-sim")]
 struct Arguments {
-    /// The seeds to run: `A..B` (B excluded), or `A..` together with `--minutes`.
+    /// The seeds to run: `A..B` (B excluded), or `A..` together with `--minutes`
     #[arg(long, value_name = "A..B", default_value = "0..64", conflicts_with = "seed")]
     seeds: Seeds,
-    /// Runs this one seed.
+    /// Run only this seed
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Prints every event of the seed, to FILE if one is named.
+    /// Print every event of the seed, or write the events to FILE
     #[arg(long, value_name = "FILE", num_args = 0..=1, requires = "seed")]
     trace: Option<Option<PathBuf>>,
-    /// Quarters of an hour instead of half minutes, with fewer operations a second.
+    /// Simulate about 15 minutes per seed instead of 30 seconds, at a lower rate of operations
     #[arg(long)]
     long: bool,
-    /// Begins no seed after this many minutes.
+    /// Start no new seed after this many minutes
     #[arg(long, value_name = "M")]
     minutes: Option<f64>,
-    /// Runs seeds that no other run is likely to have had, for four hours unless `--minutes` says otherwise, and
-    /// prints where they began.
+    /// Run new seeds, derived from the current time, for four hours or for `--minutes`, and print the first
+    /// seed
     #[arg(long, conflicts_with_all = ["seed", "seeds"])]
     nightly: bool,
-    /// How many seeds run side by side.
+    /// The number of seeds that run in parallel
     #[arg(long, value_name = "N", default_value_t = 1)]
     jobs: u32,
-    /// Runs each seed twice, and demands that both runs are the same to the last event.
+    /// Run each seed twice, and require identical traces
     #[arg(long)]
     twice: bool,
-    /// Begins no seed once something was wrong.
+    /// Start no new seed after a failure
     #[arg(long)]
     stop: bool,
-    /// Prints the report of the seed as JSON.
+    /// Print the report of the seed as JSON
     #[arg(long, requires = "seed")]
     json: bool,
-    /// Prints the names of the bugs that `PLANT` can inject in this build, one a line.
+    /// List the bugs that `PLANT` can inject in this build, one per line
     #[arg(long, exclusive = true)]
     plants: bool,
-    /// Prints what nodes and clients log, filtered like `latitude_node=debug,openraft=info`.
+    /// Print the logs of nodes and clients, with a filter such as `latitude_node=debug,openraft=info`
     #[arg(long, value_name = "FILTER", requires = "seed")]
     log: Option<String>,
 }
@@ -134,7 +134,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs one seed. Returns whether it was right.
+/// Runs one seed. Returns whether it passed.
 fn one(seed: u64, arguments: &Arguments) -> Result<bool> {
     let ran = run(seed, arguments.length(), arguments.twice);
     if let Some(file) = &arguments.trace {
@@ -160,9 +160,10 @@ fn write_trace(trace: Option<&Trace>, file: Option<&PathBuf>) -> Result<()> {
     }
 }
 
-/// Runs many seeds, each in its own process. Returns whether all were right.
+/// Runs many seeds, each in its own process. Returns whether all passed.
 ///
-/// Tokio numbers tasks through the whole process, so two runs at once in one would disturb each other.
+/// Tokio's task ids are global to the process, so two concurrent runs in one process would not be
+/// deterministic.
 fn many(arguments: &Arguments) -> Result<bool> {
     let Seeds { from, until } = match arguments.nightly {
         true => nightly(),
@@ -204,7 +205,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
     worked.into_iter().collect::<Result<()>>()?;
     let (_, tally) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!("{}", tally.summary(begun.elapsed()));
-    // Fewer seeds need not hit every mark, and an injected bug may keep a run from some of them.
+    // Only the standard seeds must hit every mark, and an injected bug may prevent some hits.
     let owes_marks = !arguments.long
         && from == STANDARD.start
         && until.is_none_or(|until| until >= STANDARD.end);
@@ -212,7 +213,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
     Ok(tally.wrong() == 0 && !misses)
 }
 
-/// Seeds from the current second on, far above those that people choose.
+/// Seeds derived from the current time, far above the seeds that people choose.
 #[expect(clippy::disallowed_methods, reason = "chooses the seeds of a run, outside of any")]
 fn nightly() -> Seeds {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -239,14 +240,14 @@ fn run_apart(program: &Path, seed: u64, arguments: &Arguments) -> Result<Report>
     }))
 }
 
-/// Runs a seed, twice if that is asked for.
+/// Runs a seed, and with `twice` runs it again and compares the traces.
 fn run(seed: u64, length: Length, twice: bool) -> Ran {
     let mut ran = scenario::run_traced(seed, length);
     if twice {
         let again = scenario::run_traced(seed, length);
         let difference = match (&ran.trace, &again.trace) {
             (Some(one), Some(other)) => one.first_difference(other),
-            // Both results say already why the run did not begin.
+            // Both results already have the reason why the run did not start.
             (None, None) => None,
             (..) => Some("one of the two runs did not begin".into()),
         };

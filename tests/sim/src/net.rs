@@ -1,4 +1,5 @@
-//! The network port over turmoil's: addresses are `host:port`, every byte sent is in the trace.
+//! The network port, implemented with turmoil. Addresses are `host:port`, and the trace records every sent
+//! byte.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ pub(crate) struct SimNet {
     host: Arc<str>,
     links: Links,
     trace: Trace,
-    /// Checks what is sent to other nodes.
+    /// Checks the messages to other nodes.
     watch: Option<Invariants>,
 }
 
@@ -128,7 +129,7 @@ struct Stream {
     stream: TcpStream,
     breaker: Arc<Breaker>,
     links: Links,
-    /// From the other end to this one.
+    /// The incoming direction.
     way: Way,
     /// Received bytes that are still delayed.
     late: Late,

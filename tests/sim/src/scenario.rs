@@ -1,9 +1,9 @@
-//! A run from a seed. In the phase of faults no answer may be wrong. Then a quorum is healthy and must serve.
-//! Then all nodes are healthy and must become equal.
+//! The run of a seed. While faults are injected, no reply may be incorrect. Then a quorum is healthy and must
+//! serve requests. Then all nodes are healthy and must converge.
 //!
 //! ```text
-//!   found, create ranges ─▶ faults of the plan ─▶ a quorum: served ─▶ all: served, equal ─▶ checked
-//!                           └──── clients write and read all along ────────┘
+//!   init, create ranges ─▶ planned faults ─▶ a quorum serves ─▶ all serve and converge ─▶ check histories
+//!                          └──── clients write and read throughout ────┘
 //! ```
 
 mod fault;
@@ -24,33 +24,33 @@ use crate::trace::{Kind, Trace};
 use crate::violation::{Check, Violation, catch};
 use crate::workload::{KEYSPACE, Summary, Workload};
 
-/// The seeds that `latitude-sim` runs unless it is told others. Together they must hit every [`Mark`].
+/// The default seeds of `latitude-sim`. Together they must hit every [`Mark`].
 pub const STANDARD: Range<u64> = 0..64;
-/// Those of them that are run before every commit. They hit every mark too, nearly all of them twice, in two fifths
+/// The subset that runs before every commit. It also hits every mark, nearly all of them twice, in two fifths
 /// of the time.
 pub const QUICK: [u64; 21] =
     [0, 1, 6, 8, 9, 10, 13, 16, 25, 27, 30, 32, 37, 39, 41, 45, 51, 53, 54, 59, 62];
-/// How long a healthy quorum may take to serve everything, and then all nodes.
+/// The time limit for serving every range, first with a healthy quorum and then with all nodes.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
-/// A clock that was 10 s ahead is slewed back over 10 s, and its node is refused until then.
+/// A clock that was 10 s ahead is slewed back over 10 s, and its node is fenced until then.
 const SLEWED_WITHIN: Duration = Duration::from_secs(20);
-/// How long replicas may then take to become equal.
+/// The time limit for the replicas to converge after that.
 const SAME_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long the phase of faults lasts.
+/// The length of the fault phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Length {
     /// Half a minute, with many operations and overlapping faults.
     Short,
-    /// A quarter of an hour and more, with seconds between a client's operations: ids and records of deleted
-    /// keys expire after ten minutes and are dropped while faults go on.
+    /// At least a quarter of an hour, with seconds between a client's operations. Ids and tombstones expire
+    /// after ten minutes, so they are dropped during faults.
     Long,
 }
 
 /// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// What the clients did.
+    /// The outcomes of the clients' operations.
     pub summary: Summary,
     /// The kinds of the faults, in the order in which they began.
     pub faults: Vec<&'static str>,
@@ -68,12 +68,12 @@ pub struct Outcome {
     pub receipts: u64,
 }
 
-/// A run, right or wrong.
+/// A run that passed or failed.
 #[derive(Debug)]
 pub struct Ran {
     /// The results, or the first violation.
     pub result: Result<Outcome, Violation>,
-    /// The events until then. `None`: the run did not begin.
+    /// The events up to the end or the violation. `None` if the run did not start.
     pub trace: Option<Trace>,
     /// How often each mark was hit, if nothing else ran in the process at the same time.
     pub marks: Vec<(Mark, u64)>,
@@ -87,7 +87,7 @@ pub fn run(seed: u64) -> Result<Outcome, Violation> {
     run_traced(seed, Length::Short).result
 }
 
-/// Runs the scenario of a seed, and keeps the trace even if something was wrong.
+/// Runs the scenario of a seed, and keeps the trace even after a violation.
 pub fn run_traced(seed: u64, length: Length) -> Ran {
     let mut trace = None;
     let before = Marks::now();
@@ -144,7 +144,8 @@ fn make_faults(cluster: &mut Cluster, nemesis: &mut Nemesis, plan: &Plan) -> any
     nemesis.run_until(cluster, begun + plan.lasts)
 }
 
-/// Ends every fault, except that some nodes stay down or cut off; the others must serve. Returns as [`served`].
+/// Ends every fault, except that some nodes stay down or isolated. The others must serve. Returns the result
+/// of [`check_served`].
 fn quorum_serves(
     cluster: &mut Cluster,
     nemesis: &mut Nemesis,
@@ -165,10 +166,10 @@ fn quorum_serves(
     served(cluster, nemesis, &plan.workload, "quorum", None)
 }
 
-/// Checks that every range serves a write and a strict read, from a new client.
+/// Checks that every range serves a write and a strict read from a new client.
 ///
-/// No other client writes these keys: a read finds `value`, or `open`, an earlier value of which a write has
-/// an unknown outcome. Returns `value` if a write of it has an unknown outcome.
+/// No other client writes these keys, so a read must return `value` or `open`, an earlier value whose write
+/// has an unknown outcome. Returns `value` if one of its writes has an unknown outcome.
 fn served(
     cluster: &mut Cluster,
     nemesis: &mut Nemesis,

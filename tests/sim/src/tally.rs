@@ -102,11 +102,11 @@ impl fmt::Display for Report {
     }
 }
 
-/// Runs so far.
+/// The totals of the runs so far.
 #[derive(Default, Debug)]
 pub(crate) struct Tally {
     right: u64,
-    /// The number of wrong runs, by the name of the check.
+    /// The number of failed runs, by the name of the check.
     wrong: BTreeMap<String, u64>,
     simulated: Duration,
     ok: u64,
@@ -147,7 +147,7 @@ impl Tally {
         self.causality_open += u64::from(run.causality_open);
     }
 
-    /// The number of seeds that were wrong.
+    /// The number of seeds that failed.
     pub(crate) fn wrong(&self) -> u64 {
         self.wrong.values().sum()
     }

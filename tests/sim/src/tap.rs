@@ -4,8 +4,8 @@
 //!   bytes of a connection ─▶ frames of HTTP/2 ─▶ DATA of a stream ─▶ messages of gRPC ─▶ Frame ─▶ Pull, Stretch
 //! ```
 //!
-//! Only `Exchange` streams whose greeting names the class of local writes are read; of other streams at most
-//! the first message. Nodes do not know of this, and the bytes are not changed.
+//! Only `Exchange` streams whose greeting has the class of local writes are decoded. Of other streams, at
+//! most the first message is decoded. The tap is invisible to nodes and changes no bytes.
 //!
 //! Sources: RFC 9113, sections 3.4, 4.1 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message".
 
@@ -28,7 +28,7 @@ const PREFIX_LEN: usize = 5;
 pub(crate) struct Tap {
     /// Bytes of an incomplete frame.
     rest: Vec<u8>,
-    /// Whether this end dialled, once known. The dialling end asks, the other one answers.
+    /// Whether this end dialled, once known. The dialling end sends requests, and the other end replies.
     dialled: Option<bool>,
     streams: BTreeMap<u32, Stream>,
 }
@@ -57,7 +57,7 @@ pub(crate) enum Said {
 }
 
 impl Tap {
-    /// Takes bytes that were sent. Returns the messages that they complete.
+    /// Consumes sent bytes. Returns the messages that they complete.
     pub(crate) fn sent(&mut self, bytes: &[u8]) -> Vec<Told> {
         self.rest.extend_from_slice(bytes);
         let mut at = 0;

@@ -11,19 +11,19 @@ use crate::clock::SimClock;
 /// A kind of event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// A connection was asked for.
+    /// A connection was attempted.
     Dialled,
-    /// A connection was taken.
+    /// A connection was accepted.
     Accepted,
-    /// Bytes were given to the network.
+    /// Bytes were sent.
     Sent,
     /// A batch was written to a store.
     Wrote,
     /// A store was synced.
     Synced,
-    /// A fault was made or healed.
+    /// A fault was injected or healed.
     Fault,
-    /// A client did something, or was told something.
+    /// A client sent a request or received a reply.
     Client,
 }
 
@@ -35,11 +35,11 @@ struct Event {
     to: Arc<str>,
     len: usize,
     hash: u64,
-    /// What it was, where a person can read it.
+    /// A readable description, if there is one.
     text: Option<Arc<str>>,
 }
 
-/// What happened so far. Clones are the same trace.
+/// The events of a run so far. Clones share them.
 #[derive(Clone)]
 pub struct Trace {
     clock: SimClock,
@@ -61,7 +61,7 @@ impl Trace {
         self.push(kind, from, to, what, None);
     }
 
-    /// Notes what a person can read.
+    /// Records an event with a readable description.
     pub(crate) fn say(&self, kind: Kind, from: &Arc<str>, to: &Arc<str>, what: &str) {
         self.push(kind, from, to, what.as_bytes(), Some(what.into()));
     }
@@ -105,25 +105,25 @@ impl Trace {
         Duration::from_micros(self.clock.elapsed_us())
     }
 
-    /// How many things happened.
+    /// The number of events.
     pub fn len(&self) -> usize {
         self.lock().events.len()
     }
 
-    /// Whether nothing has happened.
+    /// Whether there are no events.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Writes all events, one a line, as a person reads them: bytes as their number and hash.
+    /// Writes all events as text, one per line. Bytes are shown as their length and hash.
     pub fn write(&self, mut output: impl io::Write) -> io::Result<()> {
         self.lock().events.iter().try_for_each(|event| writeln!(output, "{event}"))
     }
 
-    /// The first event in which two runs differ, as each has it, after the few before it; `None` if they
-    /// are the same. This is where to look for what is not a function of the seed.
+    /// Describes the first event in which two runs differ, after the few events before it; `None` if the runs
+    /// are identical. Start here to find a source of nondeterminism.
     pub fn first_difference(&self, other: &Self) -> Option<String> {
-        // One lock after the other: the two may be the same trace.
+        // Take the locks one at a time, because both may be the same trace.
         let ours = self.lock().events.clone();
         let theirs = other.lock().events.clone();
         let same = ours.iter().zip(&theirs).take_while(|(a, b)| a == b).count();

@@ -1,4 +1,4 @@
-//! What a run found wrong, and which check found it.
+//! Violations, and the checks that find them.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -12,73 +12,73 @@ pub enum Check {
     Bound,
     /// A request's clock is merged before it has an effect, and a reply's is read after everything that it reports.
     Merged,
-    /// Applied commit timestamps rise.
+    /// Applied commit timestamps increase.
     Stamps,
-    /// What was closed stays closed.
+    /// No entry commits below a closed timestamp.
     Closed,
-    /// What is reported and acknowledged of local writes is durable.
+    /// Reported and acknowledged local writes are durable.
     Frontier,
-    /// Marks cover only what is held.
+    /// Watermarks cover only stored deltas.
     Held,
-    /// What is shown is shown with its causes.
+    /// A delta is visible only with its dependencies.
     Shown,
     /// Each id takes effect once.
     Ids,
     /// The base is a function of the log alone.
     Replicas,
-    /// What is applied is durable on a quorum.
+    /// Applied entries are durable on a quorum.
     Committed,
-    /// Each place in a range's logs has one entry.
+    /// A leadership and an index identify one entry in all logs of a range.
     LogMatching,
     /// A leader has every entry that was applied before.
     Leader,
-    /// A leader cuts nothing off its log.
+    /// A leader never truncates its log.
     AppendOnly,
     /// An entry that was applied anywhere stays in every log until it is applied there.
     Kept,
-    /// A vote never goes back.
+    /// A vote never regresses.
     Vote,
-    /// What is applied at an index is the same entry everywhere.
+    /// All replicas apply the same entry at an index.
     StateMachine,
-    /// A write that was acknowledged was applied, and stays.
+    /// An acknowledged write was applied, and is not lost.
     Durability,
-    /// A clock that is far ahead is refused.
+    /// A node whose clock is far ahead is fenced.
     Clocks,
     /// Strict operations are linearizable, key by key.
     Linearizable,
-    /// All operations fit into one order over all keys.
+    /// All operations fit into one total order across keys.
     Sequential,
-    /// No effect is seen without its causes, over keys and sessions.
+    /// No effect is visible without its causes, across keys and sessions.
     Causal,
-    /// A session sees its own writes, and what it saw before.
+    /// A session reads its own writes, and its reads are monotonic.
     Sessions,
-    /// A read sees what was acknowledged before the bound it asked for.
+    /// A read sees every write that was acknowledged before its staleness bound.
     Staleness,
-    /// Every answer is one that a node can have given, and a fault explains every error.
+    /// Every reply is well-formed and possible, and a fault explains every error.
     Answers,
-    /// Reads are proved as the cluster is set up.
+    /// Reads use only the configured read mode.
     Proofs,
-    /// Once faults are over, everything is served in time.
+    /// After the faults, every range serves requests in time.
     Served,
     /// An operation ends by its deadline.
     Deadline,
-    /// Replicas become the same once faults are over.
+    /// After the faults, replicas converge.
     ReplicasEqual,
     /// Local reads at every node end up equal to strict ones, and nothing is left unfolded.
     Convergence,
-    /// A counter is the sum of what was added to it.
+    /// A counter is the sum of its adds.
     Counter,
-    /// A set holds what was added and not removed.
+    /// A set has exactly the elements that were added and not removed.
     Set,
-    /// A node raised one of its alarms: it found its own rules broken.
+    /// A node raised an alarm: it detected a violation of its own invariants.
     Alarm,
-    /// A node stopped by itself, and no fault explains it.
+    /// A node stopped with a fatal error that no fault explains.
     Stopped,
     /// Something panicked.
     Panic,
-    /// The same seed is the same run.
+    /// The same seed gives the same run.
     Determinism,
-    /// An error of the simulation itself: it shows nothing about the database.
+    /// An error of the simulation itself, which proves nothing about the database.
     Simulation,
 }
 
@@ -140,15 +140,15 @@ impl fmt::Display for Check {
 /// A broken rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which check found it.
+    /// The check that found it.
     pub check: Check,
-    /// What it found.
+    /// The description.
     pub message: String,
 }
 
 impl Violation {
-    /// The violation at the root of an error, with the context that was added to it; any other error is one
-    /// of the simulation.
+    /// Extracts the violation at the root of an error, with the error's context. Any other error becomes a
+    /// [`Check::Simulation`].
     pub fn of(error: &anyhow::Error) -> Self {
         let mut check = Check::Simulation;
         let told = error.chain().map(|part| match part.downcast_ref::<Self>() {
@@ -176,8 +176,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs something that may panic anywhere, also in a task of a simulated host, and reports the first panic as
-/// a violation.
+/// Runs a closure, and reports the first panic as a violation, even one in a task of a simulated host.
 pub(crate) fn catch<T>(run: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {

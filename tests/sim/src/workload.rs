@@ -1,12 +1,13 @@
-//! Clients that write, delete, read, scan and compare, and the checks of what they saw.
+//! Clients that write, delete, read, scan and compare, and the checks of their histories.
 //!
-//! Values are unique in a run, so the value of a read tells which write it saw. The outcome of an operation is ok, fail
-//! (it certainly had no effect) or info (unknown), according to the client's error.
+//! Values are unique in a run, so the result of a read identifies the write that it saw. The outcome of an
+//! operation is ok, fail (it certainly had no effect) or info (unknown), according to the client's error.
 //!
-//! Operations of all levels use the same keys, in sessions that move between nodes and are handed from client to
-//! client. Strict and sequential answers must fit into one order over all keys, and strict reads with all writes must
-//! be linearizable; a local write has its place where it was folded, whenever that was. Sessions must be causal over
-//! all operations. At the end every acknowledged write must be there, the same at every node.
+//! Operations of all levels use the same keys, in sessions that move between nodes and between clients.
+//! Strict and sequential operations must fit into one total order across keys, and strict reads with all
+//! writes must be linearizable. A local write takes its position in that order when it is folded. Sessions
+//! must be causal across all operations. At the end, all nodes must have every acknowledged write and be
+//! equal.
 //!
 //! The operations themselves are in `workload/operations.rs`.
 
@@ -42,13 +43,13 @@ use crate::violation::Check;
 
 /// The keyspace of the workload.
 pub const KEYSPACE: &str = "sim";
-/// How long an operation may take.
+/// The timeout of an operation.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// The message for a poisoned lock.
 const NO_PANIC: &str = "no client panics";
 /// How long it takes to fold every local write once all nodes are healthy and clocks agree.
 const FOLDED_WITHIN: Duration = Duration::from_secs(10);
-/// How many recent keys are known of a session that others follow.
+/// The number of a session's recent keys that other clients read after its write.
 const TRAIL: usize = 3;
 /// How long a client is idle, in milliseconds.
 const IDLE_MS: std::ops::Range<u64> = 500..6_000;
@@ -64,7 +65,7 @@ pub struct Workload {
     pub ranges: u32,
     /// Whether each range has a replica on every node; else on three.
     pub on_all_nodes: bool,
-    /// Whether the nodes of a region that hold no voter of a range hold a replica of it without a vote.
+    /// Whether the nodes without a voter of a range have a learner of it.
     pub learners: bool,
     /// How many of ten operations are strict; the others are sequential ...
     pub strict: u32,
@@ -87,12 +88,12 @@ pub struct Workload {
     /// How many of ten pauses between operations end as soon as another client has written; then the client
     /// reads that key, and the keys that the writer's session used before.
     pub chases: u32,
-    /// Before how many of ten operations a client gets a new SDK, which knows neither ranges nor leaders.
+    /// How many of ten operations use a new SDK client, which knows neither ranges nor leaders.
     pub forgets: u32,
-    /// Whether clients differ: some only read, some are often idle, some know one node to begin with, some always
-    /// read what was just written.
+    /// Whether clients differ: some only read, some are often idle, some start with the address of one node,
+    /// and some always read the latest write.
     pub unlike: bool,
-    /// The pause of a client between two operations, at least and at most, in milliseconds.
+    /// The minimum and maximum pause between two operations of a client, in milliseconds.
     pub pause_ms: (u64, u64),
     /// The padding of a value after the number that identifies it, in bytes.
     pub padding: usize,
@@ -143,9 +144,9 @@ struct Shared {
     freshness: Freshness,
     typed: Typed,
     others: Others,
-    /// Randomness where no client's own generator is at hand.
+    /// Randomness for code that has no access to a client's generator.
     random: Mutex<SmallRng>,
-    /// Sessions that their clients have left, each with its process. Another client continues them.
+    /// Sessions that clients have released, each with its process. Other clients continue them.
     left: Mutex<Vec<(u64, Session)>>,
 }
 
@@ -161,16 +162,16 @@ struct Written {
 struct Client {
     process: u64,
     session: Session,
-    /// The keys that it used lately, the last one first.
+    /// Its recent keys, the last one first.
     trail: Vec<u32>,
     /// The process whose token the next operation takes over.
     token_from: Option<u64>,
-    /// A time above everything that the session had seen when its last operation was sent.
+    /// An upper bound of the timestamps that the session had observed when its last operation was sent.
     seen: Timestamp,
 }
 
 impl Client {
-    /// What the history notes of an operation before it is sent.
+    /// The metadata that the history records when an operation is invoked.
     fn extras(&mut self, level: Level) -> Extras {
         self.seen = self.session.clock();
         let token_from = self.token_from.take();
@@ -178,17 +179,17 @@ impl Client {
     }
 }
 
-/// How a client differs from what the workload says.
+/// A client's variation of the workload.
 struct Character {
     workload: Workload,
-    /// How many of ten pauses between operations are long; what the client knew is out of date after them.
+    /// How many of ten pauses between operations are long enough to make the client's routes stale.
     idles: u32,
-    /// The only node that a new SDK knows; `None`: it knows all.
+    /// The only node that a new SDK client knows; `None` if it knows all.
     home: Option<u32>,
 }
 
 impl Character {
-    /// The first client does as the workload says, so that at least one writes.
+    /// The first client uses the workload unchanged, so that at least one client writes.
     fn draw(workload: Workload, client: u32, random: &mut SmallRng) -> Self {
         if !workload.unlike || client == 0 {
             return Self { workload, idles: 0, home: None };
@@ -238,7 +239,7 @@ impl Workload {
                 host.client.admin().create_keyspace(request).await
             })?
             .map_err(|error| anyhow!("the keyspace was not created: {error}"))?;
-        // Nodes learn of the keyspace one after another; until then they answer that it does not exist.
+        // Nodes learn of the keyspace one after another. Until then they report that it does not exist.
         let key = self.key(0);
         cluster.run_client(Duration::from_secs(30), |host| async move {
             let keyspace = host.client.keyspace(KEYSPACE);
@@ -307,7 +308,8 @@ fn everywhere(layout: &Layout) -> Vec<wire::RegionReplicas> {
     regions.into_iter().map(replicas).collect()
 }
 
-/// As many replicas in each region as it has nodes beside the three voters, which are spread over the regions.
+/// As many learners in each region as it has nodes without a voter. The three voters are spread over the
+/// regions.
 fn beside_voters(layout: &Layout) -> Vec<wire::RegionReplicas> {
     let mut regions = everywhere(layout);
     let voters = 3 / regions.len().max(1) as u32;
@@ -324,8 +326,8 @@ impl Running {
 
     /// Lets the clients finish their operations, and reads every key once more.
     ///
-    /// - `clocks_agree_within`: a node whose clock is far ahead is refused, and its local writes with it, until time
-    ///   has caught up.
+    /// - `clocks_agree_within`: extra time for a node whose clock is far ahead. It and its local writes are
+    ///   fenced until true time has caught up.
     pub fn finish(self, cluster: &mut Cluster, clocks_agree_within: Duration) -> Result<Seen> {
         let Self { shared, clients } = self;
         shared.stop.store(true, Ordering::Relaxed);
@@ -372,9 +374,9 @@ pub struct Seen {
     pub history: History,
     /// Operations on counters and sets.
     typed: History,
-    /// Reads that were answered by a lease.
+    /// The number of lease reads.
     pub by_lease: usize,
-    /// The places in the log at which local writes were folded.
+    /// The log positions at which local writes were folded.
     folded: Vec<Folded>,
 }
 
@@ -383,7 +385,7 @@ pub struct Seen {
 pub struct Summary {
     /// Operations by outcome: ok, certainly without effect, unknown.
     pub outcomes: [usize; 3],
-    /// Reads that were answered by a lease.
+    /// The number of lease reads.
     pub by_lease: usize,
     /// Whether the causal checker gave no verdict; all others gave one.
     pub causality_open: bool,
@@ -393,18 +395,18 @@ impl Seen {
     /// Runs the checkers.
     ///
     /// # Errors
-    /// An answer that no correct database could have given.
+    /// A reply that no correct database could have returned.
     pub fn judge(&self) -> Result<Summary> {
         let operations = self.history.operations();
         self.judge_log(&operations)?;
-        // For runs without local operations this check is weaker than the previous ones: if it rejected such
-        // a run, it would be wrong.
+        // For runs without local operations this check is weaker than the previous ones, so a rejection of
+        // such a run would be a bug in the checker.
         let report = causal::check_operations(&operations, causal::Budget::default());
         let causality_open = match &report.verdict {
             causal::Verdict::Violation(..) => {
                 bail!(Check::Causal.found(report.verdict.to_string()))
             }
-            // An absent key may show any of many deletes: more choices than can be tried.
+            // An absent key may result from any of many deletes, which gives too many choices to search.
             causal::Verdict::Unknown(_) => true,
             causal::Verdict::Causal => false,
         };
@@ -446,7 +448,7 @@ impl Shared {
         if home.is_some() {
             host.restart_client(home);
         }
-        // Every other client uses only the element that all want, so that nothing else delays it.
+        // Every second client uses only the contended element, so that nothing else delays it.
         let is_after_one = workload.one_element && at % 2 == 1;
         let mut client = self.new_client();
         let mut seen: BTreeMap<u32, Option<i64>> = BTreeMap::new();
@@ -467,7 +469,8 @@ impl Shared {
             if host.random.random_range(0..10) < workload.forgets {
                 host.restart_client(home);
             }
-            // In a session of their own: in the client's session they would be causes that no checker knows.
+            // These use a separate session. In the client's session they would be dependencies that no
+            // checker knows.
             if is_after_one || host.random.random_range(0..10) < workload.typed {
                 if is_after_one {
                     beside = self.typed.asker();
@@ -475,7 +478,7 @@ impl Shared {
                 if host.random.random_range(0..10) < workload.others {
                     self.others.operate(&mut host, &beside.session, level).await?;
                 } else {
-                    // A node that knows nothing of the others still accepts a write without dependencies.
+                    // An isolated node still accepts a write without dependencies.
                     let level = match level {
                         Level::Causal if host.random.random_ratio(1, 3) => Level::Eventual,
                         level => level,
@@ -511,7 +514,7 @@ impl Shared {
                     Went::Ok
                 }
                 draw if draw < reads + compares => {
-                    // Often a value that the client has heard of and not read: then the condition reads it.
+                    // Often expect a value that the client has not read: then the condition acts as the read.
                     let heard = host.random.random_ratio(1, 3).then(|| self.latest(at)).flatten();
                     let from = heard.or_else(|| seen.get(&at).copied().flatten());
                     let keyspace = keyspace.with_level(log_level);
@@ -525,7 +528,7 @@ impl Shared {
             client.trail.insert(0, at);
             client.trail.truncate(TRAIL);
             if matches!(went, Went::Failed) && host.random.random_ratio(1, 4) {
-                // Like a person who starts over when something does not work.
+                // Start over with a new session, as a user might after a failure.
                 client = self.new_client();
             }
             if host.random.random_ratio(1, 20) {
@@ -583,17 +586,18 @@ impl Shared {
         Client { process, session, trail: Vec::new(), token_from: None, seen: Timestamp::ZERO }
     }
 
-    /// Leaves the session to other clients, and continues one that another client has left, or else a new one.
+    /// Releases the session to other clients, and continues one that another client has released, or a new
+    /// one.
     fn change_session(&self, client: &mut Client) {
         let mut left = self.left.lock().expect(NO_PANIC);
-        // A session that was taken over is left only after an operation, which notes the takeover.
+        // Release an adopted session only after an operation has recorded the adoption in the history.
         if client.token_from.is_none() {
             left.push((client.process, client.session.clone()));
         }
         *client = self.new_client();
         if left.len() > 1 {
             let (process, session) = left.remove(0);
-            // It goes through its text, as between processes.
+            // Transfer the session as a text token, as between processes.
             if let Some(session) =
                 session.token().and_then(|token| Session::from_token(&token).ok())
             {

@@ -1,5 +1,4 @@
-//! Directed runs of whole clusters: each provokes a named case that seeds hit only by luck. They are one
-//! program, because linking the simulation takes as long as running them.
+//! Directed runs of whole clusters. Each provokes a specific case that random seeds rarely hit.
 
 mod adversary;
 mod audits;

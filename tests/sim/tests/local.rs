@@ -1,5 +1,5 @@
-//! Causal and eventual operations in a cluster over three regions: served by a nearby node, even while the
-//! region is cut off, and folded into the log once; and sessions over all levels.
+//! Causal and eventual operations in a cluster over three regions. A nearby node serves them, even while its
+//! region is cut off, and each write is folded into the log once. Also tests sessions across all levels.
 
 mod clocks;
 mod fair;
@@ -79,7 +79,7 @@ fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
     }
 }
 
-/// Pitfall 18: no nearby read or write waits for something out of reach.
+/// Pitfall 18: no nearby read or write waits for an unreachable node.
 #[test]
 fn a_region_that_is_cut_off_goes_on_and_what_it_wrote_is_folded_once_it_is_back() {
     let mut cluster = cluster(32);
@@ -90,7 +90,7 @@ fn a_region_that_is_cut_off_goes_on_and_what_it_wrote_is_folded_once_it_is_back(
     cluster.run_for(Duration::from_secs(3)).unwrap();
     run_near(&mut cluster, 3, |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_session(Session::new());
-        // The client learns the nodes.
+        // The client discovers the nodes.
         near.clone().with_level(Level::Eventual).get(KEYS[0]).await?;
         for level in [Level::Causal, Level::Eventual] {
             for key in KEYS {
@@ -155,7 +155,8 @@ fn a_session_sees_its_own_writes_at_every_level() {
     }
 }
 
-/// Rule 3 of the contract: an acknowledged write may lose, and a client that is told so need not read it back.
+/// Rule 3 of the contract: an acknowledged write may lose to a later one. The receipt reports that, so the
+/// client need not read it back.
 #[test]
 fn a_put_that_a_larger_time_outweighs_is_told_so() {
     let mut cluster = cluster(36);
@@ -193,10 +194,10 @@ fn a_put_that_a_larger_time_outweighs_is_told_so() {
     });
 }
 
-/// Found by hand on three processes. An origin dropped folded writes after a minute, and a restarted node
-/// held of others' streams only what its bases had folded. Its subscription from below the dropped part was
-/// refused for the whole stream, also for ranges in which nothing had been dropped: later writes there were
-/// acknowledged, and never folded or shown.
+/// An origin drops folded writes after a while, and a restarted node has remote streams only as far as its
+/// bases have folded them. So it subscribes from below the dropped part. If the origin rejected that for the
+/// whole stream, later writes in ranges with nothing dropped would be acknowledged, but never be folded or
+/// visible.
 #[test]
 fn a_stream_goes_on_after_a_restart_in_ranges_of_which_nothing_was_dropped() {
     let mut cluster = cluster(34);
@@ -210,7 +211,7 @@ fn a_stream_goes_on_after_a_restart_in_ranges_of_which_nothing_was_dropped() {
         });
     };
     put(&mut cluster, &KEYS[..1], "early");
-    // Longer than folded writes are kept for other nodes, or were at that time.
+    // Longer than folded writes are retained for other nodes.
     cluster.run_for(Duration::from_secs(70)).unwrap();
     for node in [1, 2] {
         cluster.crash(node, Crash::PowerLost);
@@ -236,8 +237,8 @@ fn a_stream_goes_on_after_a_restart_in_ranges_of_which_nothing_was_dropped() {
     }
 }
 
-/// An eventual read may show writes that causal reads hide because their causes are missing. An eventual
-/// remove ends what eventual reads show.
+/// An eventual read may return writes that causal reads hide because their dependencies are missing. An
+/// eventual remove removes every add that eventual reads return.
 #[test]
 fn an_eventual_remove_ends_what_an_eventual_read_has_shown() {
     let mut cluster = cluster(35);

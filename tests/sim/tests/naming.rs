@@ -1,4 +1,6 @@
-//! Folding by name. This program has one test, because marks are counted for the whole process.
+//! Thin entries: a fold refers to the deltas that a follower already has, instead of carrying them.
+//!
+//! There is only one test, because marks are counted for the whole process.
 
 use std::time::Duration;
 
@@ -44,7 +46,7 @@ fn folds_name_what_followers_hold_and_carry_what_they_lack() {
     assert!((WRITES / 20..WRITES / 8).contains(&restored), "{restored}");
     assert_eq!(Mark::FoldRefused.count(), 0);
 
-    // Under a heavy load one fold in 60 ms. The streams gather longer too, and still arrive first.
+    // Under a heavy load one fold in 60 ms. The streams also batch longer, and still arrive first.
     write(&mut cluster, leader, "heavy", 8);
     cluster.run_for(Duration::from_secs(1)).unwrap();
     let restored = Mark::FoldRestored.count() - restored;
@@ -57,7 +59,7 @@ fn folds_name_what_followers_hold_and_carry_what_they_lack() {
     let refused = Mark::FoldRefused.count();
     assert!((1..=4).contains(&refused), "{refused}: only the folds that were under way");
 
-    // The follower is needed for a quorum now, and only the log has brought it the deltas.
+    // The follower is now needed for a quorum, and it received the deltas only through the log.
     cluster.crash(origin, Crash::Killed);
     run_near(&mut cluster, leader, |host| async move {
         let strict = &host.client.keyspace(KEYSPACE).with_level(Level::Strict);

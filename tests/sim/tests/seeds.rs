@@ -13,7 +13,7 @@ use latitude_probe::Mark;
 use latitude_sim::scenario;
 use serde_json::Value;
 
-/// Marks that one seed in a hundred hits. A directed run does (`local/told.rs`).
+/// Marks that only one seed in a hundred hits. A directed test in `local/replies.rs` covers them.
 const RARE: [Mark; 1] = [Mark::IdRetired];
 
 fn seeds() -> Vec<u64> {

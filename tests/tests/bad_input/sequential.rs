@@ -30,7 +30,7 @@ async fn token_of(node: &Raw) -> Result<Bytes> {
     Ok(reply.token)
 }
 
-/// Returns for each token what is wrong with it, and the reason for its refusal.
+/// Invalid tokens, each with a description and the expected reason.
 async fn bad_tokens(node: &Raw) -> Result<Vec<(String, Vec<u8>, Reason)>> {
     let genuine = token_of(node).await?;
     let token = Token::decode(&genuine)?;
@@ -102,8 +102,8 @@ pub(super) async fn tokens_are_refused_for_what_is_wrong_with_them(node: &Raw) -
     Ok(())
 }
 
-/// Sends random tokens with a correct checksum. The node refuses them or accepts them as what a session may
-/// have seen. Sessions without them are not affected.
+/// Sends random tokens with a correct checksum. The node rejects them, or accepts them as a possible session
+/// state. Other sessions are not affected.
 pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
     let genuine = Token::decode(&token_of(node).await?)?;
     let mut random = SmallRng::seed_from_u64(21);
@@ -145,8 +145,8 @@ pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
     ensure_refused("a crowd of nodes", &error, &[Reason::TokenInvalid])
 }
 
-/// A follower that cannot prove that its answer is fresh refuses the read and says so. The request is then
-/// forwarded to the leader.
+/// A follower that cannot prove a staleness bound forwards the read to the leader, or rejects it if
+/// forwarding is off.
 pub(super) async fn a_bound_nobody_can_prove_moves_the_read_on(bed: &Bed) -> Result<()> {
     let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has a range")?;
     for node in bed.cluster().nodes() {
@@ -192,7 +192,8 @@ pub(super) async fn only_weaker_levels_are_accepted_instead(node: &Raw) -> Resul
     Ok(())
 }
 
-/// A node without a replica forwards a sequential read. If it may not, its error names a node that can help.
+/// A node without a replica forwards a sequential read. If forwarding is off, its error names a node with a
+/// replica.
 pub(super) async fn a_node_without_a_replica_passes_the_read_on(bed: &Bed) -> Result<()> {
     const FAR: &str = "far";
     let place = vec![v1::RegionReplicas { region: "eu".to_owned(), replicas: 1 }];
@@ -239,7 +240,7 @@ pub(super) async fn a_token_is_handed_on_as_text(bed: &Bed) -> Result<()> {
     Ok(())
 }
 
-/// The SDK refuses such tokens before it sends them, or passes on the server's error.
+/// The SDK rejects such tokens before it sends them, or returns the server's error.
 pub(super) async fn the_sdk_tells_the_same_of_tokens(bed: &Bed, node: &Raw) -> Result<()> {
     for (what, token, reason) in bad_tokens(node).await? {
         let refused = match Session::from_token(&BASE64.encode(token)) {

@@ -80,7 +80,7 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
     Ok(())
 }
 
-/// Waits until the nodes, asked in turn, allow exactly `expected` tokens of each of five new buckets of 12.
+/// Waits until the nodes, called in turn, allow exactly `expected` tokens of each of five new buckets of 12.
 async fn allow(nodes: &[Keyspace], name: &str, expected: usize) -> Result<()> {
     let (rate, mut bucket) = (Rate::new(1, HOUR, 12)?, 0);
     eventually(name, async || {

@@ -1,4 +1,4 @@
-//! How clients prove their users, and when a proof stops working.
+//! How clients authenticate, and when credentials stop working.
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{ArgumentInvalid, NoQuorum, PermissionDenied, Unauthenticated};

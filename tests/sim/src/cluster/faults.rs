@@ -1,4 +1,4 @@
-//! The faults of a cluster. Faults that last are counted, so that they can overlap.
+//! Fault injection. Lasting faults are reference-counted, so that they can overlap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,8 @@ pub enum RowPart {
 }
 
 impl Cluster {
-    /// Nodes that have stopped by themselves, and why. Each is returned once, and is down from then on.
+    /// The nodes that have stopped with a fatal error, and the errors. Each is returned once, and is down
+    /// from then on.
     pub fn failures(&mut self) -> Vec<(u32, String)> {
         let mut failures = Vec::new();
         for (node, site) in &self.nodes {
@@ -59,7 +60,7 @@ impl Cluster {
             .filter(|other| *other != host)
             .collect();
         if how == Crash::PowerLost {
-            // Its connections do not close: what the dying sockets send is dropped.
+            // Connections must not close, so drop the packets that the dying sockets send.
             others.iter().for_each(|other| self.sim.partition_oneway(&*host, &**other));
         }
         self.sim.crash(&*host);
@@ -95,7 +96,7 @@ impl Cluster {
         self.nodes.get_mut(&node).expect("the node exists").up = true;
     }
 
-    /// Sets how a node proves strict reads, from its next start on.
+    /// Sets a node's read mode, from its next start on.
     pub fn set_read_mode(&mut self, node: u32, read_mode: ReadMode) {
         *self.site(node).read_mode.lock().expect(NO_PANIC) = read_mode;
     }
@@ -122,7 +123,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts both ways between two nodes.
+    /// Cuts both directions between two nodes.
     pub fn partition(&mut self, a: u32, b: u32) {
         self.cut(a, b);
         self.cut(b, a);
@@ -151,7 +152,7 @@ impl Cluster {
         }
     }
 
-    /// Holds back everything between two nodes until [`Cluster::release`]: it is late, but not lost.
+    /// Holds all messages between two nodes until [`Cluster::release`]. They are delayed, but not lost.
     pub fn hold(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));
         self.fault("hold", json!({ "a": &*a, "b": &*b }));
@@ -164,7 +165,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers what was held back, all at once, unless another fault still holds the link.
+    /// Delivers the held messages at once, unless another fault still holds the link.
     pub fn release(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));
         self.fault("release", json!({ "a": &*a, "b": &*b }));
@@ -186,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers everything that is held back anywhere.
+    /// Delivers all held messages, and resumes all paused nodes.
     pub fn release_all(&mut self) {
         for site in self.nodes.values_mut() {
             site.paused = 0;
@@ -197,10 +198,12 @@ impl Cluster {
         }
     }
 
-    /// Pauses a node like a stopped process or a migrating virtual machine: it sends and receives nothing, and its
-    /// clocks stop. To other hosts, what it does while paused seems to have happened just before the pause.
+    /// Pauses a node like a stopped process or a migrating virtual machine: it sends and receives nothing,
+    /// and its clocks stop. To other hosts, its actions during the pause appear to have happened just before
+    /// it.
     ///
-    /// HAZARD: its timers run on, so at the end it has noticed a silence that a stopped process would not notice.
+    /// HAZARD: its timers keep running, so it detects timeouts during the pause that a stopped process would
+    /// not.
     pub fn pause(&mut self, node: u32) {
         let host = self.host(node);
         self.fault("pause", json!({ "node": node }));
@@ -235,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// Breaks the end at `host` of all its connections to `peer`.
+    /// Resets `host`'s end of all its connections to `peer`.
     pub fn reset_hosts(&mut self, host: &Arc<str>, peer: &Arc<str>) {
         let connections = self.links.reset(host, peer);
         self.fault("reset", json!({ "at": &**host, "to": &**peer, "connections": connections }));
@@ -256,7 +259,7 @@ impl Cluster {
         self.links.delay(&from, &to, more);
     }
 
-    /// Removes that much of the delay.
+    /// Reduces the delay by `less`.
     pub fn hasten(&mut self, from: u32, to: u32, less: Duration) {
         let (from, to) = (self.host(from), self.host(to));
         self.fault("hasten", json!({ "from": &*from, "to": &*to, "ms": less.as_millis() as u64 }));
@@ -270,7 +273,7 @@ impl Cluster {
         }
     }
 
-    /// Restores the latency that the layout gives two nodes.
+    /// Restores the layout's latency between two nodes.
     pub fn mend_latency(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));
         self.fault("mend_latency", json!({ "a": &*a, "b": &*b }));
@@ -340,7 +343,7 @@ impl Cluster {
         self.site(node).pace.set(more);
     }
 
-    /// Sets a node's wall clock this far ahead of simulated time; below zero: behind.
+    /// Sets a node's wall clock this far ahead of simulated time, or behind it if negative.
     pub fn skew(&mut self, node: u32, ahead_ms: i64) {
         self.fault("skew", json!({ "node": node, "ahead_ms": ahead_ms }));
         self.site(node).clock.set_offset_us(ahead_ms * 1000);
@@ -352,7 +355,7 @@ impl Cluster {
         self.site(node).clock.leap(ahead);
     }
 
-    /// Makes both clocks of a node run faster by this many parts per million; below zero: slower.
+    /// Makes both clocks of a node run faster by this many parts per million, or slower if negative.
     pub fn drift(&mut self, node: u32, ppm: i64) {
         self.fault("drift", json!({ "node": node, "ppm": ppm }));
         self.site(node).clock.set_rate_ppm(ppm);

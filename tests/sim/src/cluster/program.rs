@@ -39,7 +39,7 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Runs until the node stops by itself, and notes why.
+    /// Runs until the node stops with a fatal error, and records the error.
     pub(super) async fn run(&self) {
         let why = match self.start().await {
             Ok(node) => {
@@ -92,7 +92,7 @@ impl CrashPoint {
         Self { disk, armed, reached: AtomicBool::new(false) }
     }
 
-    /// Whether the node has reached it since this was last asked.
+    /// Whether the node has reached the step since the last call.
     pub(super) fn take_reached(&self) -> bool {
         self.reached.swap(false, Ordering::Relaxed)
     }
@@ -111,11 +111,11 @@ impl Failpoints for CrashPoint {
     }
 }
 
-/// The step of a snapshot at which the next nodes to reach it lose power, and how many more of them do.
+/// The snapshot step at which nodes lose power, and the number of crashes that remain.
 pub(super) type Armed = Arc<Mutex<Option<(Step, u32)>>>;
-/// How a node proves strict reads from its next start on.
+/// A node's read mode from its next start on.
 pub(super) type NextReadMode = Arc<Mutex<ReadMode>>;
-/// Why a node stopped by itself, if it did.
+/// The fatal error that stopped a node, if any.
 pub(super) type Failure = Arc<Mutex<Option<String>>>;
 /// The engine of a running node.
 pub(super) type OpenEngine = Arc<Mutex<Weak<SimEngine>>>;

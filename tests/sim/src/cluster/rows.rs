@@ -10,19 +10,19 @@ use latitude_types::{KeyspaceId, NodeId, RangeId};
 use super::{Cluster, NO_PANIC};
 use crate::invariants;
 
-/// The number of rows of users' keys, by kind.
+/// The number of rows of user keys, by kind.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RowCounts {
     /// Keys that exist.
     pub values: usize,
-    /// Records of deleted keys.
+    /// Tombstones.
     pub deleted: usize,
     /// Ids of local writes that took effect, or that may no longer take effect.
     pub ids: usize,
 }
 
 impl Cluster {
-    /// The rows of users' keys that a node's store has; `None` while it is down.
+    /// Counts the rows of user keys in a node's store; `None` while it is down.
     pub fn rows(&self, node: u32) -> Option<RowCounts> {
         let engine = self.site(node).engine.lock().expect(NO_PANIC).upgrade()?;
         let mut counts = RowCounts::default();

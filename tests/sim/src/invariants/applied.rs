@@ -18,7 +18,7 @@ pub(crate) struct AppliedEntries {
     ranges: BTreeMap<RangeId, BTreeMap<u64, (EntryId, u64)>>,
     /// How far each host has applied each range.
     hosts: BTreeMap<Arc<str>, BTreeMap<RangeId, u64>>,
-    /// The commit timestamps of each range's entries, without those that did not rise.
+    /// The commit timestamps of each range's entries, except those that did not increase.
     stamps: BTreeMap<RangeId, BTreeSet<CommitTimestamp>>,
 }
 
@@ -31,14 +31,14 @@ pub(crate) struct First {
 
 /// The content of an entry.
 pub(crate) enum What {
-    /// The range's data.
+    /// A command for the range's state machine.
     Command(Box<Entry>),
-    /// The range's members from here on.
+    /// A membership change.
     Members(BTreeSet<NodeId>),
 }
 
 impl AppliedEntries {
-    /// A host has opened its store, in which these ranges are applied so far.
+    /// A host has opened its store. `ranges` has the applied index of each range.
     pub(crate) fn opened(&mut self, host: &Arc<str>, ranges: BTreeMap<RangeId, u64>) {
         self.hosts.insert(Arc::clone(host), ranges);
     }

@@ -1,7 +1,7 @@
-//! INV-1: a node's clock is never above its durable bound, also for merged times.
+//! INV-1: a node's clock never exceeds its durable bound, even after it merges a remote timestamp.
 //!
-//! Checked at the disk: a node has merged the commit timestamps that it applies, so no commit timestamp that it applies
-//! is above the bound that was synced by then.
+//! Checked at the disk: a node merges each commit timestamp before it applies the entry, so no applied commit
+//! timestamp is above the bound that was synced by then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! INV-4, seen from outside: a time that was closed stays closed.
+//! INV-4, as clients see it: no entry commits below a closed timestamp.
 //!
-//! The receipt of a read says that every entry of this range stamped below this time is among the entries up
-//! to this index. So no later entry of the range is stamped below it, whichever replica leads by then.
+//! A read receipt has a timestamp and an index. It claims that every entry of the range with a lower commit
+//! timestamp is at or before that index. So no later entry has a lower commit timestamp, whichever replica
+//! leads by then.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub(crate) struct Closed {
 struct Range {
     /// By index.
     applied: BTreeMap<u64, CommitTimestamp>,
-    /// By index: the largest time that a receipt gave for it.
+    /// By index: the highest timestamp that a receipt claimed for it.
     told: BTreeMap<u64, Timestamp>,
 }
 
@@ -38,7 +39,7 @@ impl Closed {
         (stamp.time < told.0).then(|| violation(range, index, stamp, told))
     }
 
-    /// A receipt said that everything below `time` is among the entries up to `index`.
+    /// A receipt claims that every entry with a commit timestamp below `time` is at or before `index`.
     pub(crate) fn told(
         &mut self,
         range: RangeId,
@@ -49,7 +50,7 @@ impl Closed {
         let about = self.ranges.entry(range).or_default();
         let known = about.told.entry(index).or_default();
         *known = time.max(*known);
-        // Commit timestamps rise, so the next entry has the smallest.
+        // Commit timestamps increase, so the next entry has the lowest.
         let (next, stamp) = about.applied.range(index + 1..).next()?;
         (stamp.time < time).then(|| violation(range, *next, *stamp, (time, index)))
     }

@@ -1,8 +1,8 @@
 //! Raft's durability: an entry that is applied anywhere is durable on a quorum.
 //!
 //! Checked at the disks: when a replica applies its log up to an entry, a majority of the voters have synced
-//! this entry, or a snapshot that includes it. Otherwise a power loss could undo a write that a client was
-//! told is done. A short delay is not allowed either: replies are sent as soon as an entry is applied.
+//! this entry, or a snapshot that includes it. Otherwise a power loss could undo an acknowledged write. Even
+//! a short delay is a violation, because replies are sent as soon as an entry is applied.
 //!
 //! Source: Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*, 5.3 and figure 3
 //! (state machine safety); Ongaro, *Consensus: Bridging Theory and Practice*, 3.8.
@@ -21,7 +21,7 @@ use crate::violation::{Check, Violation};
 /// A replica's log on its host.
 type Log = (RangeId, Generation);
 
-/// What is durable on each host.
+/// The durable log entries of each host.
 #[derive(Default)]
 pub(crate) struct Committed(BTreeMap<Arc<str>, Disk>);
 
@@ -29,7 +29,7 @@ pub(crate) struct Committed(BTreeMap<Arc<str>, Disk>);
 struct Disk {
     /// Written since the last sync, in order.
     unsynced: Vec<Change>,
-    /// The hash of each entry; those that were purged since stay.
+    /// The hash of each entry, including entries that were purged later.
     durable: BTreeMap<(Log, u64), u64>,
     /// The last entry that a snapshot holds.
     snapshots: BTreeMap<RangeId, u64>,
@@ -37,12 +37,12 @@ struct Disk {
 
 enum Change {
     Entry(Log, u64, u64),
-    /// Entries from this index on are gone.
+    /// The log is truncated from this index on.
     Cut(Log, u64),
 }
 
 impl Committed {
-    /// A host has opened its store. What it finds there may not be durable before its next sync.
+    /// A host has opened its store. The entries in it may not be durable before the next sync.
     pub(crate) fn opened(&mut self, host: &Arc<str>, store: &dyn View) {
         let disk = self.0.entry(Arc::clone(host)).or_default();
         disk.unsynced.clear();
@@ -67,7 +67,7 @@ impl Committed {
                         unsynced.push(Change::Entry((range, generation), index, xxh3_64(value)));
                     }
                 }
-                // A deletion that ends at an entry is a purge of applied entries, and no cut.
+                // A deletion that ends at an entry purges applied entries. It is not a truncation.
                 Write::DeleteRange { column: Column::Log, start, end }
                     if key::log::decode_entry(end).is_none() =>
                 {
@@ -115,7 +115,7 @@ impl Committed {
         let Applied { last: Some(at), voters: configs, .. } = inspect::applied(row).ok()? else {
             return None;
         };
-        // A replica without a vote applies only what a voter has applied before.
+        // A learner applies only entries that a voter has already applied.
         let own = configs.iter().flatten().find(|voter| name(voter) == host)?;
         let entry = key::log::entry(range, own.generation, at.index);
         let entry = store.get(Column::Log, &entry).ok()??;

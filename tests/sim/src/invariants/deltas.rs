@@ -1,10 +1,10 @@
-//! Which local writes exist, and which host holds them, according to the disks. INV-5 to INV-8 are checked
-//! against this.
+//! Tracks, from the writes to the disks, which local writes exist and which hosts store them. INV-5 to INV-8
+//! are checked against this model.
 //!
 //! ```text
-//!   batch ─▶ written ─ sync ─▶ held          rows of the column Stream, of a host
-//!                       └─ of its own ─▶ taken    what exists, for ever
-//!   batch ─▶ bases                           how far a host's base has folded each origin
+//!   batch ─▶ written ─ sync ─▶ held                 a host's rows in the Stream column
+//!                       └─ at the origin ─▶ accepted    every delta that was ever durable
+//!   batch ─▶ bases                                  how far a host's base has folded each origin
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +18,12 @@ use latitude_types::{
 
 use super::logs::node_of;
 
-/// Local writes as the disks have them.
+/// The local writes on all disks.
 #[derive(Default)]
 pub(crate) struct Deltas {
     /// Deltas that were durable at their origin, by origin and origin timestamp.
     taken: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
-    /// The ids of those deltas, and of deltas that a base had before.
+    /// The ids of those deltas.
     ids: BTreeSet<DeltaId>,
     disks: BTreeMap<Arc<str>, Disk>,
 }
@@ -72,14 +72,15 @@ impl Disk {
         self.bases.get(&range)
     }
 
-    /// The range that has a delta's key on this host; the one that the delta names while no base here tells.
+    /// The range that has a delta's key on this host. If no base here has the key, the delta's own range,
+    /// unless this host has a base of that range.
     pub(crate) fn range_of(&self, delta: &Delta) -> Option<RangeId> {
         let by_key =
             self.bases.iter().find(|(_, base)| base.has_key_of(delta)).map(|(range, _)| *range);
         by_key.or((!self.bases.contains_key(&delta.range)).then_some(delta.range))
     }
 
-    /// Another range whose base here has a key of this one.
+    /// Another range whose base on this host overlaps this range.
     pub(crate) fn overlap(&self, meta: &RangeMeta) -> Option<RangeId> {
         let mut others = self
             .bases
@@ -119,7 +120,8 @@ impl Deltas {
         self.now_durable(host, found);
     }
 
-    /// A host writes to its store. Returns the new deltas of its own, and the deltas that it drops.
+    /// A host writes to its store. Returns the deltas that it accepts as their origin, and those that it
+    /// drops.
     pub(crate) fn writes(&mut self, host: &Arc<str>, batch: &Batch) -> Vec<Event> {
         let mut events = Vec::new();
         let node = node_of(host);
@@ -163,7 +165,7 @@ impl Deltas {
         events
     }
 
-    /// A host has applied entries, and `meta` is the range's metadata now.
+    /// A host has applied entries. `meta` is the range's new metadata.
     pub(crate) fn applies(&mut self, host: &Arc<str>, meta: &RangeMeta) {
         let disk = self.disks.entry(Arc::clone(host)).or_default();
         disk.bases.insert(meta.id, Base::of(meta));
@@ -224,9 +226,9 @@ impl Deltas {
 
 /// A change of a host's stored deltas.
 pub(crate) enum Event {
-    /// It stores a delta that it has accepted itself.
+    /// The host stores a delta as its origin.
     Takes(Arc<Delta>),
-    /// It drops the delta of that origin at that origin timestamp.
+    /// The host drops the delta with this origin and origin timestamp.
     Drops((NodeId, Timestamp)),
 }
 

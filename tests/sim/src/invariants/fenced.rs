@@ -1,5 +1,5 @@
-//! A node whose clock is far ahead is refused, and its time is not adopted (`docs/internals/clocks.md`): no
-//! applied commit timestamp is further ahead of true time than good nodes allow each other to be.
+//! A node whose clock is far ahead is fenced, and its time is not adopted (`docs/internals/clocks.md`): no
+//! applied commit timestamp is further ahead of true time than correct nodes tolerate.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use latitude_range::RangeMeta;
 use crate::clock::SimClock;
 use crate::violation::{Check, Violation};
 
-/// A node accepts a logical clock up to 2ε ahead of its own physical clock, which is right within ε in every run.
+/// A node accepts a logical clock up to 2ε ahead of its own physical clock, which is accurate to ε in every
+/// run.
 const AHEAD_MAX: Duration = MAX_CLOCK_OFFSET_DEFAULT.saturating_mul(3);
 
 pub(crate) fn violation(clock: &SimClock, after: &RangeMeta) -> Option<Violation> {

@@ -7,8 +7,8 @@
 //!                every delta of o in (f, g] is in a segment of these entries: there it takes effect, and nowhere else
 //! ```
 //!
-//! Checked at the disk: the entries that a batch applies, how far F rises in it, and the rows that name the
-//! entry that folded something into them. They are compared with the local writes that the origins accepted.
+//! Checked at the disk, from the entries that a batch applies, the advance of F in it, and the rows that
+//! record the entry of their last fold. They are compared with the local writes that the origins accepted.
 //!
 //! Source: pitfall 3, folds that overlap or leave gaps when leaders change.
 
@@ -132,7 +132,7 @@ impl Folds {
         let mut found = None;
         for write in batch {
             let Write::Put { column: Column::Base, key: row_key, value } = write else { continue };
-            // Another kind of row may have such a key; it does not decode as a value.
+            // Skip rows of other kinds, which do not decode as values.
             let Ok(row) = ValueRow::decode(value) else { continue };
             if row.ordinal == FOLDED {
                 found = found.or_else(|| self.again(row_key, row.stamp));

@@ -1,9 +1,9 @@
-//! INV-5: what a node shows, reports and acknowledges of its local writes is bounded by its durable frontier, never by
-//! its clock.
+//! INV-5: a node exposes, reports and acknowledges its local writes only up to its durable frontier, never up
+//! to its clock.
 //!
-//! Checked at the disk and the wire: when a node reports its stream up to some origin timestamp, it has synced every
-//! delta up to there, and accepts none at or below it afterwards. A local write that was acknowledged to a client is on
-//! a disk.
+//! Checked at the disk and the wire: when a node reports its stream up to an origin timestamp, it has synced
+//! every delta up to there, and afterwards accepts none at or below it. An acknowledged local write is on a
+//! disk.
 //!
 //! Source: pitfall 1, an idle watermark that overtakes a delta that is being synced.
 
@@ -49,7 +49,7 @@ impl Frontiers {
         })
     }
 
-    /// A client was told that it wrote this version.
+    /// A write with this version was acknowledged to a client.
     pub(crate) fn acknowledged(version: &WriteTime, deltas: &Deltas) -> Option<Violation> {
         let Writer::Client(client) = version.writer else { return None };
         let id = (version.time, client.0, version.sequence);

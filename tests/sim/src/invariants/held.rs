@@ -1,7 +1,8 @@
-//! INV-6: the mark W of an origin in a range covers only deltas that are held durably, in base or stream.
+//! INV-6: the watermark W of an origin in a range covers only deltas that are durable in the base or the
+//! stream.
 //!
-//! Checked at the disks: when a node raises a mark, or reports that it holds everything up to some origin timestamp, it
-//! has every delta of that origin in the range up to there; and it drops no delta that its base has not folded.
+//! Checked at the disks: when a node advances or reports a watermark, it has every delta of that origin and
+//! range up to the watermark. It drops no delta that its base has not folded.
 //!
 //! Source: pitfalls 10, 18, B16.
 
@@ -13,7 +14,7 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 use super::deltas::Deltas;
 use crate::violation::{Check, Violation};
 
-/// The marks of each host since it started, as far as they were checked.
+/// The watermarks of each host that have been checked since it started.
 #[derive(Default)]
 pub(crate) struct Held(BTreeMap<Arc<str>, BTreeMap<(RangeId, NodeId), Timestamp>>);
 
@@ -23,7 +24,7 @@ impl Held {
         self.0.remove(host);
     }
 
-    /// The current marks of a host.
+    /// Checks the current watermarks of a host.
     pub(crate) fn marks(
         &mut self,
         host: &Arc<str>,
@@ -43,10 +44,10 @@ impl Held {
         found
     }
 
-    /// A host reports to an origin that it holds all its deltas in a range up to `up_to`.
+    /// A host reports to an origin that it has all the origin's deltas in a range up to `up_to`.
     ///
-    /// The message may have waited for its connection while the replica was deleted. Then it has no effect: the
-    /// next replica begins with a snapshot, and reports what it holds.
+    /// The replica may have been deleted while the message waited for its connection. Then the report has no
+    /// effect: the next replica starts from a snapshot and reports its own watermark.
     pub(crate) fn tells(
         host: &Arc<str>,
         origin: NodeId,
@@ -99,7 +100,7 @@ mod tests {
     use super::super::deltas::tests::{RANGE, delta, meta, row, store};
     use super::*;
 
-    /// Pitfall 10: a mark of another origin's stream covers what is synced or in the base.
+    /// Pitfall 10: the watermark of a remote origin covers only deltas that are synced or in the base.
     #[test]
     fn a_mark_is_over_what_is_held_or_folded() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());

@@ -1,7 +1,7 @@
-//! INV-8: each id takes effect once, at one index. And no acknowledged id is lost.
+//! INV-8: each id takes effect once, at one index, and no acknowledged id is lost.
 //!
-//! Checked at the disk: a value's row names the entry and the operation in it that wrote the value, and so an id; the
-//! same id is never named with another place. A write that was acknowledged to a client must have been applied.
+//! Checked at the disk: a value's row records the entry and the operation that wrote it, and so identifies an
+//! id. No id appears at two positions. An acknowledged write must have been applied.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use latitude_types::{CommitTimestamp, OperationId, WriteTime, Writer};
 
 use crate::violation::{Check, Violation};
 
-/// The place of an operation in the one order: its entry's commit timestamp, and its index in the entry.
+/// The position of an operation in the total order: its entry's commit timestamp, and its index in the entry.
 type Place = (CommitTimestamp, u32);
 
 /// The operations of entries that were applied.
@@ -36,7 +36,7 @@ impl Ids {
     /// A host writes a batch: every row of a value is the effect of one id.
     pub(crate) fn writes(&mut self, batch: &Batch) -> Option<Violation> {
         batch.iter().find_map(|write| match write {
-            // Another kind of row may have such a key; it does not decode as a value.
+            // Skip rows of other kinds, which do not decode as values.
             Write::Put { column: Column::Base, value, .. } => {
                 self.effect(&ValueRow::decode(value).ok()?)
             }
@@ -53,7 +53,7 @@ impl Ids {
         })
     }
 
-    /// A client was told that it wrote this version.
+    /// A write with this version was acknowledged to a client.
     pub(crate) fn acknowledged(&self, version: &WriteTime) -> Option<Violation> {
         let Writer::Node(node) = version.writer else { return None };
         let stamp = CommitTimestamp { time: version.time, node };

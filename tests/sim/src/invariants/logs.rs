@@ -1,10 +1,10 @@
-//! The logs of all hosts, as their disks have them. Every write is checked against what Raft guarantees for logs.
+//! The logs on the disks of all hosts. Every write is checked against Raft's guarantees for logs.
 //!
 //! ```text
-//!   a batch ─┬─ put entry ──▶ append_only, kept (overwrites), matching
+//!   a batch ─┬─ put entry ──▶ append_only, retention (overwrites), matching
 //!            ├─ put vote ───▶ votes, then completeness if that makes its host a leader
-//!            ├─ put purged ─▶ kept (purges)
-//!            └─ deletes ────▶ append_only, kept (cuts)
+//!            ├─ put purged ─▶ retention (purges)
+//!            └─ deletes ────▶ append_only, retention (truncations)
 //! ```
 
 mod append_only;
@@ -26,7 +26,7 @@ use self::matching::Places;
 use super::applied::AppliedEntries;
 use crate::violation::Violation;
 
-/// The logs of all hosts, as the disks have them.
+/// The logs on the disks of all hosts.
 #[derive(Default)]
 pub(crate) struct Logs {
     hosts: BTreeMap<Arc<str>, BTreeMap<(RangeId, Generation), Log>>,
@@ -37,7 +37,7 @@ pub(crate) struct Logs {
 /// One replica's log.
 #[derive(Default)]
 struct Log {
-    /// The node it is on.
+    /// The node that stores it.
     node: Option<NodeId>,
     vote: Option<Vote>,
     purged: Option<EntryId>,
@@ -85,7 +85,7 @@ impl Logs {
         dropped: &BTreeSet<RangeId>,
     ) -> Vec<Violation> {
         let mut found = Vec::new();
-        // First, because purged entries may be deleted.
+        // Handle purges first, because the same batch may delete the purged entries.
         for (range, generation, upto) in purges(batch) {
             found.extend(self.purges(host, range, generation, upto, applied));
         }
@@ -222,8 +222,8 @@ impl Logs {
 }
 
 impl Log {
-    /// The leadership that the replica holds, by its vote: one of its own node, elected by a quorum. A node
-    /// that has restarted no longer leads, but its vote shows that only once it has heard of another leader.
+    /// The replica's leadership, if its vote is for its own node and a quorum has granted it. A restarted
+    /// node does not lead, but its vote changes only when it learns of another leader.
     fn leads(&self) -> Option<LeaderToken> {
         let vote = self.vote.filter(|vote| vote.committed)?;
         (self.node == Some(vote.leader.replica.node)).then_some(vote.leader)

@@ -5,8 +5,8 @@
 //!
 //! | between | merged before | read after |
 //! | --- | --- | --- |
-//! | client and node | a write is stamped above everything that its session had seen | |
-//! | two nodes | a stretch's frame has a clock no less than its pull's | and no less than the frontier it reports |
+//! | client and node | a write's timestamp is above every timestamp that its session had observed | |
+//! | two nodes | the clock of a stretch's frame is at least that of its pull | and at least the reported frontier |
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use latitude_types::Timestamp;
 use crate::net::Wire;
 use crate::violation::{Check, Violation};
 
-/// The clocks of pulls that are not answered yet.
+/// The clocks of the pulls in flight.
 #[derive(Default)]
 pub(crate) struct Merged {
     asked: BTreeMap<(Wire, u64), Timestamp>,
@@ -27,7 +27,7 @@ impl Merged {
         self.asked.insert((wire.clone(), call), clock);
     }
 
-    /// The pull is answered, in a frame with this clock that reports this frontier.
+    /// A node replies to the pull, in a frame with this clock that reports this frontier.
     pub(crate) fn answered(
         &mut self,
         (wire, call): (&Wire, u64),
@@ -45,7 +45,8 @@ impl Merged {
     }
 }
 
-/// A write whose session had seen nothing above `seen` was acknowledged with this time.
+/// A write with the timestamp `written` was acknowledged to a session that had observed no timestamp above
+/// `seen`.
 pub(crate) fn wrote(seen: Timestamp, written: Timestamp) -> Option<Violation> {
     (written <= seen).then(|| {
         let what = format!("a write is stamped {written}, and its session had seen {seen} before");

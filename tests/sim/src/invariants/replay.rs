@@ -1,15 +1,15 @@
 //! INV-9: the base is a function of the log alone.
 //!
 //! ```text
-//!   entries, when first applied anywhere ─▶ a replica of our own ─▶ rows, as each entry leaves them
-//!                                                                        │ the same?
+//!   entries, when first applied anywhere ─▶ a reference replica ──▶ rows after each entry
+//!                                                                        │ equal?
 //!   host: batch that applies entries (a, b] ── its rows ─────────────────┘
 //! ```
 //!
-//! At every batch: its rows must be those that applying these entries to the state before them gives, and
-//! none may be missing. When a snapshot is installed, this holds for all rows of the range.
+//! Every batch must have exactly the rows that result from applying its entries to the previous state. When a
+//! snapshot is installed, all rows of the range are compared.
 //!
-//! `values` checks that the rows are right.
+//! `values` checks that the replayed rows are correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +22,13 @@ use latitude_types::{CommitTimestamp, Dependencies, Key, NodeId, RangeId, WriteT
 use super::values::Values;
 use crate::violation::{Check, Violation};
 
-/// A replica of each range that has every entry that was applied anywhere.
+/// A reference replica of each range, with every entry that was applied anywhere.
 #[derive(Default)]
 pub(crate) struct Replays(BTreeMap<RangeId, Replay>);
 
 struct Replay {
     range: Range,
-    /// The rows that it had before its splits.
+    /// The spans of its rows before any split.
     spans: Vec<key::Span>,
     /// The index of its configuration.
     members_at: u64,
@@ -85,12 +85,12 @@ impl Replays {
         self.0.values().flat_map(|replay| replay.values.winners())
     }
 
-    /// Whether the entries of a range are followed.
+    /// Whether a range is being replayed.
     pub(crate) fn follows(&self, range: RangeId) -> bool {
         self.0.contains_key(&range)
     }
 
-    /// Starts to follow a range, from a store that has applied it up to `index`, further than any other.
+    /// Starts to replay a range, from a store that has applied it up to `index`, further than any other.
     pub(crate) fn follow(&mut self, range: RangeId, index: u64, store: &dyn View) {
         let Ok(opened) = Range::open(range, store) else { return };
         let mut rows = History::default();
@@ -144,7 +144,7 @@ impl Replays {
         replay.values.applied(entry, &before, after, &applied, |row| rows.last(row).cloned())
     }
 
-    /// An entry with new members of the range was applied for the first time.
+    /// A membership change was applied for the first time.
     pub(crate) fn members(&mut self, range: RangeId, index: u64, members: &BTreeSet<NodeId>) {
         let Some(replay) = self.0.get_mut(&range) else { return };
         replay.members_at = index;
@@ -208,7 +208,7 @@ impl Replays {
 }
 
 impl Replay {
-    /// The replay of a child, which begins with the rows that its keys have now.
+    /// The replay of a child range, which starts with the current rows of its keys.
     fn split_off(&mut self, mut range: Range) -> Self {
         let spans = image_spans(range.meta());
         let mut staged = Staged::new(&self.rows);
@@ -228,7 +228,7 @@ impl Replay {
         child
     }
 
-    /// Notes the rows that an entry wrote.
+    /// Records the rows that an entry wrote.
     fn note(&mut self, index: u64, batch: &Batch) {
         for write in batch {
             let (row, value) = match write {
@@ -242,7 +242,7 @@ impl Replay {
     }
 }
 
-/// Whether two rows are the same; the dependencies of a value do not count.
+/// Whether two rows are equal, ignoring the dependencies of a value.
 fn is_same(expected: Option<&Bytes>, found: Option<&Bytes>) -> bool {
     if expected == found {
         return true;

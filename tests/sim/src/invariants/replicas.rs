@@ -50,7 +50,7 @@ pub(crate) fn ranges(store: &dyn View) -> Vec<RangeMeta> {
 /// Rows, key and value.
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// All rows of a range: its own, then those of its keys.
+/// All rows of a range: its metadata, then its keys.
 fn rows(store: &dyn View, meta: &RangeMeta) -> Rows {
     let own = store.scan(Column::Base, key::local::span_of(meta.id).into());
     let of_keys = store.scan(Column::Base, key::base::value_span(meta.keyspace, &meta.span).into());

@@ -1,7 +1,8 @@
-//! INV-7: what a causal read shows of each origin's stream (V) includes its causes.
+//! INV-7: the visible prefix V of each origin's stream includes its own dependencies.
 //!
-//! Checked at the end of every step: when a node shows more of an origin's stream, it holds that part, and for every
-//! new delta in it the causes in the ranges it serves: local writes are shown or folded, log entries are applied.
+//! Checked at the end of every step: when a node makes more of a stream visible, it stores that part. For
+//! every newly visible delta, it also has the dependencies in the ranges that it serves: local writes are
+//! visible or folded, and log entries are applied.
 //!
 //! Source: pitfalls 4, 18, B13; Lloyd et al., "Don't settle for eventual" (SOSP 2011).
 
@@ -16,7 +17,8 @@ use super::deltas::{Deltas, Disk};
 use super::logs::node_of;
 use crate::violation::{Check, Violation};
 
-/// What each host has shown since it started, and the ranges that it served at the last step, with their origins.
+/// The visible prefixes of each host since it started, and the ranges and origins that it served at the last
+/// step.
 #[derive(Default)]
 pub(crate) struct Shown(BTreeMap<Arc<str>, Showing>);
 
@@ -32,8 +34,8 @@ impl Shown {
         self.0.remove(host);
     }
 
-    /// The marks of a host. `stamps` gives the last commit timestamp up to a floor that was applied anywhere in a
-    /// range.
+    /// Checks the watermarks of a host. `last_commit_ts` returns the highest commit timestamp, up to a floor,
+    /// that any host has applied in a range.
     pub(crate) fn marks(
         &mut self,
         host: &Arc<str>,
@@ -45,9 +47,9 @@ impl Shown {
         let before = self.0.entry(Arc::clone(host)).or_default();
         let now: BTreeMap<_, _> = marks.shown.iter().copied().collect();
         let streams: BTreeSet<_> = marks.held.iter().map(|(of, by, _)| (*of, *by)).collect();
-        // Streams that are new in this step do not count: they may have come after the deltas were shown. An
-        // origin comes with the entry that admits it, a delta that follows its writes follows this entry too,
-        // and reads wait for the entry.
+        // Ignore streams that are new in this step: they may have been added after the deltas became visible.
+        // An origin is added by the entry that admits it. A delta that depends on its writes also depends on
+        // this entry, and reads wait for the entry.
         let served: BTreeSet<_> = streams.intersection(&before.streams).copied().collect();
         let look = Look { disk, now: &now, served: &served, deltas };
         let mut found = None;
@@ -65,7 +67,7 @@ impl Shown {
     }
 }
 
-/// A host at a moment.
+/// The state of a host at the end of a step.
 struct Look<'a> {
     disk: &'a Disk,
     now: &'a BTreeMap<NodeId, Timestamp>,
@@ -135,7 +137,8 @@ mod tests {
         }
     }
 
-    /// What is found when a host shows so much of both streams, of which Y's delta at 20 follows `change`.
+    /// The violation, if any, when X's stream is visible up to `x` and Y's up to `y`. `change` sets the
+    /// dependencies of Y's delta at 20.
     fn shows(x: u64, y: u64, change: impl Fn(&mut Delta), last: u64) -> Option<Check> {
         let hosts: Vec<Arc<str>> = (1..=3).map(|node| format!("node-{node}").into()).collect();
         let mut deltas = Deltas::default();

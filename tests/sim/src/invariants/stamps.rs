@@ -1,4 +1,4 @@
-//! INV-3: the commit timestamps of applied entries strictly rise in a range.
+//! INV-3: the commit timestamps of a range's applied entries strictly increase.
 
 use latitude_range::RangeMeta;
 

@@ -1,10 +1,9 @@
-//! INV-6 on the wire: a stretch is a complete part of a stream, whichever node sends it.
+//! INV-6 on the wire: a stretch has no gaps, whichever node sends it.
 //!
-//! A pull names the origin and the ranges that are wanted. The stretch that answers it claims to have every local write
-//! of that origin in them with an origin timestamp in (from, to]. It is compared with the writes that the origin
-//! accepted.
+//! A pull requests the deltas of one origin in some ranges. The reply is a stretch, which claims to have all
+//! of them with an origin timestamp in (from, to]. It is compared with the writes that the origin accepted.
 //!
-//! Source: pitfall B16, a relay that serves what it no longer keeps.
+//! Source: pitfall B16, a relay that serves a part of a stream that it has dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use super::logs::node_of;
 use crate::net::Wire;
 use crate::violation::{Check, Violation};
 
-/// Pulls that are not answered yet.
+/// The pulls in flight.
 #[derive(Default)]
 pub(crate) struct Stretches {
     /// By subscriber and subscription.
@@ -26,16 +25,17 @@ pub(crate) struct Stretches {
     calls: BTreeMap<(Wire, u64), Wanted>,
 }
 
-/// A part of an origin's stream.
+/// The origin and the ranges that a pull requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
     pub(crate) origin: NodeId,
-    /// How far the subscriber held each range when the subscription began: that part need not be sent.
+    /// Each range has the subscriber's watermark at the start of the subscription. Earlier deltas need not be
+    /// sent.
     pub(crate) ranges: Arc<[SubscribedRange]>,
 }
 
 impl Stretches {
-    /// A host sends a pull to another one. Returns what it wants.
+    /// A host sends a pull to another host. Returns its subscription.
     pub(crate) fn asked(
         &mut self,
         host: &Arc<str>,
@@ -54,13 +54,13 @@ impl Stretches {
         Some(wanted)
     }
 
-    /// The call is answered. Returns what the pull wanted.
+    /// The call gets its reply. Returns the subscription of the pull.
     pub(crate) fn answered(&mut self, (wire, call): (&Wire, u64)) -> Option<Wanted> {
         self.calls.remove(&(wire.clone(), call))
     }
 }
 
-/// Whether a subscription to a range is one to this delta.
+/// Whether a subscribed range covers this delta.
 fn names(range: &SubscribedRange, delta: &Delta) -> bool {
     let key = delta.key.as_bytes();
     match range.keyspace_id {
@@ -73,7 +73,7 @@ fn names(range: &SubscribedRange, delta: &Delta) -> bool {
     }
 }
 
-/// A local write that a stretch leaves out.
+/// Finds a local write that a stretch omits.
 pub(crate) fn violation(wanted: &Wanted, stretch: &Stretch, deltas: &Deltas) -> Option<Violation> {
     let Wanted { origin, ranges } = wanted;
     let mut taken = deltas

@@ -1,13 +1,14 @@
-//! Each key holds what its type defines for the writes in the log (contract 1.4), by the definition, not by merging.
+//! Compares each key with a model of its type (contract 1.4). The model uses the type's definition, not its
+//! merge function.
 //!
 //! | type | after every entry |
 //! | --- | --- |
-//! | register | the content of the write with the largest time in the log |
-//! | counter | the sum of the adds since the last reset or delete, each id once; answers report it |
-//! | set, map, flag, siblings | the adds that neither a later log write ended nor any copy of a write that names them |
+//! | register | the content of the write with the highest timestamp in the log |
+//! | counter | the sum of the adds since the last reset or delete, each id once; replies report this sum |
+//! | set, map, flag, siblings | the adds that no later log write removed and no copy of a write lists as removed |
 //!
 //! A local write is in the log once its origin is folded past it. This checks INV-8 by its effects: a write
-//! that counts twice, is left out or comes back shows at the entry that causes it.
+//! that counts twice, is omitted or reappears is detected at the entry that causes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,14 +29,14 @@ pub(crate) struct Values {
     /// The local writes that won a register when they were folded, including those that the same entry
     /// replaced at once.
     winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>,
-    /// Not all writes are known.
+    /// Whether the range had writes before the replay started.
     unknown: bool,
 }
 
 /// The expected content of a key.
 enum Meaning {
     Register(Option<(WriteTime, Option<Bytes>)>),
-    /// The ids that have counted, or never will; the sum, if the key exists.
+    /// The ids that were counted or cancelled, and the sum if the key exists.
     Counter(BTreeSet<OperationId>, Option<i128>),
     Live(Elements),
     /// There was a write that is not modelled here.
@@ -47,7 +48,7 @@ struct Elements {
     /// Each with its name and value.
     live: BTreeMap<OperationId, (Bytes, Bytes)>,
     ended: BTreeSet<OperationId>,
-    /// A delete that names elements ends only those.
+    /// A delete that lists elements removes only those.
     are_siblings: bool,
 }
 
@@ -133,7 +134,7 @@ impl Meaning {
         let content = row.map(|row| &row.content);
         match self {
             Self::Unknown | Self::Register(None) => true,
-            // The record of a deleted key may be dropped once no copy of an earlier write can arrive.
+            // A tombstone may be dropped once no copy of an earlier write can arrive.
             Self::Register(Some((time, None))) if row.is_none() => {
                 now.time > time.time.plus_ms(RECORD_KEPT_MS)
             }
@@ -156,7 +157,7 @@ impl Meaning {
         }
     }
 
-    /// Whether the answer to the last operation agrees with this content.
+    /// Whether the reply to the last operation matches this content.
     fn is_answered(&self, done: &Done) -> bool {
         match (self, done) {
             (
@@ -178,7 +179,7 @@ impl Meaning {
 }
 
 impl Elements {
-    /// Ends the elements that match `which`, and those that were named before they arrived.
+    /// Removes the elements that match `which`, and those that were removed before they arrived.
     fn end(&mut self, which: impl Fn(&OperationId, &(Bytes, Bytes)) -> bool) {
         let Self { live, ended, .. } = self;
         live.retain(|id, element| {
@@ -190,17 +191,17 @@ impl Elements {
     }
 }
 
-/// The record of a deleted key is kept at least this long.
+/// A tombstone is kept at least this long.
 const RECORD_KEPT_MS: u64 = latitude_types::OPERATION_ID_LIFETIME.as_millis() as u64;
 
 impl Values {
-    /// Removes and returns what is known of a child's keys.
+    /// Removes and returns the models of a child's keys.
     pub(crate) fn split_off(&mut self, child: &RangeMeta) -> Self {
         let keys = self.keys.split_off(&key::base::value_span(child.keyspace, &child.span).start);
         Self { keys, winners: Vec::new(), unknown: self.unknown }
     }
 
-    /// Notes that there were earlier writes that are unknown here.
+    /// Records that the range had earlier writes, which the model has not seen.
     pub(crate) fn know_nothing(&mut self) {
         self.unknown = true;
     }
@@ -213,7 +214,8 @@ impl Values {
         self.winners.iter().cloned()
     }
 
-    /// Checks an entry that was applied with these answers and changed the range's metadata from `before` to `after`.
+    /// Checks an entry that was applied with these replies and changed the range's metadata from `before` to
+    /// `after`.
     pub(crate) fn applied(
         &mut self,
         entry: &Entry,

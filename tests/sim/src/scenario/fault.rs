@@ -1,7 +1,7 @@
 //! Kinds of faults, and the steps of each.
 //!
-//! A fault is drawn completely before the run: the hosts it hits, its begin and end, and every step. Steps
-//! are simple [`Action`]s. Those that last are counted, so faults may overlap in any way.
+//! A fault is generated completely before the run: its hosts, its start and end, and every step. Steps are
+//! simple [`Action`]s. Lasting ones are reference-counted, so faults may overlap in any way.
 
 use std::time::Duration;
 
@@ -17,46 +17,46 @@ use crate::cluster::Crash;
 pub(crate) enum Kind {
     /// A node is killed, and starts again after a while.
     Kill,
-    /// A node loses its power.
+    /// A node loses power.
     PowerLoss,
-    /// All nodes are killed or lose their power at the same moment.
+    /// All nodes are killed or lose power at the same moment.
     AllDown,
     /// A sync fails: the node must stop, and starts again after a while.
     FailedSync,
-    /// A disk has little space left, or none, and has some again later.
+    /// A disk is nearly or completely full for a while.
     DiskFull,
-    /// Syncs take long.
+    /// Syncs are slow.
     SlowDisk,
-    /// A node is cut from the others.
+    /// A node is isolated from the other nodes.
     Isolate,
-    /// The nodes are cut into two parts.
+    /// The nodes are partitioned into two groups.
     Split,
-    /// One way between two nodes is cut.
+    /// One direction between two nodes is cut.
     OneWay,
-    /// A node receives everything, but what it sends does not arrive, neither at nodes nor at clients: it
-    /// carries out requests, and its clients retry at another node.
+    /// A node receives all messages, but none of its own reach nodes or clients. It executes requests, and
+    /// its clients retry them at another node.
     Mute,
-    /// Clients do not get a node's answers, for long or repeatedly, while it goes on working; it or another
-    /// node is cut from the others. So clients retry at nodes that cannot know of the first copy.
+    /// A node keeps working, but its replies to clients are lost, for a long time or repeatedly. It or
+    /// another node is isolated. So clients retry at nodes that cannot know of the first attempt.
     AskedAgain,
-    /// Every node hears a majority, and no two the same one.
+    /// Every node reaches a majority, and no two reach the same one.
     Ring,
     /// Two halves that are connected by only one node.
     Bridge,
-    /// Messages between two nodes are held back.
+    /// Messages between two nodes are held.
     Hold,
-    /// Nodes are held back from all others one after another, and released in another order.
+    /// The links of several nodes are held one node after another, and released in another order.
     Swizzle,
     /// A node is paused.
     Pause,
-    /// Messages from and to a node take long.
+    /// Messages from and to a node have a high latency.
     Latency,
-    /// What a node sends takes long to arrive, or what it receives, and the other direction does not. Often
-    /// the node leads when this begins, and others take over while it lasts.
+    /// A node's outgoing or incoming messages are delayed, but not both. Often the node is a leader at the
+    /// start, and other nodes take over during the fault.
     SlowWay,
-    /// Connections between two hosts break, again and again.
+    /// Connections between two hosts are reset repeatedly.
     Reset,
-    /// Requests of a client get to a node, and its answers do not get back.
+    /// A client's requests reach a node, but the replies are lost.
     ReplyLost,
     /// A clock is wrong by a tolerated offset.
     Skew,
@@ -66,12 +66,12 @@ pub(crate) enum Kind {
     Strobe,
     /// A clock runs at a wrong rate.
     Drift,
-    /// A range is led by another node.
+    /// A range's leadership is transferred.
     Transfer,
-    /// Ranges change their leaders all the time.
+    /// Leaderships are transferred continually.
     TransferStorm,
-    /// A node is cut off until it needs snapshots, and several times nodes that reach some step of one lose
-    /// power there.
+    /// A node is isolated until it needs snapshots. Then nodes repeatedly lose power at some step of a
+    /// snapshot.
     CrashInSnapshot,
 }
 
@@ -140,7 +140,7 @@ impl Kind {
     }
 }
 
-/// A host, as the plan of a run knows it.
+/// A host in the plan of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Party {
     Node(u32),
@@ -151,16 +151,16 @@ pub(crate) enum Party {
 /// A step of a fault.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Action {
-    /// The node goes down, and stays down until there were as many `Up`.
+    /// The node goes down, and stays down until each `Down` has had its `Up`.
     Down(u32, Crash),
     Up(u32),
-    /// Its next sync fails; it may stop by itself.
+    /// The node's next sync fails, which may stop the node.
     FailSync(u32),
-    /// This many bytes are left on the disk; the node may stop by itself.
+    /// This many bytes are left on the disk, which may stop the node.
     LeaveFree(u32, u64),
     /// The disk has space again and no sync fails; the node starts again if it has stopped.
     DiskRight(u32),
-    /// The node starts again if it has stopped by itself or at a step of a snapshot.
+    /// The node restarts if a fatal error or a crash during a snapshot has stopped it.
     Revive(u32),
     SlowDisk(u32, Duration),
     Cut(Party, Party),
@@ -171,7 +171,7 @@ pub(crate) enum Action {
     Resume(u32),
     Latency(u32, u32, Duration),
     LatencyRight(u32, u32),
-    /// Adds a delay to what the first node sends the second, until a `Hasten` removes it.
+    /// Delays the first node's messages to the second, until a `RemoveDelay`.
     Delay(u32, u32, Duration),
     Hasten(u32, u32, Duration),
     Reset(Party, Party),
@@ -193,7 +193,7 @@ pub(crate) enum Action {
 pub(crate) struct Targets {
     pub(crate) nodes: u32,
     pub(crate) clients: u32,
-    /// The one node whose clock may be far off: two that agree on a wrong time would be believed.
+    /// The only node whose clock may be far off. Two nodes that agree on a wrong time would be trusted.
     pub(crate) liar: u32,
     /// The node that most faults hit, if they are not spread evenly.
     pub(crate) victim: Option<u32>,
@@ -220,7 +220,7 @@ impl Targets {
     }
 }
 
-/// Draws the steps of a fault that begins at `from` and lasts this long, each with its time.
+/// Generates the timed steps of a fault that starts at `from` and has this duration.
 pub(crate) fn draw(
     kind: Kind,
     from: Duration,
@@ -231,8 +231,9 @@ pub(crate) fn draw(
     let nodes = targets.shuffled(random);
     let (one, other) = (nodes[0], nodes[1]);
     let client = Party::Client(random.random_range(0..targets.clients));
-    // Half of the cuts last until both sides have had a leader and the one that was cut off sends again: a leader that
-    // has lost its quorum is silent for two election timeouts after its lease, and sends during the next two.
+    // Half of the cuts last until both sides have had a leader and the isolated leader sends again. A leader
+    // that has lost its quorum sends nothing for two election timeouts after its lease, and sends during the
+    // next two.
     let cuts = matches!(
         kind,
         Kind::Isolate | Kind::Split | Kind::OneWay | Kind::Bridge | Kind::AskedAgain
@@ -273,7 +274,7 @@ pub(crate) fn draw(
         }
         Kind::Isolate => nodes[1..].iter().for_each(|other| steps.partition(one, *other)),
         Kind::Split => {
-            // If there are several regions, half of the splits follow a border: the nodes of a region hear each other.
+            // With several regions, half of the partitions separate one whole region from the others.
             let (left, right): (Vec<u32>, Vec<u32>) = if targets.regions > 1 && random.random() {
                 nodes.iter().partition(|node| targets.are_near(**node, one))
             } else {
@@ -291,19 +292,19 @@ pub(crate) fn draw(
         }
         Kind::AskedAgain => {
             nodes[1..].iter().for_each(|node| steps.partition(one, *node));
-            // The node that is cut off gets the second copies, or the first.
+            // The isolated node receives either the retries or the first attempts.
             let unheard = if random.random() { other } else { one };
             if random.random_ratio(1, 3) {
                 steps.unanswering(unheard, targets.clients);
             } else {
-                // Clients stop asking a node that does not answer for long, so some of its answers arrive.
+                // Clients avoid a node that is unresponsive for long, so let some of its replies through.
                 let clients: Vec<_> = (0..targets.clients).map(Party::Client).collect();
                 steps.losing_answers(unheard, &clients, random);
             }
         }
         Kind::Ring => {
-            // With five nodes, neighbours in the ring hear each other. With three, any two are a majority, so
-            // one cut pair leaves two majorities.
+            // With five nodes, neighbours in the ring stay connected. With three, any two are a majority, so
+            // cutting one link leaves two majorities.
             let (pairs, apart) = if nodes.len() == 3 { (1, 1) } else { (nodes.len(), 2) };
             for at in 0..pairs {
                 steps.partition(nodes[at], nodes[(at + apart) % nodes.len()]);
@@ -337,13 +338,14 @@ pub(crate) fn draw(
         Kind::SlowWay => {
             let most = if random.random() { 250 } else { 1_000 };
             let more = between(random, 30, most);
-            // In two of three cases what it receives is late, and so it learns late what the others have done.
+            // In two of three cases the incoming messages are delayed, so the node's view of the others is
+            // stale.
             let towards = random.random_ratio(2, 3);
             for other in &nodes[1..] {
                 let (from, to) = if towards { (*other, one) } else { (one, *other) };
                 steps.lasting(Action::Delay(from, to, more), Action::Hasten(from, to, more));
             }
-            // What a node hears matters to others only if it leads, so often it is made a leader first.
+            // A node's stale view affects others only if it is a leader, so often make it one first.
             if random.random() {
                 let before = from.saturating_sub(between(random, 100, 500));
                 (0..3).for_each(|_| steps.at(before, Action::Transfer(one)));
@@ -420,8 +422,9 @@ pub(crate) fn draw(
     steps.actions
 }
 
-/// The steps of a [`Kind::TransferStorm`] to and from a node that receives everything late, but not so late that its
-/// followers count as silent. That node still waits for answers to its leadership while its successor accepts writes.
+/// The steps of a [`Kind::TransferStorm`] to and from a node whose incoming messages are delayed, but not
+/// enough for its followers to time out. It still waits for replies as the leader while its successor accepts
+/// writes.
 pub(crate) fn draw_late_transfers(
     from: Duration,
     targets: &Targets,
@@ -441,8 +444,8 @@ pub(crate) fn draw_late_transfers(
     steps.actions
 }
 
-/// The steps of a [`Kind::Split`] that cuts off the first or second region, until the others have elected leaders. With
-/// five nodes in three regions, a leader there still hears a learner.
+/// The steps of a [`Kind::Split`] that isolates the first or second region until the others have elected
+/// leaders. With five nodes in three regions, a leader in that region still reaches a learner.
 pub(crate) fn draw_lost_region(
     from: Duration,
     targets: &Targets,
@@ -490,17 +493,18 @@ impl Steps {
         self.one_way(b, a);
     }
 
-    /// Clients do not get a node's answers.
+    /// Drops a node's replies to clients.
     fn unanswering(&mut self, node: u32, clients: u32) {
         let node = Party::Node(node);
         for client in (0..clients).map(Party::Client) {
             self.lasting(Action::Cut(node, client), Action::Mend(node, client));
-            // The lost answers are missing from the connection: without a reset the client would wait for its deadline.
+            // The lost replies leave a gap in the connection. Without a reset the client would wait for its
+            // deadline.
             self.at(self.until, Action::Reset(client, node));
         }
     }
 
-    /// Clients repeatedly do not get a node's answers for a while.
+    /// Repeatedly drops a node's replies to clients for a while.
     fn losing_answers(&mut self, node: u32, clients: &[Party], random: &mut SmallRng) {
         let node = Party::Node(node);
         let mut at = self.from;
@@ -509,7 +513,7 @@ impl Steps {
             for client in clients {
                 self.at(at, Action::Cut(node, *client));
                 self.at(at + lost, Action::Mend(node, *client));
-                // Without a reset the client would wait for its deadline, since the answer is lost.
+                // The reply is lost, so without a reset the client would wait for its deadline.
                 self.at(at + lost, Action::Reset(*client, node));
             }
             at += lost + between(random, 50, 600);

@@ -1,4 +1,4 @@
-//! Carries out the faults of a plan, and knows which of them still last.
+//! Injects the faults of a plan, and tracks the active ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -20,21 +20,21 @@ const PLENTY: u64 = 1 << 40;
 /// How often the administrator checks for work.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Makes faults.
+/// The fault injector.
 pub(crate) struct Nemesis {
     clients: Vec<Arc<str>>,
     admin: Arc<Admin>,
     _running: Pending<()>,
     /// The number of faults that keep a node down.
     down: BTreeMap<u32, u32>,
-    /// Nodes with disk faults, which may stop by themselves.
+    /// Nodes with disk faults, which may stop with a fatal error.
     may_stop: BTreeSet<u32>,
 }
 
 /// An administrator who transfers leaderships, and seals and admits origins.
 #[derive(Default)]
 struct Admin {
-    /// Also moves replicas, in a cluster of so many nodes.
+    /// If set, the administrator also moves replicas among this many nodes.
     moves: Option<u32>,
     transfers: Mutex<VecDeque<u32>>,
     /// The number of splits that are due.
@@ -57,7 +57,7 @@ impl Nemesis {
         Self { clients, admin, _running: running, down, may_stop }
     }
 
-    /// Advances the simulation until then. A node that stops by itself without a reason is a violation.
+    /// Advances the simulation to `until`. A fatal error that no fault explains is a violation.
     pub(crate) fn run_until(&mut self, cluster: &mut Cluster, until: Duration) -> Result<()> {
         while cluster.now() < until {
             cluster.step()?;
@@ -66,7 +66,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Checks the nodes that have stopped by themselves.
+    /// Checks that a fault explains every fatal error.
     pub(crate) fn look(&mut self, cluster: &mut Cluster) -> Result<()> {
         for (node, why) in cluster.failures() {
             if why.contains("ALARM") {
@@ -184,7 +184,7 @@ impl Nemesis {
     }
 }
 
-/// How long to wait until a node is sealed or admitted; the run goes on in any case.
+/// The timeout for sealing or admitting an origin. The run continues after a timeout.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
 const NO_PANIC: &str = "nothing panics while it holds this";
 
@@ -224,7 +224,7 @@ impl Admin {
                     let replicas = &ranges[draw % ranges.len()].replicas;
                     let from = NodeId(replicas[draw % replicas.len()].node);
                     let to = NodeId(host.random.random_range(1..=nodes));
-                    // It goes on by itself.
+                    // The move continues in the background.
                     let begun = admin.move_replica(RangeId(range), from, to, Duration::ZERO).await;
                     host.say(&format!("r{range} from {from} to {to}: {begun:?}"));
                 }

@@ -1,13 +1,13 @@
-//! The plan of a seed's run, drawn completely before the run begins.
+//! The plan of a seed's run, generated completely before the run starts.
 //!
-//! Swarm testing: each run has only some kinds of faults, and they are drawn with the cluster, its timing and
-//! the mix of operations. A kind that would hide bugs of another one (a node that is always down never lags)
-//! is missing in many runs. In half of the runs most faults hit one node, and in half of them most begin at
-//! about the same time: faults that overlap find more than single ones.
+//! Swarm testing: each run has a random subset of the kinds of faults, and a random topology, timing and mix
+//! of operations. One kind can hide the bugs that another finds (a node that is always down never lags), so
+//! each is missing from many runs. In half of the runs most faults hit one node, and in half most start at
+//! about the same time, because overlapping faults find more bugs than single ones.
 //!
-//! Sources: Groce et al., "Swarm testing" (ISSTA 2012); for the kinds that are drawn more often, Alquraan et al.,
-//! "An analysis of network-partitioning failures in cloud systems" (OSDI 2018), where most failures take a cut that
-//! isolates a leader, and what clients do on both sides of it.
+//! Sources: Groce et al., "Swarm testing" (ISSTA 2012). For the kinds that are chosen more often: Alquraan et
+//! al., "An analysis of network-partitioning failures in cloud systems" (OSDI 2018), where most failures need
+//! a partition that isolates a leader, and client operations on both sides of it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::cluster::Layout;
 use crate::seeds::derive;
 use crate::workload::Workload;
 
-/// Faults that begin about the same time begin within this many milliseconds.
+/// Clustered faults start within this many milliseconds of each other.
 const TOGETHER_MS: u64 = 3_000;
 
 /// The run of a seed.
@@ -34,19 +34,20 @@ pub(crate) struct Plan {
     pub(crate) workload: Workload,
     /// The faults, in the order in which they begin.
     pub(crate) faults: Vec<Kind>,
-    /// Every step of every fault, in order; times are from the beginning of the phase of faults.
+    /// Every step of every fault, in order. Times are relative to the start of the fault phase.
     pub(crate) steps: Vec<(Duration, Action)>,
-    /// How long the phase of faults lasts.
+    /// The length of the fault phase.
     pub(crate) lasts: Duration,
-    /// The nodes that stay away when the others are healthy again: so few that every range has a quorum.
+    /// The nodes that stay unavailable while the others are healthy again. Every range has a quorum without
+    /// them.
     pub(crate) away: Vec<Away>,
 }
 
-/// A node that stays away.
+/// A node that stays unavailable.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Away {
     pub(crate) node: u32,
-    /// Whether it is down; otherwise it is cut from the others.
+    /// Whether it is down. Otherwise it is isolated.
     pub(crate) down: bool,
 }
 
@@ -78,7 +79,7 @@ impl Plan {
             timeout: layout.settings().election_timeout_max,
         };
         let mut kinds = kinds(random);
-        // If clients hardly pause, much happens before a node with slow links hears of it.
+        // If clients hardly pause, a node with slow links falls far behind.
         if workload.pause_ms.0 == 0 && random.random() && !kinds.contains(&Kind::SlowWay) {
             kinds.push(Kind::SlowWay);
         }
@@ -92,7 +93,8 @@ impl Plan {
         let together = random.random::<bool>().then(|| random.random_range(0..most));
         let mut drawn: Vec<_> = (0..count)
             .filter_map(|_| {
-                // All clients change one element, so nodes differ in it, and the copies of a retried write differ.
+                // All clients change one element, so nodes disagree on it, and the copies of a retried write
+                // differ.
                 let kind = match workload.one_element && random.random() {
                     true => Kind::AskedAgain,
                     false => *kinds.choose(random)?,
@@ -109,7 +111,7 @@ impl Plan {
                 Some((from, kind, fault::draw(kind, from, for_ms, &targets, random)))
             })
             .collect();
-        // Stale reads at a former leader take coincidences that the faults above seldom make.
+        // Stale reads at a former leader need coincidences that the faults above rarely produce.
         let former = &mut random_of(seed, "former leaders");
         let from = lasts.mul_f64(former.random::<f64>() / 2.0);
         if workload.learners && targets.regions > 1 {
@@ -171,8 +173,8 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
         layout.nodes = 5;
     }
     let ms = Duration::from_millis;
-    // Long steps are quicker to simulate; short ones let hosts meet in more ways. Drawn apart, so that the rest of
-    // a seed's plan does not depend on it.
+    // Long ticks are faster to simulate, and short ones allow more interleavings. The tick has its own
+    // generator, so that the rest of a seed's plan does not depend on it.
     let ticks = match length {
         Length::Short => [1, 2, 4, 8],
         Length::Long => [4, 8, 8, 16],
@@ -198,12 +200,12 @@ fn layout(seed: u64, length: Length, leases: bool, random: &mut SmallRng) -> Lay
         let far = random.random_range(35..150);
         layout.far = (ms(far), ms(far + random.random_range(0..20)));
     }
-    // Often so short that a node which was down for a while needs snapshots.
+    // The log limit is often so small that a node needs snapshots after a short outage.
     layout.snapshots.log_bytes_max =
         *[1 << 10, 2 << 10, 4 << 10, 64 << 10].choose(random).unwrap_or(&4096);
-    // In half of the runs with nodes to spare replicas move, by themselves and by command.
+    // In half of the runs with spare nodes, replicas move, both automatically and by command.
     layout.rebalance = layout.nodes > 3 && random_of(seed, "moves").random();
-    // In some runs so few local writes may be unfolded that they are slowed and refused.
+    // In some runs the quota of unfolded writes is so small that local writes are throttled and rejected.
     let quotas = &mut random_of(seed, "quota");
     if quotas.random_ratio(1, 4) {
         layout.limits.unfolded_bytes_max = quotas.random_range(1 << 8..2 << 10);
@@ -253,7 +255,8 @@ fn with_local(workload: Workload, random: &mut SmallRng) -> Workload {
     Workload { local, typed, others, one_element, ..workload }
 }
 
-/// Half of the runs have more clients, with hardly a pause: some bugs take several of them within a round trip.
+/// Half of the runs have more clients that hardly pause: some bugs need several operations within one round
+/// trip.
 fn hurried(workload: Workload, random: &mut SmallRng) -> Workload {
     if random.random() {
         return workload;
@@ -278,8 +281,8 @@ fn kinds(random: &mut SmallRng) -> Vec<Kind> {
     kinds.shuffle(random);
     let some = *[2, 4, 8, Kind::ALL.len()].choose(random).unwrap_or(&4);
     kinds.truncate(some);
-    // Most bugs take a node that believes it leads while another one does, or copies of a write at two nodes
-    // that do not hear each other.
+    // Most bugs need two nodes that both believe that they lead, or copies of a write on both sides of a
+    // partition.
     for often in [Kind::Split, Kind::SlowWay, Kind::TransferStorm, Kind::AskedAgain] {
         if random.random_ratio(2, 5) && !kinds.contains(&often) {
             kinds.push(often);
@@ -291,7 +294,7 @@ fn kinds(random: &mut SmallRng) -> Vec<Kind> {
 fn away(layout: &Layout, workload: &Workload, liar: u32, random: &mut SmallRng) -> Vec<Away> {
     let quorum_is_of_all = layout.nodes == 3 || workload.on_all_nodes;
     let many = if quorum_is_of_all { (layout.nodes - 1) / 2 } else { 1 };
-    // A clock that was far ahead runs slow until it is right, and until then its node takes part in nothing.
+    // A clock that was far ahead runs slow until it is correct, and its node is fenced until then.
     let mut away = BTreeSet::from([liar]);
     while away.len() < many as usize {
         away.insert(random.random_range(1..=layout.nodes));

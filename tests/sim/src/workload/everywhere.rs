@@ -1,4 +1,4 @@
-//! When all nodes are healthy and everything is folded, every replica answers local reads like strict ones.
+//! When all nodes are healthy and everything is folded, local reads at every replica equal strict reads.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::violation::Check;
 
 /// How long a read may take, with all its attempts.
 const READ_WITHIN: Duration = Duration::from_secs(10);
-/// Voters that every range has at least.
+/// The minimum number of voters of a range.
 const REPLICAS_MIN: usize = 3;
 
 impl Shared {
@@ -36,7 +36,7 @@ impl Shared {
     }
 }
 
-/// Returns what all replicas of a key hold, which must be the same at every level.
+/// Checks that a key has the same value at every replica and level, and returns the value.
 async fn agree(host: &ClientHost, nodes: u32, keyspace: &str, key: String) -> Result<Held> {
     let strict = host.client.keyspace(keyspace).with_timeout(READ_WITHIN);
     let strict = strict.with_level(Level::Strict).get_any(&key).await;

@@ -1,5 +1,5 @@
-//! The operations of a client. Each is recorded when it is sent and when it is answered, and checked at once
-//! as far as possible.
+//! The operations of a client. Each is recorded at its invocation and its completion, and checked immediately
+//! where possible.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use crate::violation::Check;
 const SCANNED_MAX: u32 = 4;
 
 impl Shared {
-    /// Reads a key; the outer `None`: it could not be read.
+    /// Reads a key. The outer `None` means that the read failed.
     pub(super) async fn read(
         &self,
         host: &ClientHost,
@@ -53,7 +53,7 @@ impl Shared {
                     self.freshness.seen(at, sent, bound, seen)?;
                 }
                 if let Some(value) = answer.value.as_ref().filter(|_| level == Level::Strict) {
-                    // Strict reads never go back, whenever local writes are folded.
+                    // Strict reads never regress, regardless of when local writes are folded.
                     self.freshness.written(at, host.now(), &value.version);
                 }
                 if let Some(receipt) = &answer.receipt {
@@ -85,8 +85,8 @@ impl Shared {
 
     /// Scans some keys, beginning with `from`.
     ///
-    /// A scan of several ranges is no single snapshot, so the history has a read of each key, each by a
-    /// process that has taken over the client's token.
+    /// A scan of several ranges is not one snapshot, so the history records a separate read of each key, each
+    /// by a process that has taken over the client's token.
     pub(super) async fn scan(
         &self,
         host: &ClientHost,
@@ -200,7 +200,7 @@ impl Shared {
         match keyspace.delete(&key).await {
             Ok(answer) => {
                 host.acknowledged(&answer.value);
-                // A local delete enters the log later: from now on that may have happened.
+                // A local delete enters the log at an unknown later time, so it stays in flight.
                 if is_log(level) {
                     self.freshness.deleted(at, host.now(), &answer.value);
                 }
@@ -252,7 +252,7 @@ impl Shared {
         }
     }
 
-    /// Notes a write that was acknowledged, with this version.
+    /// Records an acknowledged write with this version.
     fn wrote(
         &self,
         host: &ClientHost,
@@ -271,8 +271,8 @@ impl Shared {
         Ok(Went::Ok)
     }
 
-    /// Notes a failure. After an unknown outcome the client continues as a new process, with the session as
-    /// the last answer left it.
+    /// Records a failure. After an unknown outcome the client continues as a new process, with the session
+    /// state of the last reply.
     fn failed(&self, host: &ClientHost, client: &mut Client, error: &Error) -> Result<Went> {
         host.say(&format!("{} failed: {error}", client.process));
         expected(error)?;
@@ -286,11 +286,12 @@ impl Shared {
     }
 }
 
-/// A version as the history has it: versions of log writes are comparable over all keys.
+/// Converts a version for the history. Versions of log writes are comparable across keys.
 fn version(version: &WriteTime) -> Option<Version> {
     let WriteTime { time, writer, sequence } = *version;
     Some(Version(match writer {
-        // At equal times a log write is above a local one; within an entry, its writes are above what it folds.
+        // At equal timestamps a log write is above a local one. An entry's own writes are above the deltas
+        // that it folds.
         Writer::Node(node) => vec![time.0, 1, u64::from(node.0), 1, sequence],
         Writer::Client(client) => {
             let client = u128::from_be_bytes(client.0);
@@ -299,7 +300,7 @@ fn version(version: &WriteTime) -> Option<Version> {
     }))
 }
 
-/// The places at which local writes were folded, as the history has them.
+/// Converts the log positions of folded local writes for the history.
 pub(super) fn folded(winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>) -> Vec<Folded> {
     let of = |(at, (written, key, content, stamp)): (
         usize,
@@ -321,7 +322,7 @@ fn is_log(level: Level) -> bool {
     matches!(level, Level::Strict | Level::Sequential)
 }
 
-/// Faults explain many errors, but not these.
+/// Fails for the errors that no fault can explain.
 pub(super) fn expected(error: &Error) -> Result<()> {
     tracing::debug!(%error, "an operation failed");
     match error.reason {

@@ -1,5 +1,5 @@
-//! Maps, flags and siblings: every value that is read was written, and in the end all levels read the same.
-//! `invariants/values.rs` checks them after each entry by definition.
+//! Maps, flags and siblings: every value that is read was written, and in the end all levels read the same
+//! value. `invariants/values.rs` compares them with a model after each entry.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ const KEY: &str = "o";
 /// Fields of the map.
 const FIELDS: u32 = 3;
 
-/// What was written to a map and to siblings.
+/// The values that were written to the map and the siblings.
 #[derive(Default, Debug)]
 pub(super) struct Others {
     next: AtomicU64,
@@ -110,7 +110,7 @@ impl Others {
         }
     }
 
-    /// Checks that what a key holds once everything is folded was written.
+    /// Checks that the final values of a key, after everything is folded, were written by a client.
     pub(super) fn ends_as(&self, held: Held) -> Result<()> {
         match held.value {
             TypedValue::Map(fields) => {

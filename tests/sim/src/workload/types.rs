@@ -1,9 +1,10 @@
-//! Counters and sets beside the registers. Every acknowledged add counts exactly once, at every level,
-//! however often it was sent, with and without bounds. An element is in a set exactly if it was added and not
-//! removed by a client that had seen it.
+//! Counters and sets. Every acknowledged add counts exactly once, at every level, with and without bounds,
+//! however often it was sent. An element is in a set if and only if it was added and not removed by a client
+//! that had seen it.
 //!
-//! Clients record a history of their own for them, which `latitude_checker` checks. `invariants/values.rs`
-//! checks them after each entry by definition, also when a counter is reset or deleted.
+//! Clients record these operations in a separate history, which `latitude_checker` checks.
+//! `invariants/values.rs` compares them with a model after each entry, which also covers counters that are
+//! reset or deleted.
 
 use std::io::{Sink, sink};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -30,11 +31,12 @@ const COUNTERS: &str = "sim-counters";
 const SETS: &str = "sim-sets";
 /// Keys of either keyspace.
 const KEYS: u32 = 2;
-/// The counter that is reset and deleted: the checker for counters knows only sums.
+/// The counter that is reset and deleted. It is not in the history, because the counter checker supports only
+/// sums.
 const ENDED: &str = "t1";
-/// Elements that are added again and again, also while clients remove them. All others are added once.
+/// Elements that are added repeatedly, even while clients remove them. All others are added once.
 const SHARED: std::ops::Range<i64> = -3..0;
-/// One of them.
+/// The shared element of [`Workload::one_element`].
 const THE_ONE: i64 = -1;
 
 /// The counters and sets, and their history.
@@ -51,7 +53,7 @@ pub(super) struct Asker {
     token_from: Option<u64>,
 }
 
-/// A client that operates, and the level of the operation.
+/// The client, session and level of an operation.
 struct Turn<'a> {
     host: &'a mut ClientHost,
     asker: &'a mut Asker,
@@ -65,7 +67,7 @@ impl Turn<'_> {
     }
 }
 
-/// An operation under way.
+/// An operation in flight.
 type Answering<'a, T> = LocalBoxFuture<'a, Result<Answer<T>, Error>>;
 
 impl Default for Typed {
@@ -92,7 +94,7 @@ pub(super) fn split_keys() -> impl Iterator<Item = (&'static str, String)> {
         .flat_map(|keyspace| (0..KEYS).map(move |at| (keyspace, format!("t{at}"))))
 }
 
-/// Creates a keyspace of this type, of one range.
+/// Creates a keyspace of this type with one range.
 pub(super) fn create(
     cluster: &mut Cluster,
     like: &wire::CreateKeyspaceRequest,
@@ -175,7 +177,8 @@ impl Typed {
         self.add_with(turn, key, add, adding.boxed_local()).await
     }
 
-    /// An operation that counters have only through the log. The first counter is never ended, so its sum stays exact.
+    /// A counter operation that needs the log. The first counter is never reset or deleted, so its sum stays
+    /// exact.
     async fn end_or_bound(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
         if !turn.level.writes_through_log() {
             turn.level = Level::Strict;
@@ -196,7 +199,7 @@ impl Typed {
         self.add_with(turn, key, add, adding).await
     }
 
-    /// Adds to a counter, and through the log also records the sum after it.
+    /// Adds to a counter. For a log write, also records the resulting sum.
     async fn add_with(
         &self,
         turn: &mut Turn<'_>,
@@ -254,7 +257,8 @@ impl Typed {
         let seen = |members: &Vec<Bytes>| Ok(Some(read(Value::List(elements(members)?))));
         let seen = self.ask(turn, read(Value::Absent), reading, seen).await?;
         let Some(members) = seen else { return Ok(()) };
-        // A remove names the adds that its client has seen; of a shared element other nodes may have others.
+        // A remove lists the adds that its client has seen. Other nodes may have other adds of a shared
+        // element.
         let shared = turn.host.random.random_ratio(2, 3);
         let wanted = elements(&members)?.into_iter();
         let wanted = wanted.filter(|element| !shared || SHARED.contains(element));
@@ -262,7 +266,8 @@ impl Typed {
         self.remove(turn, &sets, key, element).await
     }
 
-    /// Removes an element without reading the set or a session: the node that accepts it ends the adds it knows.
+    /// Removes an element without a prior read or a session: the node that accepts it removes the adds that
+    /// it has.
     async fn remove_unread(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
         let Turn { host, level, .. } = turn;
         let sets = host.client.without_session().keyspace(SETS);
@@ -284,8 +289,8 @@ impl Typed {
         Ok(())
     }
 
-    /// Records an operation when it is sent and when it is answered. `done` gives the answered operation;
-    /// `None`: a sum was certainly out of its bounds. Returns the answer.
+    /// Records the invocation and the completion of an operation, and returns its result. `done` builds the
+    /// completed operation, or returns `None` if an add was rejected as out of bounds.
     async fn ask<T>(
         &self,
         turn: &mut Turn<'_>,
@@ -331,7 +336,7 @@ impl Typed {
         }
     }
 
-    /// Records what a key holds once everything is folded.
+    /// Records the final value of a key, after everything is folded.
     pub(super) fn ends_as(&self, host: &ClientHost, key: &str, held: &Held) -> Result<()> {
         let (key, value) = match &held.value {
             TypedValue::Counter(_) if key == ENDED => return Ok(()),
@@ -355,7 +360,7 @@ impl Typed {
 /// Runs the checkers on a history of counters and sets.
 ///
 /// # Errors
-/// An answer that no correct database could have given.
+/// A reply that no correct database could have returned.
 pub(super) fn judge(history: &History) -> Result<()> {
     let operations = history.operations();
     let kept = |report: promise::Report, check: Check| match report.verdict {
@@ -403,7 +408,7 @@ mod tests {
     use super::*;
     use crate::violation::Violation;
 
-    /// The verdict on operations of these processes at these levels, each answered at once.
+    /// The verdict on operations of these processes at these levels, each completed immediately.
     fn judged(operations: Vec<(u64, Level, MicroOp)>) -> Option<Check> {
         let recorder = Recorder::new(sink());
         for (process, level, operation) in operations {

@@ -1,4 +1,4 @@
-//! What the directed tests share.
+//! Helpers for the directed tests.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Adversaries answer late, with old values, or not at all, and every level keeps its promise.
+//! With `--adversary`, nodes reply late, with stale values, or not at all, and every level keeps its
+//! guarantees.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ fn adversary(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Layout { adversary: true, ..Layout::three_regions(seed) });
     cluster.init().unwrap();
     Workload::default().prepare(&mut cluster).unwrap();
-    // The nodes apply late that they may take local writes.
+    // Wait for the nodes to apply their admission as origins, which the adversary delays.
     cluster.run_for(Duration::from_secs(5)).unwrap();
     cluster
 }
@@ -31,7 +32,7 @@ fn every_level_holds_although_answers_are_late_and_some_are_missing() {
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// What an application must not rely on: that a read without the writer's session shows an acknowledged write.
+/// Applications must not assume that a read without the writer's session sees an acknowledged write.
 #[test]
 fn only_a_session_or_a_strict_read_is_sure_to_show_an_acknowledged_write() {
     let mut cluster = adversary(92);

@@ -1,5 +1,4 @@
-//! Audits: equal replicas are never reported as different, under any faults, and a replica that
-//! differs is named.
+//! Audits never report equal replicas as different, under any faults, and identify a replica that differs.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +25,7 @@ fn cluster(layout: Layout, workload: Workload) -> Cluster {
     cluster
 }
 
-/// Audits every range, the meta range among them.
+/// Audits every range, including the meta range.
 async fn audit_all(host: &ClientHost) -> Result<Vec<AuditReply>> {
     let admin = host.client.admin();
     let mut found = Vec::new();
@@ -36,7 +35,7 @@ async fn audit_all(host: &ClientHost) -> Result<Vec<AuditReply>> {
     Ok(found)
 }
 
-/// The nodes that an audit names: those that differ, and those that were not compared.
+/// The nodes that an audit reports: those that differ, and those that were not compared.
 fn named(found: &AuditReply) -> (Vec<u32>, Vec<u32>) {
     let nodes = |which: &dyn Fn(&latitude_client::wire::ReplicaAudit) -> bool| {
         found.replicas.iter().filter(|of| which(of)).map(|of| of.node).collect()
@@ -163,7 +162,7 @@ fn a_replica_whose_disk_has_turned_a_bit_is_named_and_no_other() {
         assert_eq!(named(found), (vec![node], vec![]), "{found:?}");
         let metrics = found.replicas.iter().map(|of| (of.keys, of.rows));
         assert!(metrics.collect::<std::collections::BTreeSet<_>>().len() == 1, "{found:?}");
-        // A row that the log writes again is the same everywhere again.
+        // Overwriting the row through the log makes the replicas equal again.
         run_near(&mut cluster, 1, |host| async move {
             let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
             strict.put("k002", "next").await?;

@@ -1,4 +1,4 @@
-//! A node that does not know a keyspace asks other nodes for it, and not only one.
+//! A node that does not know a keyspace looks it up at other nodes, and tries more than one.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use latitude_types::{NodeId, RangeId, Reason};
 use tokio::time::sleep;
 
 const WITHIN: Duration = Duration::from_secs(60);
-/// Less than such a node waits before it gives up, and more than it takes to ask the next one.
+/// Shorter than the timeout of a lookup, and longer than a retry at the next node takes.
 const KNOWN_WITHIN: Duration = Duration::from_millis(800);
 /// The node without a replica of the meta range: of four nodes, the first three have one.
 const ELSEWHERE: u32 = 4;
 
-/// Four nodes in as many regions, of which the last has no replica of the meta range.
+/// Four nodes in four regions. The last has no replica of the meta range.
 fn cluster() -> Cluster {
     let regions = ["ap", "eu", "us", "sa"].map(String::from).to_vec();
     let mut cluster = Cluster::new(Layout { nodes: ELSEWHERE, regions, ..Layout::small(1) });
@@ -27,18 +27,19 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// Creates keyspaces, and reads each at once through the node that has not heard of it.
+/// Creates keyspaces, and immediately reads each through the node that does not know it yet.
 fn each_is_known_at_once(cluster: &mut Cluster) {
     let program = cluster.run_client(WITHIN, |mut host| async move {
         // The node that creates them learns of the others.
         host.restart_client(Some(1));
         let in_eu = |name: &str| wire::CreateKeyspaceRequest {
             name: name.into(),
-            // Nodes that get a replica are told at once.
+            // Nodes that get a replica are notified immediately.
             place: vec![wire::RegionReplicas { region: "eu".into(), replicas: 1 }],
             ..wire::CreateKeyspaceRequest::default()
         };
-        // With one more range to lead, the node in eu gives up the meta range. Another test asks during a transfer.
+        // With one more range to lead, the node in eu hands over the meta range. Another test covers lookups
+        // during a transfer.
         host.client.admin().create_keyspace(in_eu("first")).await?;
         sleep(Duration::from_secs(5)).await;
         for at in 0..6 {
@@ -62,8 +63,8 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
     program.unwrap().unwrap();
 }
 
-/// The node used to ask only the first node of the meta range: with that one down it gave up after a second,
-/// and answered that there was no such keyspace unless it had learned of it by then.
+/// A lookup at only the first node of the meta range would time out after a second, and report that the
+/// keyspace does not exist.
 #[test]
 fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_is_down() {
     let mut cluster = cluster();
@@ -72,7 +73,7 @@ fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_is_d
     each_is_known_at_once(&mut cluster);
 }
 
-/// The first node answers, but does not know the keyspace either: only a proved answer counts.
+/// The first node replies, but does not know the keyspace either. Only a reply that is proved current counts.
 #[test]
 fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_hears_of_nothing() {
     let mut cluster = cluster();
@@ -83,7 +84,7 @@ fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_hear
     each_is_known_at_once(&mut cluster);
 }
 
-/// The node used to answer that there was no such keyspace, and only after the request's deadline.
+/// The node must not report that the keyspace does not exist, nor reply after the request's deadline.
 #[test]
 fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
     let mut cluster = cluster();
@@ -132,7 +133,7 @@ fn an_operator_is_told_that_a_keyspace_is_unknown_only_by_a_node_with_a_quorum()
     program.unwrap().unwrap();
 }
 
-/// Sends a node a token that names no node of the cluster. Only the newest directory proves that.
+/// Sends a token with a node that is not in the cluster. Only the latest directory can prove that.
 async fn a_made_up_node_is_refused(host: &ClientHost, at: u32) -> anyhow::Result<()> {
     let get = wire::Get { key: b"k".to_vec().into() };
     let command = wire::Command {

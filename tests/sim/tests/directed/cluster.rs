@@ -1,4 +1,4 @@
-//! A simulated cluster elects leaders, serves the SDK, and survives what a real one does.
+//! A simulated cluster elects leaders and serves the SDK.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn a_cluster_serves_the_real_client_and_a_run_is_the_same_twice() {
     assert_ne!(first.hash(), other.hash());
 }
 
-/// Read in one frame, the values are more than one message may hold.
+/// Together, the values of one frame of reads exceed the message size limit.
 #[test]
 fn large_values_are_read_together_and_a_write_beside_them_is_not_lost() {
     const VALUES: usize = 24;

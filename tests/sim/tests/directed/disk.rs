@@ -1,4 +1,4 @@
-//! What a node does when its disk is full, has room again, or fails.
+//! A node's behaviour when its disk is full, has free space again, or fails.
 
 use std::time::Duration;
 
@@ -106,9 +106,9 @@ fn a_replica_whose_log_is_damaged_is_quarantined_and_its_node_and_the_others_go_
     assert_eq!(seen.as_deref(), Some(&b"1"[..]));
 }
 
-/// Found by reading. Installing a snapshot takes as long as the disk needs, and a sender that heard nothing
-/// for a second closed the connection and sent all of it again. The range had been written to by then, so the
-/// installed snapshot was behind again, for as long as clients wrote.
+/// Installing a snapshot takes as long as the disk needs, and the sender must not time out meanwhile. If it
+/// did, it would send a new snapshot, which would also be outdated when installed, for as long as clients
+/// write.
 #[test]
 fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     let mut cluster = Cluster::new(Layout {

@@ -1,4 +1,4 @@
-//! What `admin status` reports while a cluster has a fault.
+//! The output of `admin status` while a cluster has a fault.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Replicas without a vote: they answer nearby clients, and no decision depends on them.
+//! Learners serve nearby clients, and count towards no quorum.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::common::{WITHIN, run_near};
 
 /// The node of the learner; the others vote.
 const LEARNER: u32 = 4;
-/// One way between two regions of the layout.
+/// The one-way latency between two regions.
 const ONE_WAY: Duration = Duration::from_millis(40);
 
-/// Voters in three regions and a learner in a fourth, of one range.
+/// One range, with voters in three regions and a learner in a fourth.
 fn cluster(layout: Layout) -> Cluster {
     let regions = ["ap", "eu", "us", "sa"].map(String::from).to_vec();
     let mut cluster = Cluster::new(Layout { nodes: LEARNER, regions, ..layout });
@@ -39,7 +39,7 @@ fn cluster(layout: Layout) -> Cluster {
     cluster
 }
 
-/// Who leads the range.
+/// The leader of the range.
 fn leader(cluster: &mut Cluster) -> u32 {
     let ranges = cluster
         .run_client(WITHIN, |host| async move { host.client.admin().ranges(KEYSPACE).await });
@@ -71,14 +71,14 @@ fn a_learner_serves_sequential_reads_near_by_and_says_what_it_is() {
             ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
             tokio::time::sleep(Duration::from_millis(37)).await;
         }
-        // Strict reads go to the leader, and the receipt says so.
+        // Strict reads go to the leader, as the receipt shows.
         let strict = near.with_level(Level::Strict).get("k").await?;
         ensure!(strict.receipt.is_some_and(|receipt| receipt.role == Some(Role::Leader)));
         Ok(())
     });
 }
 
-/// Pitfall 7 (b): three voters that hear only the learner are no quorum, in either read mode.
+/// Pitfall 7 (b): three voters that reach only the learner are not a quorum, in either read mode.
 #[test]
 fn a_learner_is_counted_neither_for_a_write_nor_for_a_read_nor_for_a_closed_time() {
     for layout in [Layout::small(2), Layout::small(3).with_leases()] {
@@ -145,13 +145,14 @@ fn no_write_waits_for_a_learner_and_it_catches_up_when_it_is_back() {
     assert!(cluster.snapshots_installed() > 0, "the log it needs was purged");
 }
 
-/// Pitfall 7: a leader that has been replaced and does not know it closes no time, neither for itself nor for
-/// a learner. So the session of a client that has used its successor gets no older answer.
+/// Pitfall 7: a deposed leader that does not know it closes no timestamp, for itself or for a learner. So a
+/// session that has used the new leader gets no stale result.
 #[test]
 fn p7_a_leader_that_was_replaced_closes_no_time_for_its_learner() {
     let mut cluster = cluster(Layout::small(5));
     let old = leader(&mut cluster);
-    // Its clock is ahead, by less than the others refuse: a time that it closed would cover what they timestamp.
+    // Its clock is ahead, within the tolerated offset: a timestamp that it closed would cover the new
+    // leader's entries.
     cluster.skew(old, 200);
     run_near(&mut cluster, LEARNER, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE);
@@ -159,7 +160,7 @@ fn p7_a_leader_that_was_replaced_closes_no_time_for_its_learner() {
         keyspace.with_level(Level::Sequential).get("k").await?;
         Ok(())
     });
-    // The old leader and the learner hear only each other.
+    // The old leader and the learner reach only each other.
     let others: Vec<u32> = (1..=3).filter(|node| *node != old).collect();
     for other in &others {
         cluster.partition(old, *other);

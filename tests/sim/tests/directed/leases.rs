@@ -1,4 +1,4 @@
-//! Leases in a cluster: when reads are answered by them, and when not.
+//! When a cluster serves reads by lease, and when it does not.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use latitude_sim::cluster::Crash;
 use latitude_sim::{Cluster, Layout};
 
 const WITHIN: Duration = Duration::from_secs(20);
-/// Longer than any election and silence of this layout.
+/// Longer than any election or timeout of this layout.
 const SETTLED: Duration = Duration::from_secs(6);
 
-/// How a strict read of a new client is proved.
+/// The proof in the receipt of a new client's strict read.
 fn proof(cluster: &mut Cluster) -> Proof {
     let read = cluster.run_client(WITHIN, |host| async move {
         let keyspace = host.client.keyspace("default").with_level(Level::Strict);
@@ -69,7 +69,7 @@ fn a_wall_clock_that_is_set_ends_a_lease_until_a_quorum_has_answered_again() {
     assert_eq!(proof(&mut cluster), Proof::Lease);
 }
 
-/// A strict command that only the node that receives it may serve.
+/// A strict command that must not be forwarded.
 fn strict(operation: wire::command::Operation) -> wire::Command {
     wire::Command {
         level: wire::Level::Strict as i32,
@@ -96,8 +96,9 @@ fn receipt_at(cluster: &mut Cluster, node: u32, command: wire::Command) -> Optio
     reply.expect("it ends").ok()?.receipt
 }
 
-/// Pitfall 33: the leader does not learn that a voter has restarted without leases, and keeps its lease with the other
-/// voter. When the leader is cut off, the restarted voter would ask that other one, whose log is longer, to campaign.
+/// Pitfall 33: the leader does not learn that a voter has restarted without leases, and keeps its lease with
+/// the other voter. When the leader is cut off, the restarted voter would make the other one, whose log is
+/// longer, campaign.
 #[test]
 fn p33_an_early_election_bypasses_no_lease() {
     // Timeouts are planned for two regions, but all nodes are near: a lease outlasts the detection of a lost leader.

@@ -16,7 +16,7 @@ use crate::common::run_near;
 /// How long a move may take, faults included.
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// The number of half seconds after which the trouble repeats.
+/// The period of the faults, in half seconds.
 const ROUND: u32 = 16;
 
 /// Moves a replica of some range to a node that has none, this many times.
@@ -42,7 +42,7 @@ async fn move_some(mut host: ClientHost, nodes: u32, times: usize) -> Result<usi
                     moved += 1;
                     break;
                 }
-                // The node that listed the ranges did not know their newest state.
+                // The list of ranges was stale.
                 Err(error) if error.reason == Reason::ArgumentInvalid => break,
                 Err(error) if error.is_retryable() || error.may_have_applied() => {
                     sleep(Duration::from_millis(200)).await;
@@ -67,7 +67,7 @@ fn workload() -> Workload {
     }
 }
 
-/// Moves this many replicas, one after the other, and calls `trouble` every half second. Returns a summary.
+/// Moves this many replicas, one after the other, and calls `inject` every half second. Returns a summary.
 fn run(seed: u64, nodes: u32, times: usize, mut trouble: impl FnMut(&mut Cluster, u32)) -> String {
     let mut cluster = Cluster::new(Layout { nodes, ..Layout::three_regions(seed) });
     cluster.init().unwrap();
@@ -77,7 +77,7 @@ fn run(seed: u64, nodes: u32, times: usize, mut trouble: impl FnMut(&mut Cluster
     let moves = cluster.start_client(WITHIN, |host| move_some(host, nodes, times));
     let deadline = cluster.now() + WITHIN * times as u32;
     let mut round = 0;
-    // Goes on to the end of a round, when no node is down.
+    // Continue to the end of a round, when no node is down.
     while !moves.is_ready() || round % ROUND != ROUND - 1 {
         assert!(cluster.now() < deadline, "seed {seed}: the moves do not end");
         cluster.run_for(Duration::from_millis(500)).unwrap();
@@ -99,7 +99,7 @@ fn replicas_move_while_clients_go_on() {
     }
 }
 
-/// From time to time every node loses power, or is cut off.
+/// Each node in turn loses power, and is later cut off.
 #[test]
 fn moves_go_on_after_crashes_and_partitions() {
     for seed in seeds(71, 3) {
@@ -171,7 +171,7 @@ fn nodes_that_come_take_their_share_by_themselves() {
     println!("{:?} after {:?}", seen.judge().unwrap(), cluster.now());
 }
 
-/// Some seeds; `LATITUDE_MOVE_SEEDS` sets how many.
+/// The seeds to run. `LATITUDE_MOVE_SEEDS` overrides their number.
 fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
     let asked = std::env::var("LATITUDE_MOVE_SEEDS").ok().and_then(|count| count.parse().ok());
     first..first + asked.unwrap_or(count)

@@ -1,4 +1,4 @@
-//! Nodes that come, leave and are lost, while clients read and write at every level.
+//! Nodes that join, leave and are lost, while clients read and write at every level.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -16,16 +16,16 @@ use tokio::time::sleep;
 
 use crate::common::run_near;
 
-/// When replicas are to be where they should be, since the simulation began.
+/// The deadline for all replicas to be in place, from the start of the simulation.
 const WITHIN: Duration = Duration::from_secs(150);
 
-/// Asks until something is so, from one client that goes on: more hosts make a simulation slower.
+/// Polls until a check passes. Uses a single client, because more hosts slow the simulation down.
 fn wait_until<F: Future<Output = Result<()>> + 'static>(
     cluster: &mut Cluster,
     is_so: impl Fn(Admin) -> F + 'static,
 ) {
     let asked = cluster.start_client(Duration::from_secs(10), |mut host| async move {
-        // One that stays.
+        // Use a node that stays in the cluster.
         host.restart_client(Some(1));
         loop {
             let error = match is_so(host.client.admin()).await {
@@ -44,7 +44,7 @@ fn wait_until<F: Future<Output = Result<()>> + 'static>(
     asked.take().unwrap().unwrap();
 }
 
-/// Waits until all nodes answer and every range has its replicas.
+/// Waits until all nodes are live and no range is under-replicated.
 fn become_healthy(cluster: &mut Cluster, nodes: u32) {
     wait_until(cluster, move |admin| async move {
         let health = admin.status().await?.health.context("it is in no cluster")?;
@@ -60,7 +60,7 @@ fn workload() -> Workload {
     Workload { clients: 6, strict: 3, local: 7, typed: 4, chases: 3, ..Workload::default() }
 }
 
-/// A cluster of one node grows to three, the meta range included, and goes on without the first.
+/// A cluster of one node grows to three, including the meta range, and continues without the first node.
 #[test]
 fn a_cluster_that_one_node_founded_outlives_that_node() {
     let layout = Layout { rebalance: true, founded_by_one: true, ..Layout::small(91) };
@@ -77,7 +77,7 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
     println!("three replicas of everything after {:?}", cluster.now());
     cluster.run_for(Duration::from_secs(3)).unwrap();
     cluster.crash(1, Crash::PowerLost);
-    // A keyspace is made by writes to the meta range.
+    // Creating a keyspace writes to the meta range.
     run_near(&mut cluster, 2, |host| async move {
         let request = CreateKeyspaceRequest { name: "later".into(), ..Default::default() };
         host.client.admin().create_keyspace(request).await?;
@@ -91,7 +91,7 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
     println!("{:?}", seen.judge().unwrap());
 }
 
-/// The node that is told to leave, another one and the leader of everything lose their power on the way.
+/// The leaving node, another node and the leader of all ranges lose power during the decommission.
 #[test]
 fn a_node_leaves_with_everything_it_had() {
     let mut cluster =
@@ -121,8 +121,8 @@ fn a_node_leaves_with_everything_it_had() {
 const LOST: u32 = 3;
 const KEYS: usize = 20;
 
-/// What a node took that is lost for ever, and that one other node had received, is found everywhere after the node is
-/// forgotten; and its ranges have all their replicas again.
+/// A node accepts local writes, one other node receives them, and the first is lost permanently. After it is
+/// forgotten, the writes are readable everywhere and its ranges are fully replicated again.
 #[test]
 fn what_any_node_holds_of_a_lost_one_outlives_it() {
     let mut cluster =
@@ -141,9 +141,9 @@ fn what_any_node_holds_of_a_lost_one_outlives_it() {
         let replicas = ranges[0].replicas.iter().map(|replica| replica.node);
         replicas.clone().find(|node| *node != LOST).context("there are three")
     });
-    // Until it may take local writes.
+    // Wait until it is admitted as an origin.
     cluster.run_for(Duration::from_secs(3)).unwrap();
-    // Only one other replica receives what it takes.
+    // Only one other replica receives its writes.
     let others = (1..=5).filter(|other| ![LOST, friend].contains(other));
     others.for_each(|other| cluster.partition(LOST, other));
     run_near(&mut cluster, LOST, |host| async move {
@@ -203,14 +203,14 @@ fn what_any_node_holds_of_a_lost_one_outlives_it() {
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// A forgotten node that was only cut off has writes that no other node knows. It returns, and serves nothing from then
-/// on.
+/// A forgotten node that was only cut off has writes that no other node knows. It serves nothing after it
+/// returns.
 #[test]
 fn a_forgotten_node_that_was_only_cut_off_serves_nothing() {
     let mut cluster = Cluster::new(Layout::three_regions(94));
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
-    // Until each node may take local writes.
+    // Wait until each node is admitted as an origin.
     cluster.run_for(Duration::from_secs(8)).unwrap();
     let put_at_lost = |key: &'static str| {
         move |host: ClientHost| async move {

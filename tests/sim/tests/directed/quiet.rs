@@ -10,9 +10,10 @@ use latitude_sim::{Cluster, Layout};
 use crate::common::WITHIN;
 
 const RANGES: u8 = 6;
-/// With the range of the default keyspace. The meta range is never quiet.
+/// Includes the range of the default keyspace. The meta range is never quiet.
 const ALL: usize = RANGES as usize + 1;
-/// Long enough for elections by timeout, and a quarter of the time in which each follower checks its leader.
+/// Long enough for elections by timeout, and a quarter of the interval at which each follower checks its
+/// leader.
 const ELECTION: Duration = Duration::from_millis(4_800);
 
 fn founded(mut layout: Layout, kept_awake: usize) -> Cluster {
@@ -103,7 +104,7 @@ fn quiet_ranges_keep_their_leaders_and_refuse_no_first_write() {
 fn each_node_keeps_some_leaders_awake() {
     let mut cluster = founded(Layout::small(2), 1);
     cluster.run_for(Duration::from_secs(20)).unwrap();
-    // The meta range may be the one of its node.
+    // On one node, the leader that stays awake may be that of the meta range.
     let awake = ALL - cluster.quiet_replicas(1).unwrap();
     assert!((2..=3).contains(&awake), "{awake}");
 }
@@ -140,7 +141,7 @@ fn ranges_of_a_dead_node_are_led_again_become_quiet_and_wake_for_its_return() {
     }
 }
 
-/// The node is back before it is missed, and no longer leads.
+/// The node is back before its failure is detected, but it has lost its leaderships.
 #[test]
 fn a_quick_restart_ends_in_elections() {
     for layout in [Layout::small(7), Layout::small(8).with_leases()] {

@@ -1,4 +1,4 @@
-//! Repairs that need no operator, and the advice that an operator gets where one is needed.
+//! Automatic repairs, and the advice that an operator gets when a repair needs one.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! What a node does with its replicas when it starts and knows no directory yet, or receives one that is long
-//! out of date.
+//! How a node treats its replicas when it starts without a directory, or receives a very stale one.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use latitude_types::RangeId;
 const WITHIN: Duration = Duration::from_secs(60);
 /// Long enough for other nodes to consider a node dead.
 const A_WHILE: Duration = Duration::from_secs(5);
-/// Three of the nodes vote in the meta range, among them this one, which is the first in every list of nodes to ask.
+/// One of the three voters of the meta range, and the first node that every lookup tries.
 const FIRST: u32 = 1;
 /// The other nodes; the last has no replica of the meta range.
 const OTHERS: [u32; 3] = [2, 3, 4];
@@ -91,8 +90,8 @@ fn becomes(cluster: &mut Cluster, nodes: &[u32], range: RangeId, held: bool) {
     }
 }
 
-/// Restarts all nodes. The first one has opened its replica of the meta range when the others start, and
-/// cannot learn what it missed before they have.
+/// Restarts all nodes. The first one opens its replica of the meta range before the others start, and cannot
+/// catch up until they do.
 fn restart_all(cluster: &mut Cluster) {
     cluster.nodes().into_iter().for_each(|node| cluster.crash(node, Crash::Killed));
     cluster.restart(FIRST);
@@ -107,7 +106,8 @@ fn a_keyspace_outlives_a_start_at_which_all_hear_of_a_directory_from_before_it()
     cluster.run_for(A_WHILE).unwrap();
     let range = create(&mut cluster);
     restart_all(&mut cluster);
-    // Their stores are open. The invariants would also notice a replica that is deleted and made again.
+    // Wait until their stores are open. The invariants would also detect a replica that is deleted and
+    // recreated.
     becomes(&mut cluster, &OTHERS, range, true);
     keeps(&mut cluster, &OTHERS, range, true);
     assert_eq!(read(&mut cluster).as_deref(), Some(&b"v"[..]));
@@ -116,7 +116,7 @@ fn a_keyspace_outlives_a_start_at_which_all_hear_of_a_directory_from_before_it()
 #[test]
 fn a_replica_outlives_a_start_at_which_its_node_hears_of_a_directory_from_before_it() {
     let mut cluster = cluster(2);
-    // From here on the first node learns nothing, and its messages reach only the last one.
+    // From here on the first node's directory is stale, and its messages reach only the last node.
     cluster.partition(FIRST, 2);
     cluster.partition(FIRST, 3);
     cluster.run_for(A_WHILE).unwrap();
@@ -138,12 +138,12 @@ fn a_replica_goes_when_its_keyspace_was_dropped_while_its_node_was_down() {
     let range = create(&mut cluster);
     cluster.restart(FIRST);
     becomes(&mut cluster, &OTHERS, range, true);
-    // A replica that has just been made may be gone after a crash.
+    // A replica that was just created may not survive a crash.
     cluster.run_for(A_WHILE).unwrap();
     cluster.crash(LAST, Crash::Killed);
     drop_keyspace(&mut cluster, range);
     becomes(&mut cluster, &[2, 3], range, false);
-    // It cannot hear of the drop yet.
+    // It cannot learn of the drop yet.
     cluster.isolate(LAST);
     cluster.restart(LAST);
     becomes(&mut cluster, &[LAST], range, true);

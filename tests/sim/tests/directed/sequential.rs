@@ -1,5 +1,5 @@
-//! Sequential reads and sessions in a cluster over three regions: which replica answers, how old the answer
-//! may be, and the executions of the pitfalls that concern them, by number.
+//! Sequential reads and sessions in a cluster over three regions: which replica serves a read, how stale the
+//! result may be, and the related pitfalls, by number.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,7 +20,7 @@ use rand::RngExt;
 
 use crate::common::{WITHIN, run_near};
 
-/// One way between two regions of the layout.
+/// The one-way latency between two regions.
 const ONE_WAY: Duration = Duration::from_millis(40);
 
 /// A cluster over three regions with a keyspace of four ranges.
@@ -31,7 +31,7 @@ fn cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Keys of different ranges, and their leaders, after leaders have moved to where they are preferred.
+/// Keys of different ranges, and their leaders, after the leaderships have moved to the preferred nodes.
 fn led_by(cluster: &mut Cluster) -> Vec<(&'static str, u32)> {
     cluster.run_for(Duration::from_secs(5)).unwrap();
     let ranges = cluster
@@ -74,7 +74,8 @@ fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
                 ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
                 let role = if node == leader { Role::Leader } else { Role::Follower };
                 ensure!(receipt.role == Some(role), "{receipt}");
-                // Staleness counts from the question on, which was sent one way before the leader closed the time.
+                // Staleness counts from the request for a closed timestamp, which was sent one one-way
+                // latency before the leader closed it.
                 let staleness = receipt.staleness.context("a bound is proved")?;
                 ensure!(staleness < Duration::from_millis(500) + 2 * ONE_WAY, "{staleness:?}");
                 let closed = receipt.closed.context("a time is closed")?;
@@ -96,14 +97,14 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
     let (other_key, _) = led[3];
     run_near(&mut cluster, 1, move |host| async move {
         host.client.keyspace(KEYSPACE).put(key, "1").await?;
-        // Long after the last use of a range its closed timestamp is no longer refreshed.
+        // Wait until the range is idle, so that its closed timestamp is not refreshed.
         tokio::time::sleep(Duration::from_secs(15)).await;
         Ok(())
     });
     let away = if leader == 3 { 2 } else { 3 };
     run_near(&mut cluster, away, move |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
-        // The client learns the nodes, in another range.
+        // The client discovers the nodes, with a read of another range.
         keyspace.clone().with_level(Level::Sequential).get(other_key).await?;
         let session = Session::new();
         keyspace.clone().with_session(session.clone()).put(other_key, "new").await?;
@@ -117,7 +118,7 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
         ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
         // To the leader, from there to its quorum (perhaps after the previous heartbeat), and back.
         ensure!(took < 6 * ONE_WAY + Duration::from_millis(50), "{took:?}");
-        // Only the leader can prove this bound, so it answers, and no replica answers from older state.
+        // Only the leader can prove this bound, so it serves the read.
         let strictest = sequential.with_max_staleness(Duration::ZERO);
         let receipt = strictest.get(key).await?.receipt.context("a receipt was asked for")?;
         ensure!(receipt.staleness == Some(Duration::ZERO), "{receipt}");
@@ -127,7 +128,7 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
     });
 }
 
-/// A session keeps seeing its own writes and what it has read, whichever replica answers.
+/// A session keeps seeing its own writes and its earlier reads, whichever replica serves it.
 #[test]
 fn a_session_that_travels_sees_what_it_did() {
     let mut cluster = cluster(13);
@@ -213,7 +214,8 @@ fn no_litmus_program_has_a_forbidden_outcome() {
     assert_eq!(outcomes, 4 * litmus::ALL.len());
 }
 
-/// In a minority a replica answers what it knows and nothing else, at a weaker level only if the request accepts it.
+/// A replica in a minority serves only reads that its own state satisfies. A request falls back to a weaker
+/// level only if it accepts that level.
 #[test]
 fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_to() {
     let mut cluster = cluster(15);
@@ -245,7 +247,7 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
             let answer = sequential.clone().with_session(Session::new()).get(key).await?;
             ensure!(answer.receipt.is_some_and(|receipt| receipt.node == NodeId(cut_off)));
             ensure!(answer.value.is_some_and(|value| &value.bytes[..] == b"1"));
-            // Another replica answers a session that stands above what this one knows.
+            // Another replica serves a session whose timestamp is ahead of this one.
             let there = sequential.with_session(Session::from_token(&ahead)?).get(key).await?;
             ensure!(there.value.is_some_and(|value| &value.bytes[..] == b"2"));
             ensure!(there.receipt.is_some_and(|receipt| receipt.node != NodeId(cut_off)));
@@ -253,7 +255,7 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
         }
     });
     cluster.heal();
-    // No node hears another one, so no strict operation can be served.
+    // All nodes are partitioned from each other, so no strict operation can be served.
     cluster.partition(1, 2);
     cluster.partition(2, 3);
     cluster.partition(1, 3);
@@ -274,7 +276,8 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
     });
 }
 
-/// Pitfalls B6 and 20 (c): an entry that was stamped below the session and is not on a quorum yet.
+/// Pitfalls B6 and 20 (c): an entry has a commit timestamp below the session timestamp, and is not on a
+/// quorum yet.
 #[test]
 fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
     let mut seen = [0, 0];
@@ -282,7 +285,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         let mut cluster = cluster(seed);
         let led = led_by(&mut cluster);
         let (key, leader) = led[0];
-        // The session gets its time from another range with another leader.
+        // The session gets its timestamp from another range with another leader.
         let Some((elsewhere, _)) = led.into_iter().find(|(_, other)| *other != leader) else {
             continue;
         };
@@ -290,7 +293,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         let known = Rc::clone(&knows_the_way);
         let writer = cluster.start_client(WITHIN, move |host| async move {
             let keyspace = host.client.keyspace(KEYSPACE);
-            // A leader confirms its leadership with a quorum before it timestamps for the first time.
+            // A leader confirms its leadership with a quorum before it assigns its first timestamp.
             keyspace.put(key, "d").await?;
             known.set(true);
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -299,7 +302,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         while !knows_the_way.get() {
             cluster.step().unwrap();
         }
-        // e is stamped, and reaches no other node for a while.
+        // e gets its commit timestamp, and reaches no other node for a while.
         let others: Vec<u32> = (1..=3).filter(|node| *node != leader).collect();
         others.iter().for_each(|other| cluster.hold(leader, *other));
         cluster.run_for(Duration::from_millis(150)).unwrap();
@@ -307,7 +310,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
             let session = Session::new();
             let keyspace = host.client.keyspace(KEYSPACE).with_session(session.clone());
             keyspace.put(elsewhere, "w").await?;
-            // e is below w in the one order, if it exists at all.
+            // e is before w in the total order, if it commits at all.
             let e = keyspace.get(key).await?;
             Ok::<_, latitude_client::Error>((e.value, session.token()))
         });
@@ -332,15 +335,15 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
     assert!(seen[1] > 0, "no run had the entry below the session: {seen:?}");
 }
 
-/// Pitfall 8: a leader timestamps an entry, is deposed before any other node has it, and is elected again. The
-/// commit timestamp is below the time that its successor closed, so the entry must not be appended with it.
+/// Pitfall 8: a leader timestamps an entry, is deposed before any other node has it, and is elected again.
+/// The commit timestamp is below its successor's closed timestamp, so the entry must not be appended with it.
 #[test]
 fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
     for seed in 30..33 {
         let mut cluster = cluster(seed);
         let (key, old) = led_by(&mut cluster)[0];
         run_near(&mut cluster, old, move |host| async move {
-            // A leader confirms its leadership with a quorum before it timestamps for the first time.
+            // A leader confirms its leadership with a quorum before it assigns its first timestamp.
             host.client.keyspace(KEYSPACE).put(key, "a").await?;
             Ok(())
         });
@@ -357,7 +360,7 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
                         return None;
                     }
                     near.set(near.get() + 1);
-                    // Shorter than an election, so that the client does not ask the other nodes.
+                    // Shorter than an election, so that the client does not retry at the other nodes.
                     let keyspace = host.client.keyspace(KEYSPACE);
                     Some(keyspace.with_timeout(Duration::from_secs(1)).put(key, "e").await)
                 })
@@ -369,7 +372,7 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
             let patient = keyspace.with_timeout(Duration::from_secs(40));
             patient.put(key, "c").await?;
             tokio::time::sleep(Duration::from_secs(1)).await;
-            // A time above it is closed, and a read relies on it.
+            // A higher timestamp is closed, and a read relies on it.
             let fresh = patient.clone().with_max_staleness(Duration::from_millis(500));
             fresh.with_level(Level::Sequential).get(key).await?;
             session.token().context("it has seen its write")
@@ -407,7 +410,8 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
     }
 }
 
-/// Pitfalls 22 and B19: a node waits for the clock of a token, or refuses it; a token of another cluster is refused.
+/// Pitfalls 22 and B19: a node waits for a token's clock, or rejects the token. It rejects a token of another
+/// cluster.
 #[test]
 fn tokens_from_the_future_and_from_elsewhere_are_refused() {
     let mut cluster = cluster(16);

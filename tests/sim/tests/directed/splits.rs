@@ -1,5 +1,5 @@
-//! Ranges that split, while clients read and write at every level and nodes fail. Names with `m28` to `m38` are
-//! executions of `docs/spec.md`.
+//! Ranges that split, while clients read and write at every level and nodes fail. The prefixes `m28` to `m38`
+//! are the numbers of pitfalls in `docs/internals/pitfalls.md`.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn coarse(seed: u64) -> Layout {
     Layout { tick, near: (tick, 2 * tick), ..Layout::three_regions(seed) }
 }
 
-/// Every replica that the directory names exists, and those of a range become equal.
+/// Waits until every replica in the directory exists, and the replicas of each range are equal.
 fn assert_whole(cluster: &mut Cluster) {
     let deadline = cluster.now() + WITHIN;
     loop {
@@ -169,7 +169,7 @@ impl Bed {
         });
     }
 
-    /// Fills the parent's log, so that a replica that is away needs a snapshot.
+    /// Fills the parent's log, so that an unreachable replica needs a snapshot.
     fn purge_log(&mut self) {
         let leader = self.nodes[0];
         run_near(&mut self.cluster, leader, |mut host| async move {
@@ -283,7 +283,7 @@ fn m31_m32_local_writes_of_a_node_that_missed_a_split_reach_the_child() {
         bed.cluster.crash(away, Crash::PowerLost);
         bed.cluster.isolate(away);
         bed.cluster.restart(away);
-        // The keeper runs twice.
+        // The retention task runs twice.
         bed.wait(12);
         bed.cluster.heal();
         bed.wait(15);
@@ -292,7 +292,7 @@ fn m31_m32_local_writes_of_a_node_that_missed_a_split_reach_the_child() {
     }
 }
 
-/// A node hears the directory from the meta range's leader, and nothing from the parent's.
+/// A node receives the directory from the meta range's leader, but nothing from the parent's leader.
 #[test]
 fn m33_a_session_that_met_the_child_does_not_read_a_parent_that_lags() {
     let mut bed = Bed::new(coarse(6));
@@ -363,7 +363,7 @@ fn a_follower_creates_the_replica_that_a_child_needs_for_a_quorum() {
     bed.assert_rows("a=old x=new");
 }
 
-/// The parent's leader has applied the split and knows nothing of what the child's majority does next.
+/// The parent's leader has applied the split, and is cut off from the child's majority.
 #[test]
 fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
     let mut bed = Bed::new(coarse(4).with_leases());
@@ -383,7 +383,7 @@ fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
     bed.assert_rows("a=old x=new y=local");
 }
 
-/// In simulated time. Clients beside the leader write keys that move, at every phase of a round trip.
+/// In simulated time. Clients near the leader write keys that move, at every phase of a round trip.
 #[test]
 fn a_split_delays_a_write_by_at_most_three_round_trips() {
     let tick = Duration::from_millis(1);

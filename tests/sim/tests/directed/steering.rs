@@ -1,4 +1,4 @@
-//! What an operator asks for too early, or takes back.
+//! Admin commands that come too early, or are cancelled.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,7 +79,7 @@ fn a_move_that_is_taken_back_leaves_the_replicas_where_they_were() {
         run_near(&mut cluster, 1, |host| async move { first_range(&host.client.admin()).await });
     let target = (1..=5).find(|node| !before.contains(node)).expect("two nodes do not have it");
     let from = *before.first().expect("it has replicas");
-    // So the new replica is never complete.
+    // This keeps the new replica from catching up.
     cluster.crash(target, Crash::PowerLost);
     run_near(&mut cluster, from, move |host| {
         let before = before.clone();
@@ -89,7 +89,7 @@ fn a_move_that_is_taken_back_leaves_the_replicas_where_they_were() {
             let asked = admin.move_replica(range, NodeId(from), NodeId(target), within).await?;
             ensure!(!asked.done, "{asked:?}");
             admin.cancel_move(range).await?;
-            // The client's time is up if that never happens.
+            // The client times out if that never happens.
             while first_range(&admin).await?.1 != before {
                 sleep(Duration::from_millis(200)).await;
             }

@@ -1,5 +1,5 @@
-//! Rows that are kept only because old copies of writes could arrive are dropped once none can, and not
-//! before: half an hour of simulated time, most of it idle.
+//! Tombstones and ids guard against late copies of writes. They are dropped once no copy can arrive, and not
+//! before. The test takes half an hour of simulated time, mostly idle.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ fn run_minutes(cluster: &mut Cluster, minutes: u64) {
     cluster.run_for(Duration::from_secs(minutes * 60)).unwrap();
 }
 
-/// Checks what every node must answer, at every level.
+/// Checks the expected values at every level.
 async fn find(host: &ClientHost) -> Result<()> {
     for level in Level::ALL {
         let of = |name: &str| host.client.keyspace(name).with_level(level);
@@ -91,13 +91,13 @@ fn what_was_deleted_stays_deleted_and_nothing_is_kept_of_it() {
         Ok(())
     });
     cluster.run_for(Duration::from_secs(5)).unwrap();
-    // Two registers and a set; the ids of the likes of this side, and of an add and its removal.
+    // Tombstones of two registers and a set. Ids of this side's likes, and of an add and its removal.
     let kept = RowCounts { values: 1, deleted: 3, ids: ADDS as usize + 2 };
     let keys = |cluster: &Cluster| [1, 2].map(|node| cluster.rows(node).unwrap());
     assert_eq!(keys(&cluster), [kept; 2]);
 
-    // Nothing is dropped for as long as node 3 has older writes. The leaders that stand in for it stay: once
-    // they passed the ranges that it prefers to lead back and forth every second.
+    // Nothing is dropped while node 3 has older writes. The interim leaders of its ranges must also stay in
+    // place, and not pass the ranges back and forth.
     let (elections, _) = cluster.elections_and_receipts();
     run_minutes(&mut cluster, 11);
     assert!(cluster.elections_and_receipts().0 <= elections + 4, "leaders do not stay");
@@ -108,7 +108,7 @@ fn what_was_deleted_stays_deleted_and_nothing_is_kept_of_it() {
         run_near(&mut cluster, node, |host| async move { find(&host).await });
     }
 
-    // Ten minutes, a sweep, and idle origins that have to be lifted.
+    // Allow ten minutes for expiry, and time for a sweep and for idle origins to be advanced.
     run_minutes(&mut cluster, 12);
     let kept = RowCounts { values: 2, deleted: 0, ids: 0 };
     for node in 1..=3 {

@@ -1,5 +1,5 @@
-//! Wrong clocks. A node whose wall clock jumps goes on by the time that has passed. A node that has lost
-//! count of time accepts no writes, and nothing that it timestamps wins over what others write.
+//! Incorrect clocks. A node whose wall clock jumps continues by its monotonic clock. A node whose clocks are
+//! both wrong accepts no writes, and none of its timestamps wins over the writes of other nodes.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::local::world::{KEYS, address_of, cluster, command, new_id, put};
 /// How far clocks may differ.
 const OFFSET_MAX: Duration = Duration::from_millis(500);
 
-/// A node that has just started has its clock at the durable bound, seconds ahead, until real time has caught
-/// up. The other nodes refuse writes with an id of such a time.
+/// After a restart, a node's clock is at its durable bound, seconds ahead, until real time has caught up. The
+/// other nodes reject writes whose ids have such a time.
 #[test]
 fn a_node_that_has_just_started_leads_no_client_into_the_future() {
     let mut cluster = cluster(93);
@@ -37,7 +37,8 @@ fn a_node_that_has_just_started_leads_no_client_into_the_future() {
     }
 }
 
-/// Pitfall 22: the others refuse the node, so it stops giving times; a birth of its own would win for 10 s.
+/// Pitfall 22: the other nodes fence the node, so it stops issuing timestamps. A birth from its clock would
+/// win for 10 s.
 #[test]
 fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_wins() {
     let mut cluster = cluster(92);
@@ -55,7 +56,8 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
         let mut sequence = 0;
         for level in [Level::Causal, Level::Eventual, Level::Strict, Level::Sequential] {
             for key in KEYS {
-                // Once with an id of the right time, and once without, so that the node would have to make one.
+                // Once with an id of the correct time, and once without an id, so that the node would have to
+                // create one.
                 for named in [true, false] {
                     sequence += 1;
                     let id = named.then(|| new_id(&host, sequence));
@@ -76,7 +78,7 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
         }
         Ok(())
     });
-    // Nodes with right clocks go on, and their times are true.
+    // Nodes with correct clocks continue, and their timestamps are accurate.
     run_near(&mut cluster, 1, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
         for (at, key) in KEYS.into_iter().enumerate() {
@@ -91,7 +93,7 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
         Ok(())
     });
     cluster.set_clock_right(liar);
-    // The times it has given are ahead until real time has caught up, and it is refused until then. Then it catches up.
+    // It stays fenced until real time has passed the timestamps that it issued. Then it catches up.
     cluster.run_for(Duration::from_secs(40)).unwrap();
     for node in 1..=3 {
         run_near(&mut cluster, node, move |host| async move {
@@ -143,7 +145,7 @@ fn restart(cluster: &mut Cluster, nodes: &[u32]) {
     cluster.run_for(Duration::from_secs(8)).unwrap();
 }
 
-/// Once, a clock that was an hour ahead for five seconds kept its node out for two hours.
+/// A clock that is an hour ahead for five seconds must not make its node unavailable for hours.
 #[test]
 fn a_wall_clock_that_is_an_hour_ahead_for_a_moment_costs_nothing() {
     let mut cluster = cluster(93);
@@ -180,8 +182,7 @@ fn a_node_that_starts_with_a_wrong_clock_says_so_and_serves_once_it_is_right() {
     }
 }
 
-/// The times that they have given are an hour ahead of all wall clocks, but the nodes agree on the time that
-/// they follow.
+/// Their timestamps are an hour ahead of all wall clocks, but the nodes agree with each other.
 #[test]
 fn nodes_whose_durable_bounds_are_an_hour_ahead_together_serve_at_once() {
     let mut cluster = cluster(95);
@@ -205,8 +206,8 @@ fn a_node_alone_goes_on_from_a_bound_that_is_an_hour_ahead() {
     writes_at(&mut cluster, 1);
 }
 
-/// No other node can tell it which of its clocks is right: its machine may have slept, or its clock was set
-/// for a moment.
+/// A single node has no peer to decide which of its clocks is correct: its machine may have slept, or its
+/// wall clock may be wrong for a moment.
 #[test]
 fn a_node_alone_follows_its_wall_clock_once_that_has_stood_for_a_minute() {
     let mut cluster = Cluster::new(Layout { nodes: 1, ..Layout::small(97) });

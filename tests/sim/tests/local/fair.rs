@@ -1,5 +1,5 @@
-//! Local writes and log writes of one range share its log, and many of one kind do not delay the other. A
-//! fold is limited in bytes, only a few are in flight at once, and all proposals wait in one queue.
+//! Local writes and log writes of one range share its log, and neither kind starves the other. A fold is
+//! limited in bytes, only a few are in flight at once, and all proposals wait in one queue.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use latitude_sim::{ClientHost, Cluster};
 use crate::common::{WITHIN, run_near};
 use crate::local::world::{KEYS, ONE_WAY, cluster, leader_of};
 
-/// Clients that put one value after another.
+/// The number of clients that generate background load.
 const CROWD: usize = 24;
 /// Bytes of each value.
 const SIZE: usize = 8 << 10;
-/// How long they put values.
+/// The duration of the background load.
 const LASTS: Duration = Duration::from_secs(4);
 /// The number of measured operations, one after another.
 const MEASURED: usize = 20;
 /// The longest time allowed for a fold, besides one round trip.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 
-/// Starts a crowd in all regions. Each client returns the number of its puts.
+/// Starts the background clients in all regions. Each returns the number of its puts.
 fn crowd(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
     let until = cluster.now() + LASTS;
     let client = move |host: ClientHost| async move {
@@ -38,19 +38,18 @@ fn crowd(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
     (0..CROWD).map(|_| cluster.start_client(WITHIN, client)).collect()
 }
 
-/// The number of puts of the whole crowd. The crowd must still be active: otherwise the measurement had no
-/// load beside it.
+/// The total number of background puts. The clients must still be running, or the measurement had no load.
 fn done(cluster: &mut Cluster, crowd: Vec<Pending<Result<usize>>>) -> usize {
     assert!(crowd.iter().all(|client| !client.is_ready()), "the crowd was gone before the end");
     cluster.run_for(2 * LASTS).unwrap();
     crowd.into_iter().map(|client| client.take().expect("it has ended").unwrap()).sum()
 }
 
-/// The longest duration of some strict puts from near the leader.
+/// The highest latency of some strict puts from near the leader.
 async fn strict_puts(host: ClientHost) -> Result<Duration> {
     let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
     let mut longest = Duration::ZERO;
-    // With the first put the client learns who leads.
+    // The first put finds the leader.
     strict.put(KEYS[0], "first").await?;
     for at in 0..MEASURED {
         let asked = host.now();
@@ -81,8 +80,8 @@ async fn folds(host: ClientHost) -> Result<Duration> {
     Ok(longest)
 }
 
-/// The longest duration near the leader, alone and beside a crowd that puts at this level, and the crowd's
-/// number of puts.
+/// The highest latency near the leader, without and with background puts at this level, and the number of
+/// those puts.
 fn measured<F: Future<Output = Result<Duration>> + 'static>(
     seed: u64,
     level: Level,

@@ -14,23 +14,23 @@ use crate::local::world::{KEYS, cluster};
 
 /// The time that the contract's tests allow after healing.
 const HEALED_WITHIN: Duration = Duration::from_secs(5);
-/// How long a cut lasts: enough to elect leaders on the other side and to give up connections.
+/// How long a cut lasts: long enough for elections on the other side and for connections to time out.
 const CUT_FOR: Duration = Duration::from_secs(8);
 
 /// A temporary fault of the network or of nodes.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
-    /// A node and all others do not hear each other.
+    /// A node is partitioned from all others.
     Alone(u32),
-    /// No node hears another one.
+    /// All nodes are partitioned from each other.
     AllAlone,
-    /// Two nodes do not hear each other: only the third can relay.
+    /// Two nodes are partitioned: only the third can relay.
     Apart(u32, u32),
-    /// The second does not hear the first, but the first hears the second.
+    /// Messages from the first node to the second are lost.
     OneWay(u32, u32),
-    /// No node hears the first, which hears all.
+    /// All messages from the node are lost, but it receives messages.
     Unheard(u32),
-    /// A node has written, lost its power, and comes back when the others heal.
+    /// A node accepts writes, loses power, and restarts when the network heals.
     Down(u32),
 }
 
@@ -75,7 +75,7 @@ async fn write(host: ClientHost, node: u32, value: String) -> Result<()> {
     Ok(())
 }
 
-/// Reads the writes of every node until all of them are there.
+/// Reads the writes of every node until all of them are visible.
 async fn await_all(host: ClientHost, level: Level, value: String, near: u32) -> Result<()> {
     let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Short);
     let keyspace = keyspace.with_level(level).with_timeout(Duration::from_secs(2));

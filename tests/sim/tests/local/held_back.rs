@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::common::run_near;
 use crate::local::world::{KEYS, address_of, cluster, command, leader_of, new_id, others, put};
 
-/// What a node reports of its own unfolded writes in the range of a key, if it has any.
+/// A node's report on its own unfolded writes in a range, if it has any.
 async fn own(
     host: &ClientHost,
     address: &str,
@@ -25,11 +25,12 @@ async fn own(
     Ok(of_range.find(|of| of.origin == node))
 }
 
-/// Writes at a node, and follows its reports for a while: each reason once, with the nodes that it names.
+/// Writes at a node, and polls its reports for a while. Returns the sequence of reasons, each with the nodes
+/// that it blames.
 fn follow(cluster: &mut Cluster, node: u32, key: &'static str) -> Vec<(HeldBack, Vec<u32>)> {
     run_near(cluster, node, move |host| async move {
         let address = address_of(&host, node).await?;
-        // The client learns the way to the node before anything is measured.
+        // Connect to the node before anything is measured.
         host.client.deltas_at(&address, KEYSPACE).await?;
         let put = command(KEYSPACE, Level::Causal, put(key, "v"));
         let put = wire::Command { id: Some(new_id(&host, 1)), ..put };
@@ -77,7 +78,7 @@ fn an_operator_is_told_why_local_writes_are_not_in_the_log_and_which_nodes_that_
     let said = follow(&mut cluster, x, key);
     let noticed = [(HeldBack::OnItsWay, vec![leader]), (HeldBack::LeaderSilent, vec![leader])];
     assert_eq!(said[..2], noticed);
-    // A node that hears from no other may go on naming the leader it knew.
+    // An isolated node may keep reporting its last known leader.
     assert!(
         said[2..].iter().all(|why| *why == (HeldBack::NoLeader, sorted(others(x)))),
         "{said:?}"
@@ -90,7 +91,7 @@ fn an_operator_is_told_why_local_writes_are_not_in_the_log_and_which_nodes_that_
     let said = follow(&mut cluster, leader, key);
     assert!(said.contains(&(HeldBack::NoQuorum, sorted(others(leader)))), "{said:?}");
     let is_explained = |(why, named): &(HeldBack, Vec<u32>)| match why {
-        // Until it has noticed the partition.
+        // Until it detects the partition.
         HeldBack::BeingFolded => named.is_empty(),
         HeldBack::NoQuorum | HeldBack::NoLeader => !named.contains(&leader),
         _ => false,

@@ -31,7 +31,7 @@ fn a_node_that_lags_behind_more_than_is_kept_for_it_has_the_rest_by_the_log() {
             }
             Ok(())
         });
-        // By then they are folded, and the keeper has checked twice.
+        // By then they are folded, and the retention task has run twice.
         cluster.run_for(Duration::from_secs(15)).unwrap();
         let rows = cluster.stream_rows(1, 1).expect("it is up");
         assert_eq!(rows.values().sum::<usize>(), kept, "of at most {kept_max} bytes: {rows:?}");

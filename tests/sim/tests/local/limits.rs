@@ -1,5 +1,5 @@
-//! Unfolded writes are bounded: writes get slower from half of the quota on, are refused when it is full, and
-//! are accepted again once the log has the earlier ones.
+//! Unfolded writes have a quota. Writes are throttled from half of it on, are rejected when it is full, and
+//! are accepted again once the earlier ones are folded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use latitude_sim::workload::KEYSPACE;
 use crate::common::run_near;
 use crate::local::world::{KEYS, ONE_WAY, cluster_of, command, get_at, mend, new_id, others, put};
 
-/// For each range at each node.
+/// The quota for each range at each node.
 const QUOTA: usize = 16 << 10;
 const VALUE_LEN: usize = 500;
-/// The duration of a nearby write that nothing slows down.
+/// The latency of a nearby write that is not throttled.
 const AT_ONCE: Duration = Duration::from_millis(30);
-/// How long the client retries a write that is refused.
+/// How long the client retries a rejected write.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 fn key(at: usize) -> String {
@@ -39,7 +39,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
     let took = run_near(&mut cluster, 3, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
         let near = keyspace.with_level(Level::Causal).with_timeout(PATIENCE);
-        // The client learns the nodes.
+        // The client discovers the nodes.
         near.get(key(0)).await?;
         let mut took = Vec::new();
         let refused = loop {
@@ -103,7 +103,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
         for at in count..2 * count {
             let asked = host.now();
             near.put(key(at), value(at)).await?;
-            // Some writes are being folded, which slows this one down.
+            // Some writes are not folded yet, so this one may be throttled.
             let took = host.now() - asked;
             ensure!(took < SLOWED_MAX + 2 * AT_ONCE, "it took {took:?}");
         }
@@ -130,7 +130,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// How long a write waits at most because the quota is nearly used up.
+/// The maximum delay of a throttled write.
 const SLOWED_MAX: Duration = Duration::from_millis(100);
 
 const fn ms(ms: u64) -> Duration {

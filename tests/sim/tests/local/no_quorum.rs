@@ -1,4 +1,5 @@
-//! A node that knows that a range has no quorum refuses or falls back at once, and no other node does.
+//! A node that knows that a range has no quorum rejects requests or falls back immediately. Other nodes do
+//! not.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -74,7 +75,7 @@ async fn check_answers(host: &ClientHost, node: u32, no_forward: bool) -> Result
     let written = send_timed(host, node, or_causal(at(Level::Strict, put("k", "v")))).await??;
     ensure!(level_given(&written) == Some(wire::Level::Causal), "{written:?}");
 
-    // Without a session the answer may be old.
+    // Without a session the result may be stale.
     let read = send_timed(host, node, at(Level::Sequential, get("k"))).await??;
     ensure!(level_given(&read) == Some(wire::Level::Sequential), "{read:?}");
 
@@ -121,7 +122,7 @@ fn a_former_leader_and_a_follower_refuse_and_fall_back_at_once() {
     });
 }
 
-/// The follower still hears the leader, and the leader reports whom it does not hear.
+/// The follower still reaches the leader, which reports the nodes that are unreachable.
 #[test]
 fn two_of_five_voters_refuse_and_fall_back_at_once() {
     let mut cluster = cluster_of(Layout { nodes: 5, ..Layout::three_regions(72) });
@@ -223,7 +224,7 @@ fn a_quiet_range_a_transfer_an_election_and_a_restart_are_no_lost_quorum() {
     }
 }
 
-/// The request for the origin's position is lost with the connection, and must be sent again.
+/// The request for the origin's watermark is lost with the connection, and must be sent again.
 #[test]
 fn a_read_with_a_staleness_bound_does_not_wait_for_a_lost_message() {
     let mut cluster = founded(layout(75));

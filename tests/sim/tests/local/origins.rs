@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use crate::common::run_near;
 use crate::local::world::{KEYS, cluster};
 
-/// How long one call of an operator may take ...
+/// The timeout of one admin call.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// ... and all together.
+/// The time limit for all calls together.
 const WITHIN: Duration = Duration::from_secs(120);
 
 /// Seals a node in every range, or admits it again.
@@ -58,7 +58,7 @@ async fn ranges(host: &ClientHost, keyspace: &str) -> Result<Vec<RangeId>> {
     }
 }
 
-/// What a node reports of an origin, in every range.
+/// A node's report on an origin, for every range.
 async fn origins(host: &ClientHost, at: u32, of: u32) -> Result<Vec<OriginStatus>> {
     let nodes = host.client.admin().nodes().await?;
     let asked = nodes.iter().find(|node| node.node == at).context("it is a node")?;
@@ -72,7 +72,7 @@ fn taken_by(cluster: &mut Cluster, near: u32) -> Vec<NodeId> {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
         let keyspace = keyspace.with_receipt(ReceiptDetail::Full);
         let mut taken_by = Vec::new();
-        // The client learns the nodes.
+        // The client discovers the nodes.
         keyspace.get(KEYS[0]).await?;
         for key in KEYS {
             let put = keyspace.put(key, "mine").await?;
@@ -90,8 +90,8 @@ fn run_until(cluster: &mut Cluster, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Pitfall 17: clients write and read registers, counters and sets at every level all the time. The leader is
-/// killed, and so is the node that is sealed. The simulation's checkers check everything.
+/// Pitfall 17: clients continually write and read registers, counters and sets at every level. The leader is
+/// killed, and so is the node that is sealed. All of the simulation's checkers run.
 #[test]
 fn an_origin_takes_leave_and_comes_back_while_clients_write_and_nodes_are_killed() {
     for (seed, first, second) in [(51, 1, 2), (52, 3, 1), (53, 2, 3)] {
@@ -153,7 +153,7 @@ fn a_sealed_node_passes_local_writes_on_until_it_is_admitted_again() {
     assert_eq!(taken_by(&mut cluster, 2), [NodeId(2); 4]);
 }
 
-/// Pitfall 17: writes that only a node that is down has are not lost: the seal waits for it, and
+/// Pitfall 17: writes that exist only on a node that is down are not lost. The seal waits for the node, and
 /// reports that.
 #[test]
 fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
@@ -203,12 +203,12 @@ fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
             Ok(())
         });
     }
-    // The write was accepted before, and counts: in the log it is below what was written to the key later.
+    // The earlier write was also folded, but its version is lower than that of the later write.
     assert_eq!(cluster.replicas_differ(), None);
 }
 
-/// Pitfall 17: a session that wrote at the node in another range does not wait for its writes in
-/// ranges where it is sealed, and the receipt says so. Where it is not sealed the session waits as usual.
+/// Pitfall 17: a session that wrote at the node in another range does not wait for the node's writes in
+/// ranges where it is sealed, and the receipt reports that. In other ranges the session waits as usual.
 #[test]
 fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
     let mut cluster = cluster(56);
@@ -244,7 +244,7 @@ fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
                 let receipt = got.receipt.context("a receipt was asked for")?;
                 let capped: Vec<_> = receipt.capped.iter().map(|(of, at)| (*of, at.0)).collect();
                 ensure!(capped == [(NodeId(2), last)], "{level}: {capped:?}");
-                // The SDK would ask node 2 if it were up.
+                // The SDK would retry at node 2 if it were up.
                 let other = keyspace()?.with_level(level).get(KEYS[1]).await;
                 let refused = other.map(drop).unwrap_err();
                 let expected = match level {

@@ -1,4 +1,4 @@
-//! Clients that know only one node: it gets every command served, wherever the data is.
+//! Clients that know only one node. That node forwards every command to wherever the data is.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::local::world::{
 const COUNTERS: &str = "counters";
 const ADDS: u64 = 120;
 
-/// A command of such a client, with time for an election.
+/// A command that may be forwarded, with a timeout that allows an election.
 fn plain(keyspace: &str, operation: Operation) -> wire::Command {
     let command = command(keyspace, Level::Strict, operation);
     wire::Command { no_forward: false, timeout_ms: 20_000, ..command }
@@ -66,7 +66,7 @@ fn one_node_has_all_served_while_leaders_are_lost_and_nothing_happens_twice() {
     }
 }
 
-/// A node without a replica has only the directory to go by, and the node named there first may be gone.
+/// A node without a replica can route only by the directory, and the first node listed there may be down.
 #[test]
 fn a_node_without_a_replica_finds_the_ones_that_are_left() {
     let mut cluster = Cluster::new(Layout { nodes: 5, ..Layout::small(122) });
@@ -93,7 +93,7 @@ fn a_node_without_a_replica_finds_the_ones_that_are_left() {
     });
 }
 
-/// A strict operation waits for its session's local writes, as long as its client does.
+/// A strict operation waits for its session's local writes, up to the client's timeout.
 #[test]
 fn an_operation_waits_until_the_local_writes_of_its_session_can_be_folded() {
     let mut cluster = cluster_of(Layout::three_regions(123));

@@ -1,4 +1,4 @@
-//! How soon local writes are in the log, in a healthy cluster.
+//! The latency of folding local writes in a healthy cluster.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use latitude_sim::{ClientHost, Layout};
 use crate::common::{WITHIN, run_near};
 use crate::local::world::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
 
-/// The time allowed besides one round trip, for 99 of 100 writes.
+/// The limit for the 99th percentile, in addition to one round trip.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Local writes by one client.
@@ -37,8 +37,8 @@ async fn write(host: &ClientHost, leaders: [u32; 4], taken: &Mutex<Vec<Taken>>) 
     Ok(())
 }
 
-/// The time from each write's acknowledgement until it is in the base of the leader near this client. A read
-/// there reports how much of what the node holds is not in the log yet.
+/// The time from each write's acknowledgement until it is in the base of the leader near this client. The
+/// receipt of a read there lists the writes that are still unfolded.
 async fn watch(
     host: &ClientHost,
     node: u32,
@@ -98,7 +98,7 @@ fn a_local_write_is_folded_within_a_quarter_of_a_second_and_a_round_trip() {
     assert!(most <= FOLDED_WITHIN + 2 * ONE_WAY, "{most:?}");
 }
 
-/// The session's writes reach the leader by themselves, and are folded together with the read.
+/// The session's writes reach the leader through the stream, and are folded together with the read.
 #[test]
 fn a_strict_read_after_a_local_write_of_its_session_takes_no_second_round_trip() {
     let mut cluster = cluster(72);
@@ -126,8 +126,8 @@ fn a_strict_read_after_a_local_write_of_its_session_takes_no_second_round_trip()
     }
 }
 
-/// Such a read asks the other origins how far their streams are. Once, one question in ten came between two
-/// answers and waited for the next one, which an idle origin sends after 400 ms.
+/// Such a read requests the watermarks of the other origins. A request that falls between two stretches must
+/// not wait for the next one, which an idle origin sends only after 400 ms.
 #[test]
 fn a_causal_read_that_must_be_fresh_waits_for_round_trips_and_for_no_timer() {
     let ms = Duration::from_millis;

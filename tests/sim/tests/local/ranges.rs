@@ -26,8 +26,8 @@ async fn create(host: &ClientHost, name: &str, voters: &[&str], learners: &[&str
     Ok(())
 }
 
-/// Found by reading. A node restarted while it still had local writes of a keyspace that had just been dropped. No
-/// other node asked for them, and the first one kept the node from dropping anything of the stream, for ever.
+/// A node restarts while it still has local writes of a keyspace that was just dropped. No other node pulls
+/// them, and they must not block the truncation of the stream forever.
 #[test]
 fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
     let mut cluster = cluster(51);
@@ -46,7 +46,7 @@ fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
         host.client.admin().drop_keyspace("dropped").await?;
         Ok(())
     });
-    // Long enough for the replica to be deleted, and too short for the keeper to check.
+    // Long enough for the replica to be deleted, and too short for the retention task to run.
     cluster.run_for(Duration::from_millis(500)).unwrap();
     cluster.crash(2, Crash::Killed);
     let left = |cluster: &Cluster| Some(cluster.stream_rows(2, 1)?.values().sum::<usize>());
@@ -62,18 +62,18 @@ fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
         }
         Ok(())
     });
-    // The writes of ten seconds and of one interval of the keeper.
+    // At most the writes of ten seconds and of one retention interval remain.
     let left = left(&cluster);
     assert!(left < Some(200), "{left:?} rows");
 }
 
-/// Found by reading. If a node could not open a range, its stream in this range stopped at every other node,
-/// and what is shown of a node is one number for all ranges.
+/// The visible prefix of an origin is one timestamp for all ranges. So a range that the origin cannot open
+/// must not stall its stream at the other nodes.
 #[test]
 fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
     let mut cluster = cluster(52);
     let (broken, whole) = (KEYS[0], KEYS[1]);
-    // Accepted while no other node hears of it, and not lost: the damage is elsewhere.
+    // No other node receives this write, but it survives: the damage is in the log, not in the stream.
     cluster.isolate(3);
     let range = run_near(&mut cluster, 3, move |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
@@ -119,9 +119,9 @@ fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
     }
 }
 
-/// Found by reading. A node looked up once a second which nodes share a range with it, and tokens need not
-/// name what those have shown. A range that opened in between was written to at once, and a node with a
-/// replica of it that had not heard of the write was trusted to show it.
+/// Tokens omit writes that are visible at every node which shares a range with the origin. That set of nodes
+/// must include a new range's replicas before the range's first write. Otherwise a node that lacks the write
+/// would be assumed to have it.
 #[test]
 fn a_token_names_what_a_node_with_a_replica_of_a_new_range_does_not_show() {
     let regions = ["r1", "r2", "r3", "r4", "r5"].map(String::from).to_vec();
@@ -135,7 +135,7 @@ fn a_token_names_what_a_node_with_a_replica_of_a_new_range_does_not_show() {
         origin,
         |host| async move { create(&host, "busy", &["r4"], &["r1"]).await },
     );
-    // Restarted so that it does not note its progress at the same time as the origin.
+    // Restart it, so that it does not persist its progress at the same moment as the origin.
     cluster.crash(1, Crash::Killed);
     cluster.run_for(Duration::from_millis(300)).unwrap();
     cluster.restart(1);

@@ -1,4 +1,5 @@
-//! A write that is retried at a node that cannot know of it takes effect once, whichever node is back first.
+//! A write that is retried at a node that cannot know of it takes effect once, whichever node reconnects
+//! first.
 
 use std::time::Duration;
 
@@ -17,13 +18,13 @@ const COUNTERS: &str = "counters";
 const BASE: i64 = 100;
 const AMOUNT: i64 = 7;
 
-/// What happens between the two writes and their folding.
+/// The event between the two writes and their folding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Interlude {
     Nothing,
     /// The node that accepted the write first loses power.
     Restart,
-    /// The node that is back last needs a snapshot, with its own copy still in its overlay.
+    /// The node that reconnects last needs a snapshot, with its own copy still in its overlay.
     Snapshot,
 }
 
@@ -36,7 +37,7 @@ async fn add(
     added(host, node, key, id).await.map(|(receipt, _)| receipt)
 }
 
-/// The answer to an add at a node, and the token of a session that has done nothing else.
+/// The receipt of an add at a node, and the token of a session that has done nothing else.
 async fn added(
     host: &ClientHost,
     node: u32,
@@ -55,16 +56,16 @@ async fn added(
     Ok((receipt, Token::decode(&reply.token)?))
 }
 
-/// Found by reading. A node that had received the first copy from its origin answered the second one with the
-/// origin's timestamp, and with the entry that had admitted the node itself. A node that had not applied the
-/// origin's admission did not know that something was missing.
+/// A node that has received the first copy from its origin replies to the retry with the origin's timestamp.
+/// The token must then depend on the entry that admitted that origin. Otherwise a node that has not applied
+/// the admission would not know that a write is missing.
 #[test]
 fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() {
     let mut cluster = cluster_of(Layout::three_regions(96));
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     let leader = leader_of(&mut cluster, COUNTERS, "c");
     let [away, origin] = others(leader);
-    // It applies nothing for now, so that tokens must name what the others have.
+    // It applies nothing from here on, so that tokens must list the entries that only the others have.
     cluster.isolate(away);
     let range = run_near(&mut cluster, leader, move |host| async move {
         let admin = host.client.admin();
@@ -118,7 +119,8 @@ fn the_retry_of_a_folded_put_takes_no_delta_at_any_node() {
     });
 }
 
-/// The same add at X, which no other node hears, then at Y. Then both reconnect, X first or Y first.
+/// Sends the same add to X and then to Y, while all nodes are partitioned. Then both reconnect, X first or Y
+/// first.
 fn play(cluster: &mut Cluster, turn: u32, x_first: bool, interlude: Interlude) {
     let what = format!("X first: {x_first}, {interlude:?}");
     let key = format!("c{turn}");

@@ -1,5 +1,5 @@
-//! The size of a key is limited. If nodes that do not hear each other each accept writes up to the limit, the
-//! sum may exceed it: it is still stored and sent, and can be shortened.
+//! The size of a key's value is limited. If partitioned nodes each accept writes up to the limit, the merged
+//! value may exceed it. It is still stored and replicated, and can be reduced.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::local::world::{cluster_of, leader_of, others};
 
 const MAPS: &str = "maps";
 const KEY: &str = "key";
-/// Two of them are more than a key takes, three are more than a message carries.
+/// Two of these values exceed the limit of a key, and three exceed that of a message.
 const VALUE_LEN: usize = 7 << 20;
 
 async fn put(host: &ClientHost, level: Level, field: String) -> Result<NodeId> {
@@ -75,7 +75,7 @@ fn a_key_that_outgrew_a_message_while_nodes_were_cut_off_is_folded_sent_and_made
     cluster.run_for(Duration::from_secs(2)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);
 
-    // A node that was away gets it in a snapshot.
+    // A node that was cut off receives it in a snapshot.
     let [away, _] = others(leader);
     cluster.isolate(away);
     run_near(&mut cluster, leader, move |host| async move {

@@ -1,4 +1,5 @@
-//! A value that a session has seen and then ends in the log stays ended, wherever it was at that time.
+//! A value that a session has read and then removes through the log stays removed, even if it was still
+//! unfolded.
 
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use latitude_client::{
 use crate::common::run_near;
 use crate::local::world::{cluster, create, leader_of, others};
 
-/// The delay of everything that the node sends which accepted the write.
+/// The delay of all messages from the node that accepted the write.
 const LATE: Duration = Duration::from_millis(300);
 
-/// The value before, what is added to it unfolded, what ends both, and what is read before and after that.
+/// A base value, an unfolded addition, the operation that removes it, and the expected reads before and after
+/// that.
 struct Story {
     keyspace: &'static str,
     key: &'static str,
@@ -84,8 +86,8 @@ async fn operate(keyspace: &Keyspace, operation: Operation) -> Result<()> {
     Ok(())
 }
 
-/// Pitfall B9: the leader does not have the write yet that the session has seen, and would get it after the
-/// write that ends it.
+/// Pitfall B9: the leader does not have the write that the session has read, and would receive it after the
+/// write that removes it.
 #[test]
 fn what_a_session_saw_and_ended_does_not_come_back_when_it_is_folded() {
     let mut cluster = cluster(74);

@@ -1,4 +1,5 @@
-//! Sessions whose dependencies are not everywhere: what waits for them, what reports that it did not, and what refuses.
+//! Sessions whose dependencies are not on every node: which operations wait for them, which report that they
+//! did not wait, and which are rejected.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::local::world::{
 };
 
 /// Pitfall 19, and rule 4 of the contract: a strict operation has its session's local writes folded first, or
-/// reports that it could not; it is never silently done without them.
+/// fails. It never silently runs without them.
 #[test]
 fn a_strict_operation_without_its_sessions_local_writes_is_not_done_and_says_why() {
     let mut cluster = cluster(75);
@@ -79,9 +80,9 @@ fn a_strict_operation_without_its_sessions_local_writes_is_not_done_and_says_why
     }
 }
 
-/// Rule 4 of the contract: an eventual remove has no dependencies, but ends what its own session has added
-/// before, at any level and any node; a replica that lacks the add does not accept the remove. A remove that
-/// ends nothing is accepted at once, and its receipt says that its session is not covered.
+/// Rule 4 of the contract: an eventual remove has no dependencies, but removes its own session's earlier
+/// adds, at any level and any node. A replica that lacks the add rejects the remove. An eventual add is
+/// accepted immediately, and its receipt reports that the session is not covered.
 #[test]
 fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
     const SETS: &str = "sets";
@@ -126,7 +127,7 @@ fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
         });
     }
     for (token, element) in [(by_log, "by log"), (by_stream, "by stream")] {
-        // From the region of x: the SDK asks another node.
+        // From the region of x: the SDK retries at another node.
         run_near(&mut cluster, x, move |host| {
             let token = token.clone();
             async move {
@@ -150,8 +151,8 @@ fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
     }
 }
 
-/// Pitfall 24: an eventual read answers at once from what the node has. It reports that this does not cover
-/// its session, and the session does not depend on what it finds.
+/// Pitfall 24: an eventual read returns the node's current state immediately. It reports that this does not
+/// cover its session, and adds no dependency to the session.
 #[test]
 fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() {
     let mut cluster = cluster(76);
@@ -188,7 +189,7 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
             let after = session.token().context("it has read")?;
             let (before, after) = (decoded(&token).1, decoded(&after).1);
             ensure!(after.past().seen == before.past().seen, "{after:?}");
-            // It may name fewer log entries, because every replica has them.
+            // It may list fewer log entries, because every replica has them.
             let mut log = after.past().log.iter();
             ensure!(log.all(|entry| before.past().log.contains(entry)), "{after:?}");
             ensure!(after.own() == before.own(), "{after:?}");
@@ -197,7 +198,7 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
             causal.with_session(session.clone()).get(KEYS[1]).await?;
             let after = decoded(&session.token().context("it has read")?).1;
             ensure!(after.past().seen.of(NodeId(y)) > before.past().seen.of(NodeId(y)));
-            // It would also wait for what is missing here.
+            // It would also wait for the missing write.
             let refused = get_at(&host, y, Level::Causal, KEYS[0], &decoded(&token).0).await;
             let refused = refused.map(drop).unwrap_err();
             ensure!(refused.reason == Reason::ReplicaBehind, "{refused}");
@@ -226,8 +227,8 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
     });
 }
 
-/// Pitfall 4: a log write depends on what its session has done and seen. A session that reads it where these
-/// causes are missing does not read on without them.
+/// Pitfall 4: a log write depends on its session's earlier writes and reads. A session that reads it at a
+/// node that lacks these dependencies makes no further read without them.
 #[test]
 fn who_reads_a_log_write_reads_on_only_where_its_causes_are() {
     let mut cluster = cluster(77);

@@ -1,5 +1,5 @@
-//! What a node shows of local writes, from their acknowledgement to their place in the log: what receipts
-//! report at each step, and that no step hides a write.
+//! The visibility of local writes from their acknowledgement until they are folded. Receipts report each
+//! step, and no step hides a write.
 
 use std::time::Duration;
 
@@ -153,8 +153,8 @@ fn a_snapshot_that_is_installed_touches_no_local_write_that_it_does_not_have() {
     }
 }
 
-/// Pitfall 26: two nodes of a minority hear each other. What one of them has folded, and has only in its base, the
-/// other still gets from it while it is kept for laggards: its own writes, and those of nodes that neither hears.
+/// Pitfall 26: two nodes of a minority reach each other. One relays folded writes to the other while it
+/// retains them for lagging nodes: its own writes, and those of nodes that neither reaches.
 #[test]
 fn a_laggard_gets_from_another_what_that_one_has_folded() {
     let mut cluster = cluster_of(Layout { nodes: 5, ..Layout::three_regions(90) });

@@ -1,5 +1,5 @@
-//! Writes that every node shows and no log has: sessions need not name them as seen, but log operations must
-//! still not be done without them.
+//! Writes that are visible at every node but not folded. Tokens may omit them as dependencies, but log
+//! operations must still not run without them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,11 +19,12 @@ use crate::local::world::{command, decoded, new_id};
 const COUNTERS: &str = "counters";
 const KEY: &str = "k";
 const REGIONS: [&str; 4] = ["ap", "eu", "us", "sa"];
-/// These hear only the learner, which hears all of them and has no vote.
+/// These reach only the learner, which reaches all of them.
 const VOTERS: [u32; 3] = [1, 2, 3];
 const LEARNER: u32 = 4;
 
-/// Three voters that are no quorum, because they hear only the learner: it takes writes, and every node shows them.
+/// Three voters that are not a quorum, because they reach only the learner. The learner accepts writes, which
+/// become visible at every node.
 fn cluster(seed: u64) -> Cluster {
     let regions = REGIONS.map(String::from).to_vec();
     let mut cluster = Cluster::new(Layout { nodes: 4, regions, ..Layout::small(seed) });
@@ -53,8 +54,8 @@ fn cluster(seed: u64) -> Cluster {
     cluster
 }
 
-/// Two tokens: of a session that has added 5 at the learner and then read 105 at a voter once all nodes show
-/// it, and of one that has only read it.
+/// Returns the tokens of two sessions. The first added 5 at the learner, and read 105 at a voter once the add
+/// was visible everywhere. The second only read it.
 fn sessions(cluster: &mut Cluster) -> (String, String) {
     let wrote = run_near(cluster, LEARNER, |host| async move {
         let session = Session::new();
@@ -63,7 +64,7 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
         session.token().context("it has written")
     });
     assert_eq!(decoded(&wrote).1.past().seen.by_node.len(), 1, "no other node can show it yet");
-    // Followers report every second what they show.
+    // Followers report their visible prefixes every second.
     cluster.run_for(Duration::from_secs(6)).unwrap();
     let read = |token: Option<String>| {
         move |host: ClientHost| {
@@ -80,7 +81,7 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
     (run_near(cluster, 1, read(Some(wrote))), run_near(cluster, 2, read(None)))
 }
 
-/// Asks the nearest voter again and again until it serves the operation, or another one has.
+/// Retries at the nearest voter until it or another voter has served the operation.
 async fn insist(
     host: ClientHost,
     operation: Operation,
@@ -101,7 +102,7 @@ async fn insist(
                 done.set(true);
                 return Ok(Some(reply));
             }
-            // Under one id, so that it happens once.
+            // The retry has the same id, so the operation takes effect once.
             Err(error) if error.is_retryable() || error.reason == Reason::DeadlineExceeded => {
                 sleep(Duration::from_millis(1)).await;
             }
@@ -111,8 +112,8 @@ async fn insist(
     Ok(None)
 }
 
-/// Heals the network while a client near each voter repeats an operation. Returns the answer to the first
-/// client that a leader served.
+/// Heals the network while a client near each voter retries an operation. Returns the first reply from a
+/// leader.
 fn heal_during(cluster: &mut Cluster, operation: &Operation, token: &str) -> wire::Reply {
     let done = Rc::new(Cell::new(false));
     // One client in each region.
@@ -134,8 +135,9 @@ fn heal_during(cluster: &mut Cluster, operation: &Operation, token: &str) -> wir
     running.into_iter().find_map(|client| client.take().unwrap().unwrap()).unwrap()
 }
 
-/// Pitfall B1: every node shows the write, so tokens no longer name it as seen. They still name it as the session's
-/// own, because "held everywhere" does not mean "folded": the first strict read that is served includes it.
+/// Pitfall B1: the write is visible everywhere, so tokens omit it as a dependency. They still list it as the
+/// session's own write, because "visible everywhere" does not mean "folded": the first strict read that is
+/// served includes it.
 #[test]
 fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
     for seed in [78, 79] {
@@ -153,7 +155,7 @@ fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
     }
 }
 
-/// Pitfalls B9 and B1: a reset ends everything that its session saw, including what its token need not name any more.
+/// Pitfalls B9 and B1: a reset removes every add that its session saw, including those that its token omits.
 #[test]
 fn a_reset_ends_also_what_its_session_need_not_say_that_it_saw() {
     for seed in [82, 83] {

@@ -1,5 +1,5 @@
-//! Streams of local writes: relayed while their origin is not heard, on as many disks as a client asks for,
-//! as fresh as receipts say, and dropped from tokens once every node shows them.
+//! Streams of local writes: relays while an origin is unreachable, acknowledgement by several replicas,
+//! staleness bounds, and tokens that omit writes which are visible everywhere.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use latitude_sim::{Cluster, Layout};
 use crate::common::run_near;
 use crate::local::world::{KEYS, cluster, cluster_of, command, get_at, leader_of, new_id, put};
 
-/// From one region of the layout to another and back.
+/// The round trip between two regions.
 const ROUND_TRIP: Duration = Duration::from_millis(80);
-/// Writes of a key whose stream is late, and how late it is.
+/// The number of writes in a delayed stream, and its delay.
 const WRITES: u64 = 200;
 const LATE: Duration = Duration::from_millis(500);
 
-/// Pitfall 26: some ranges are led by a node that does not hear the writer, or that the reader does not hear.
-/// Only the third node can relay the writes.
+/// Pitfall 26: the leaders of some ranges cannot reach the writer or the reader. Only the third node can
+/// relay the writes.
 #[test]
 fn what_two_nodes_do_not_hear_of_each_other_comes_by_a_third() {
     let mut cluster = cluster(41);
@@ -52,8 +52,8 @@ fn what_two_nodes_do_not_hear_of_each_other_comes_by_a_third() {
     }
 }
 
-/// If a leader is quicker than the writer's stream, the relay gets the fold before the stream. The relay
-/// still stores the writes when the stream brings them, and passes them on.
+/// If the log is faster than the writer's stream, the relay receives the fold first. It still stores the
+/// writes when the stream delivers them, and relays them.
 #[test]
 fn what_comes_by_a_third_goes_on_coming_while_the_log_is_ahead_of_the_stream() {
     let mut layout = Layout::three_regions(46);
@@ -90,7 +90,8 @@ fn what_comes_by_a_third_goes_on_coming_while_the_log_is_ahead_of_the_stream() {
     });
 }
 
-/// Two neighbouring nodes do not hear a third, and are each other's nearest relay: neither has what the other lacks.
+/// Two neighbouring nodes cannot reach a third. Each is the other's nearest relay, but neither has the
+/// missing writes.
 #[test]
 fn two_nodes_that_are_each_other_s_nearest_turn_to_one_that_hears_the_writer() {
     let mut layout = Layout::three_regions(47);
@@ -207,7 +208,7 @@ fn a_bound_of_staleness_is_kept_at_every_level_or_refused() {
             run_near(&mut cluster, node, read(level, true));
         }
     }
-    // No other node can know what node 1 accepts from now on.
+    // From here on, no other node can know which writes node 1 accepts.
     cluster.isolate(1);
     cluster.run_for(Duration::from_secs(1)).unwrap();
     for level in [Level::Causal, Level::Eventual] {
@@ -245,7 +246,7 @@ fn a_write_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
     });
 }
 
-/// The same for reads, at the servers: a client that accepts no weaker level gets an error that says what is missing.
+/// The same for reads, at the servers. A client that accepts no weaker level gets `NO_QUORUM`.
 #[test]
 fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
     let mut cluster = cluster(47);
@@ -259,7 +260,7 @@ fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
     }
     cluster.run_for(Duration::from_secs(5)).unwrap();
     run_near(&mut cluster, 3, |host| async move {
-        // In a session: otherwise any node may answer, and the others do not have this write.
+        // Use a session: otherwise any node may serve the read, and the others do not have this write.
         let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
         let keyspace = keyspace.with_session(Session::new());
         keyspace.clone().with_level(Level::Causal).put(KEYS[1], "near").await?;
@@ -289,8 +290,8 @@ fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
     });
 }
 
-/// Pitfalls 23 and B2: tokens omit what every node shows. After a restart a node must reach that state from
-/// its own notes, also in ranges without new writes.
+/// Pitfalls 23 and B2: tokens omit writes that are visible everywhere. After a restart a node must restore
+/// that visibility from its own checkpoint, even in ranges without new writes.
 #[test]
 fn a_node_that_restarts_while_cut_off_serves_the_sessions_it_served_before() {
     let mut cluster = cluster(46);
@@ -368,7 +369,7 @@ fn a_token_forgets_what_every_node_shows() {
     });
     assert_eq!(seen(&after), [], "every node shows all of it: {after}");
     assert_eq!(met(&after), 0, "every replica has applied it: {after}");
-    // Entries that one replica lacks are named: it cannot have reported that it has them.
+    // The token lists entries that one replica lacks.
     cluster.isolate(3);
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let after = run_near(&mut cluster, 1, move |host| {
@@ -385,13 +386,13 @@ fn a_token_forgets_what_every_node_shows() {
     assert_eq!(met(&after), 1, "{after}");
 }
 
-/// The number of log entries that a token names.
+/// The number of log entries in a token.
 fn met(token: &str) -> usize {
     let token = Token::decode(&BASE64.decode(token).unwrap()).unwrap();
     token.past().log.len()
 }
 
-/// The local writes that a token names as seen.
+/// The local writes that a token depends on.
 fn seen(token: &str) -> Vec<(NodeId, latitude_types::Timestamp)> {
     let token = Token::decode(&BASE64.decode(token).unwrap()).unwrap();
     token.past().seen.by_node.clone()

@@ -1,4 +1,5 @@
-//! A session depends on what its answers report, and a write that has not happened is reported as such.
+//! Replies to writes: a session depends on the state that they reveal, and they report exactly whether a
+//! write had an effect.
 
 use std::time::Duration;
 
@@ -22,13 +23,13 @@ fn seen_of(session: &Session, node: u32) -> anyhow::Result<Timestamp> {
     Ok(token.past().seen.of(NodeId(node)))
 }
 
-/// A client that learns what a key held from a condition, met or not, or from a sum has read it, and so has a
-/// client that reads the value put in its place. (Pitfall 4, where the effect is not read but compared.)
+/// The result of a condition, met or not, and a returned sum are reads of the key. So is a read of the value
+/// that a conditional write stored. (Pitfall 4, with a comparison instead of a read.)
 #[test]
 fn who_writes_on_a_condition_follows_what_was_there() {
     let mut cluster = cluster(61);
     counters(&mut cluster);
-    // So that not every node shows the second node's writes, and tokens must name them.
+    // This keeps the second node's writes from being visible everywhere, so tokens must list them.
     cluster.isolate(3);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     let cause = run_near(&mut cluster, 2, |host| async move {
@@ -144,8 +145,8 @@ fn a_leader_that_is_cut_off_under_load_says_what_was_not_proposed() {
     });
 }
 
-/// Found by reading. A node that forwards a command gives it an id that its client does not know: if the
-/// client repeats the command, it is another write, which the node that did the first one cannot recognize.
+/// A node that forwards a command without an id assigns one, which the client does not know. So a retry by
+/// the client is a new write, and cannot be recognized as a duplicate.
 #[test]
 fn a_write_that_its_client_has_not_named_is_not_safe_to_repeat_wherever_it_was_done() {
     let mut cluster = cluster(64);
@@ -163,7 +164,7 @@ fn a_write_that_its_client_has_not_named_is_not_safe_to_repeat_wherever_it_was_d
     }
 }
 
-/// Takes the branch of the mark `id-retired` in a cluster, which few seeds do.
+/// Hits the mark `id-retired` in a cluster, which few seeds do.
 #[test]
 fn a_copy_of_a_write_that_comes_after_its_client_had_the_answer_is_refused() {
     let mut cluster = cluster(65);
@@ -175,7 +176,7 @@ fn a_copy_of_a_write_that_comes_after_its_client_had_the_answer_is_refused() {
         };
         let first = numbered(1, "first");
         host.send(leader, first.clone()).await?;
-        // Its client says that it has the answer to the first one.
+        // This request reports that the client has received the reply to the first one.
         host.send(leader, numbered(2, "second")).await?;
         let refused = host.send(leader, first).await.unwrap_err();
         ensure!(refused.reason == Reason::IdRetired, "{refused}");

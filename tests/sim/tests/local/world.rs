@@ -16,7 +16,7 @@ use latitude_types::Timestamp;
 
 use crate::common::run_near;
 
-/// One way between two regions of the layout.
+/// The one-way latency between two regions.
 pub(crate) const ONE_WAY: Duration = Duration::from_millis(40);
 /// One key of each range.
 pub(crate) const KEYS: [&str; 4] = ["k000", "k002", "k004", "k006"];
@@ -71,7 +71,7 @@ pub(crate) fn mend(cluster: &mut Cluster, a: u32, b: u32) {
     cluster.mend_hosts(&b, &a);
 }
 
-/// A command that only the node it is sent to may serve, with a full receipt.
+/// A command that must not be forwarded, with a full receipt.
 pub(crate) fn command(keyspace: &str, level: Level, operation: Operation) -> wire::Command {
     wire::Command {
         keyspace: keyspace.into(),

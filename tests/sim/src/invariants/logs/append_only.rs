@@ -8,7 +8,7 @@ use latitude_types::RangeId;
 
 use crate::violation::{Check, Violation};
 
-/// An entry that is not purged is deleted or overwritten in the log of a replica that holds this leadership, if any.
+/// An unpurged entry is deleted or overwritten. `leads` is the replica's leadership, if it has one.
 pub(super) fn changes(
     range: RangeId,
     entry: EntryId,

@@ -9,7 +9,7 @@ use super::super::applied::AppliedEntries;
 use super::Log;
 use crate::violation::{Check, Violation};
 
-/// The replica with this log begins to lead.
+/// The replica with this log becomes leader.
 pub(super) fn begins_to_lead(
     range: RangeId,
     leader: LeaderToken,

@@ -1,11 +1,11 @@
-//! Committed entries stay: an entry that was applied anywhere is neither cut off nor overwritten, and is
-//! purged only once it is applied, until the range is dropped.
+//! Committed entries are retained until their range is dropped: an entry that was applied anywhere is neither
+//! truncated nor overwritten, and a replica purges it only after applying it.
 //!
-//! This is stronger than what Raft needs, which is a quorum of copies: a follower cuts off only entries that
-//! its leader lacks, and no leader lacks a committed entry.
+//! This is stronger than the quorum of copies that Raft needs. It holds because a follower truncates only
+//! entries that its leader lacks, and no leader lacks a committed entry.
 //!
-//! Source: Ongaro and Ousterhout, "In search of an understandable consensus algorithm" (2014), figure 3, leader
-//! completeness and state machine safety.
+//! Source: Ongaro and Ousterhout, "In search of an understandable consensus algorithm" (2014), figure 3,
+//! leader completeness and state machine safety.
 
 use latitude_consensus::inspect::EntryId;
 use latitude_types::RangeId;

@@ -1,4 +1,4 @@
-//! A replica's vote never goes back: otherwise it could help to elect two leaders that exclude each other.
+//! A replica's vote never regresses. Otherwise it could help to elect two conflicting leaders.
 //!
 //! Source: Ongaro and Ousterhout, "In search of an understandable consensus algorithm" (2014), figure 3,
 //! `votedFor`.
