@@ -28,10 +28,10 @@ pub fn regions() -> [&'static str; 3] {
 pub fn binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("LATITUDE_BIN") {
         let path = PathBuf::from(path);
-        ensure!(path.is_file(), "LATITUDE_BIN names {}, which is no file", path.display());
+        ensure!(path.is_file(), "LATITUDE_BIN names {}, which is not a file", path.display());
         return Ok(path);
     }
-    let here = std::env::current_exe().context("the test cannot find itself")?;
+    let here = std::env::current_exe().context("cannot find the path of the test program")?;
     let beside = here.ancestors().map(|dir| dir.join("latitude")).find(|path| path.is_file());
     beside.with_context(|| {
         format!(
@@ -132,7 +132,7 @@ impl Bed {
             ..wire::CreateKeyspaceRequest::default()
         };
         let made = self.client(EU).admin().create_keyspace(request).await;
-        made.with_context(|| format!("the keyspace {name} could not be made"))
+        made.with_context(|| format!("cannot create the keyspace {name}"))
     }
 
     /// The ranges of a keyspace, as reported to a client in eu.

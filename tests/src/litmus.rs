@@ -53,7 +53,7 @@ impl Runs {
     /// # Errors
     /// If they are not done in time.
     pub async fn until_done(&self, count: usize) -> Result<()> {
-        eventually("the runs go on", async || {
+        eventually("the runs make progress", async || {
             let done = self.done.load(Ordering::SeqCst);
             ensure!(done >= count, "{done} of {count} are done");
             Ok(())

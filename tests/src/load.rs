@@ -61,9 +61,9 @@ impl Load {
         let missing = wanted.ok.saturating_sub(so_far).max(wanted.ok / 5);
         self.until_ok(Phase::After, missing).await?;
         let most = PATIENCE * 2;
-        let handed_on = "tokens were handed on";
+        let handed_on = "tokens were transferred";
         self.until(handed_on, wanted.handed_on, most, |load| load.handed_on()).await?;
-        let closed = "reads were answered by closed time";
+        let closed = "reads were served by a closed timestamp";
         self.until(closed, wanted.by_closed_time, most, |load| load.by_closed_time()).await?;
 
         let file = self.history().display().to_string();

@@ -81,7 +81,7 @@ impl Single {
     pub async fn stop(mut self) -> Result<()> {
         self.process.terminate()?;
         let ended = tokio::time::timeout(PATIENCE, self.process.wait()).await;
-        let status = ended.context("it does not end")??;
+        let status = ended.context("the node does not exit")??;
         ensure!(status.success(), "it ended with {status}: {}", self.output()?);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl Single {
         match tokio::time::timeout(PATIENCE, self.process.wait()).await {
             Ok(status) if !status.as_ref().is_ok_and(|status| status.success()) => self.output(),
             Ok(status) => bail!("it ended with {status:?}: {}", self.output()?),
-            Err(_) => bail!("it goes on: {}", self.output()?),
+            Err(_) => bail!("the node keeps running: {}", self.output()?),
         }
     }
 }

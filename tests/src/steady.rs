@@ -79,7 +79,7 @@ impl Steady {
         let (from, deadline) = (self.done(), Instant::now() + PATIENCE);
         while self.done() < from + operations {
             self.ensure_untroubled()?;
-            ensure!(Instant::now() < deadline, "the load stands still");
+            ensure!(Instant::now() < deadline, "the load makes no progress");
             sleep(Duration::from_millis(10)).await;
         }
         Ok(())
@@ -93,7 +93,7 @@ impl Steady {
         match self.workers.try_join_next() {
             Some(ended) => {
                 ended?.context("an error reached a caller")?;
-                bail!("a caller went away")
+                bail!("a worker stopped early")
             }
             None => Ok(()),
         }

@@ -166,14 +166,14 @@ fn bad_commands(keyspace_id: u32) -> Vec<(&'static str, v1::Command, Reason)> {
 /// Checks that a request was refused for one of these reasons, with a whole sentence.
 fn ensure_refused(what: &str, error: &Error, reasons: &[Reason]) -> Result<()> {
     ensure!(reasons.contains(&error.reason), "{what}: {error:?}");
-    ensure!(error.message.split_whitespace().count() >= 4, "{what} says no sentence: {error:?}");
+    ensure!(error.message.split_whitespace().count() >= 4, "{what} has no explanation: {error:?}");
     Ok(())
 }
 
 async fn a_deadline_that_passes_is_told(node: &Raw) -> Result<()> {
     // The quorum is an ocean away, so it cannot reply within one millisecond.
     let command = v1::Command { timeout_ms: 1, ..raw::command(KEYSPACE, get("k")) };
-    let error = node.execute(command).await.err().context("an ocean was crossed in 1 ms")?;
+    let error = node.execute(command).await.err().context("a remote quorum replied within 1 ms")?;
     ensure_refused("a deadline", &error, &[Reason::DeadlinePast, Reason::DeadlineExceeded])
 }
 
@@ -218,7 +218,7 @@ async fn more_split_points_than_ranges_there_may_be_are_refused(client: &Client)
         ..v1::CreateKeyspaceRequest::default()
     };
     let error = client.admin().create_keyspace(request).await.err();
-    let error = error.context("200,000 split points were taken")?;
+    let error = error.context("200,000 split points were accepted")?;
     ensure_refused("split points", &error, &[Reason::ArgumentInvalid])?;
     ensure!(!error.may_have_applied(), "{error:?}");
     Ok(())
@@ -279,7 +279,7 @@ async fn bytes_that_are_no_message_are_refused(node: &Raw) -> Result<()> {
             let framed = [&[0x0a, bytes.len() as u8][..], bytes].concat();
             let bytes = if call == "Stream" { framed } else { bytes.to_vec() };
             let answered = said(node, call, Bytes::from(bytes.clone())).await?;
-            let status = answered.err().with_context(|| format!("{call} took {bytes:?}"))?;
+            let status = answered.err().with_context(|| format!("{call} accepted {bytes:?}"))?;
             let error = error_from_status(&status);
             ensure!(error.reason == Reason::Malformed, "{call} {bytes:?}: {status:?}");
             ensure!(!status.message().is_empty(), "{call} {bytes:?}: {status:?}");
@@ -340,7 +340,7 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
     };
     // Wait until leadership has settled, because a leader may still move to its preferred node.
     eventually("the preferred node leads", async || {
-        let range = bed.ranges("large").await?.pop().context("the keyspace has a range")?;
+        let range = bed.ranges("large").await?.pop().context("the keyspace has no range")?;
         ensure!(
             range.replicas.first().is_some_and(|first| first.node == range.leader),
             "{range:?}"

@@ -41,14 +41,14 @@ async fn a_node_passes_requests_on_again_after_its_connections_fell_silent() -> 
     bed.leaders_spread("spread").await?;
     let keys = keys(&bed, "spread").await?;
     let node = Raw::to(bed.cluster().node(0).address())?;
-    eventually("the node passes requests on", async || writes_all(&node, "spread", &keys).await)
+    eventually("the node forwards requests", async || writes_all(&node, "spread", &keys).await)
         .await?;
 
-    let wan = bed.cluster().wan().expect("there is one between regions");
+    let wan = bed.cluster().wan().expect("a cluster of several regions has WAN links");
     wan.strand("eu", "us");
     wan.strand("eu", "ap");
     bed.leaders_spread("spread").await?;
-    eventually("the node passes requests on again", async || {
+    eventually("the node forwards requests again", async || {
         writes_all(&node, "spread", &keys).await
     })
     .await?;
@@ -231,7 +231,7 @@ async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
     node.terminate(PATIENCE).await?;
     while let Some(refused) = clients.join_next().await {
         let refused = refused?;
-        ensure!(refused.reason != Reason::TooManyRequests, "a client was told: {refused}");
+        ensure!(refused.reason != Reason::TooManyRequests, "a client received: {refused}");
     }
     bed.passed();
     Ok(())

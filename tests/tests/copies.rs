@@ -67,18 +67,24 @@ async fn an_old_copy_of_a_store_neither_votes_nor_serves_and_no_acknowledged_wri
     waits.await?;
     let hasty = bed.client("us").keyspace("default").with_level(Level::Strict).with_timeout(HASTY);
     let read = hasty.get("k").await;
-    ensure!(read.is_err(), "a strict read was answered without those who know: {read:?}");
+    ensure!(
+        read.is_err(),
+        "a strict read was served without a node that has the new value: {read:?}"
+    );
     ensure!(hasty.put("other", "x").await.is_err(), "the old copy voted for a write");
 
     first.start().await?;
-    let refused = eventually("who remembers refuses the old copy", async || {
+    let refused = eventually("the node with the newer record rejects the old copy", async || {
         let why = quarantine(&bed, &third.address().to_string()).await?;
         ensure!(why.contains("store lacks what"), "{why}");
         Ok(())
     });
     refused.await?;
     ensure!(value(&keyspace).await? == b"new");
-    ensure!(first.log_tail(500).contains("store refused"), "the others do not say why");
+    ensure!(
+        first.log_tail(500).contains("store refused"),
+        "the other node does not log the reason"
+    );
     // The quarantine is permanent.
     third.restart(PATIENCE).await?;
     let why = quarantine(&bed, &third.address().to_string()).await?;
@@ -138,7 +144,7 @@ async fn of_two_copies_of_a_store_one_is_the_node_and_no_acknowledged_local_writ
     })
     .await?;
     let added = add(&node.address().to_string()).await + add(&address).await;
-    ensure!(added >= 5, "the original takes no writes any more: {added}");
+    ensure!(added >= 5, "the original accepts no more writes: {added}");
     eventually("every acknowledged write is in the log", async || {
         let sum = counters.counter("c").await?.value;
         ensure!(sum == added + 1, "{sum}, of 1 and {added}");
@@ -158,7 +164,7 @@ async fn a_copy_that_takes_over_is_the_node_and_the_original_is_refused() -> Res
     node.terminate(PATIENCE).await?;
     let moved = Copied::of(node)?.start(&bed)?;
     let address = moved.address().to_string();
-    eventually("the others let the copy in", async || {
+    eventually("the other nodes accept the copy", async || {
         let status = bed.client("eu").status_of(&address).await?;
         ensure!(status.quarantine.is_empty() && status.replicas > 0, "{status:?}");
         Ok(())
@@ -208,7 +214,7 @@ async fn a_log_that_lost_its_end_with_the_power_is_noticed_by_the_others() -> Re
     fs::write(marker, noted)?;
     fs::write(log, old)?;
     node.start().await?;
-    eventually("the others remember more", async || {
+    eventually("the other nodes detect the lost writes", async || {
         let why = quarantine(&bed, &node.address().to_string()).await?;
         ensure!(why.contains("writes durable at its start"), "{why}");
         Ok(())

@@ -97,7 +97,7 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     .await?;
     let range = RangeId(all.admin().ranges("default").await?[0].range_id);
     let refused = all.admin().move_replica(range, NodeId(44), NodeId(2), PATIENCE).await;
-    ensure!(refused.is_err(), "a replica of no node has moved");
+    ensure!(refused.is_err(), "a move from an unknown node was accepted");
     let leaving = NodeId(2);
     all.admin().set_node(leaving, NodeState::Leaving).await?;
     let gone = eventually("the node has left", async || {
@@ -133,7 +133,7 @@ impl Absent {
         is_healthy(&client, 3).await?;
         let nodes = client.admin().nodes().await?;
         let node = nodes.iter().find(|node| node.address == at[2].to_string());
-        let node = NodeId(node.context("it has joined")?.node);
+        let node = NodeId(node.context("the node has not joined")?.node);
         third.stop().await?;
         Ok(Self { dir, at, others: [first, second], admin: client.admin(), node })
     }
@@ -227,7 +227,7 @@ async fn the_death_of_a_leader_is_noticed_at_once() -> Result<()> {
     let ranges = all.admin().ranges("default").await?;
     let leader = status.iter().find(|node| node.node == ranges[0].leader).context("no leader")?;
     let leader = at.iter().position(|at| at.to_string() == leader.address);
-    drop(nodes[leader.context("the leader is one of them")?].take());
+    drop(nodes[leader.context("the leader's address is unknown")?].take());
     let within = strict.with_timeout(Duration::from_secs(20));
     within.put("k", "w").await?;
     dir.discard();
@@ -241,10 +241,9 @@ async fn a_node_without_a_replica_finds_the_leader_when_the_preferred_one_is_dea
     };
     let bed = Bed::start("way", four).await?;
     bed.keyspace("way", 1).await?;
-    let range = bed.ranges("way").await?.pop().context("one range")?;
+    let range = bed.ranges("way").await?.pop().context("the keyspace has no range")?;
     let voters: Vec<u32> = range.replicas.iter().map(|replica| replica.node).collect();
-    let outside =
-        (1..=4).find(|node| !voters.contains(node)).context("three of four nodes vote")?;
+    let outside = (1..=4).find(|node| !voters.contains(node)).context("every node is a voter")?;
     let node = |number: u32| bed.cluster().node(number as usize - 1);
     node(voters[0]).kill9().await?;
     let admin = client(&[node(outside).address()]).admin();

@@ -44,7 +44,7 @@ impl Lost {
             let version = match reply.result {
                 Some(v1::reply::Result::Write(done)) => done.version,
                 Some(v1::reply::Result::CompareAndSet(done)) => {
-                    ensure!(done.applied, "{}: it had found what it expected", what());
+                    ensure!(done.applied, "{}: the retry lost the first result", what());
                     done.version
                 }
                 other => anyhow::bail!("{}: {other:?}", what()),
@@ -68,7 +68,7 @@ async fn read(raw: &Raw, key: &str) -> Result<Option<String>> {
 /// Sends a write through a link that delivers the request but not the reply. Returns after the write has
 /// taken effect and another value was written over it.
 async fn lose(bed: &Bed, ids: &Ids, key: &'static str, operation: Operation) -> Result<Lost> {
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     let link = wan.link("eu", 1).context("n2 is not in eu")?;
     // The same node, directly and through the link that will be cut.
     let (near, far) = (Raw::to(bed.cluster().node(1).address())?, Raw::to(link.address())?);
@@ -104,7 +104,7 @@ async fn a_write_sent_again_after_its_reply_was_lost_has_one_effect() -> Result<
     }
 
     let admin = bed.client("eu").admin();
-    let range = bed.ranges(KEYSPACE).await?.pop().context("one range")?;
+    let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
     let to = range.leader % 3 + 1;
     admin.transfer_leader(RangeId(range.range_id), NodeId(to)).await?;
     for write in &mut lost {
@@ -119,7 +119,7 @@ async fn a_write_sent_again_after_its_reply_was_lost_has_one_effect() -> Result<
     }
 
     // Kill the leader during a write. Whether or not the write had taken effect, it must do so exactly once.
-    let leader = bed.ranges(KEYSPACE).await?.pop().context("one range")?.leader;
+    let leader = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?.leader;
     let mut dies = 0;
     for node in 0..3 {
         if bed.number(node).await? == leader {
@@ -141,7 +141,7 @@ async fn a_write_sent_again_after_its_reply_was_lost_has_one_effect() -> Result<
     };
     ensure!(done.applied, "it found its own effect: {answer:?}, then {again:?}");
     if answer.is_ok() {
-        let receipt = again.receipt.context("a full receipt")?;
+        let receipt = again.receipt.context("the reply has no receipt")?;
         ensure!(receipt.duplicate() == v1::Duplicate::Yes, "{receipt:?}");
     }
     for write in &mut lost {

@@ -30,7 +30,7 @@ impl Cli<'_> {
     /// Runs a command that must exit with `code`. Returns its stdout, followed by its stderr.
     fn run(&self, code: i32, line: &str, stdin: &[u8]) -> Result<String> {
         let mut child = self.command(line)?.spawn()?;
-        child.stdin.take().context("it has a stdin")?.write_all(stdin)?;
+        child.stdin.take().context("the child has no stdin")?.write_all(stdin)?;
         let output = child.wait_with_output()?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(output.status.code() == Some(code), "{line}: {}: {printed}", output.status);
@@ -144,7 +144,7 @@ async fn an_import_fails_if_its_keyspace_is_replaced(cli: &Cli<'_>) -> Result<()
     cli.ok("admin keyspace create replaced")?;
     let mut import =
         cli.command("import - --format tsv -k replaced --on-error continue")?.spawn()?;
-    let mut rows = import.stdin.take().context("it has a stdin")?;
+    let mut rows = import.stdin.take().context("the child has no stdin")?;
     rows.write_all(b"first\t1\n")?;
     let keyspace = cli.node.client().keyspace("replaced").with_level(Level::Strict);
     eventually("the first row is imported", async || {

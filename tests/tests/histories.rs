@@ -94,7 +94,7 @@ async fn levels_hold_when_the_leader_is_paused_with_reads_queued_on_it() -> Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_region_is_cut_off() -> Result<()> {
     let (bed, mut load) = loaded("region-cut").await?;
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     load.enter(Phase::During, "isolate eu")?;
     wan.isolate("eu");
     load.until_ok(Phase::During, 500).await?;
@@ -132,7 +132,7 @@ async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> 
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result<()> {
     let (bed, mut load) = loaded("clock-ahead").await?;
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     let ahead = bed.cluster().node(2);
     load.enter(Phase::During, "n3 ahead by 10 s; cut ap to us")?;
     let number = bed.number(2).await?;
@@ -144,7 +144,7 @@ async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result
     eventually("the node knows that its clock is wrong", async || {
         let put = raw::command(KEYSPACE, raw::put("z-fenced", "never"));
         let refused = there.execute(v1::Command { no_forward: true, ..put }).await.err();
-        let error = refused.context("it takes writes")?;
+        let error = refused.context("the node accepts writes")?;
         ensure!(error.reason == Reason::ClockUnsynced && !error.may_have_applied(), "{error:?}");
         Ok(())
     })
@@ -154,7 +154,10 @@ async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result
     sleep(FAULT).await;
     let moved = Duration::from_millis(Timestamp(clock().await?).ms() - before.ms());
     let most = started.elapsed() + Duration::from_secs(5);
-    ensure!(moved < most, "the cluster's clock has moved by {moved:?}: it obeys the one ahead");
+    ensure!(
+        moved < most,
+        "the cluster's clock has moved by {moved:?}: it has adopted the skewed clock"
+    );
     let led = bed.ranges(KEYSPACE).await?.iter().filter(|range| range.leader == number).count();
     ensure!(led == 0, "the node whose clock is ahead leads {led} ranges");
     wan.heal_all();

@@ -70,7 +70,7 @@ impl Cli {
         let mut command = self.command(&[&["shell"], flags].concat())?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut shell = command.spawn()?;
-        shell.stdin.take().context("it has a stdin")?.write_all(script.as_bytes())?;
+        shell.stdin.take().context("the child has no stdin")?.write_all(script.as_bytes())?;
         let Output { status, stdout, stderr } = shell.wait_with_output()?;
         let code = status.code().context("the shell was killed")?;
         Ok((code, String::from_utf8(stdout)?, String::from_utf8(stderr)?))
@@ -121,7 +121,7 @@ async fn rows_go_in_through_a_kill_and_come_out_as_they_were() -> Result<()> {
     let out = path(bed.dir(), "out.tsv", &mut second);
     let report = cli.json(&["export", "--keyspace", KEYSPACE, "--out", out])?;
     ensure!(report["rows"] == ROWS && report["bytes"] == expected.len(), "{report}");
-    ensure!(std::fs::read_to_string(out)? == expected, "the export is not what was imported");
+    ensure!(std::fs::read_to_string(out)? == expected, "the export differs from the import");
 
     // Use the other format, another keyspace, and stdout.
     let json = path(bed.dir(), "out.jsonl", &mut third);
@@ -151,7 +151,7 @@ async fn present_at_kill(bed: &Bed, import: &mut Child) -> Result<usize> {
     // This sends SIGKILL.
     import.kill()?;
     let status = import.wait()?;
-    ensure!(status.code().is_none(), "the import had ended by itself: {status}");
+    ensure!(status.code().is_none(), "the import finished before the kill: {status}");
     Ok(keyspace.scan(scan).await?.value.rows.len())
 }
 
@@ -170,7 +170,7 @@ fn lines_that_cannot_be_written_are_counted_and_kept(cli: &Cli, dir: &Path) -> R
     ensure!(output.status.code() == Some(2), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout)?;
     ensure!(report["written"] == 2 && report["malformed"] == 2, "{report}");
-    let reasons = report["reasons"].as_array().context("there are reasons")?;
+    let reasons = report["reasons"].as_array().context("the report has no reasons")?;
     let mut found: Vec<String> = reasons
         .iter()
         .map(|r| format!("{} {} {}", r["reason"], r["count"], r["first_line"]))

@@ -49,10 +49,10 @@ impl Loads {
     async fn while_it_lasts(&mut self, regions: &[&str]) -> Result<()> {
         sleep(FAULT).await;
         let registers = &self.0[0];
-        eventually("the regions take local writes", async || {
+        eventually("the regions accept local writes", async || {
             for region in regions {
                 let taken = registers.taken_during(region);
-                ensure!(taken >= TAKEN_MIN, "{region} has taken {taken}");
+                ensure!(taken >= TAKEN_MIN, "{region} has accepted {taken}");
             }
             Ok(())
         })
@@ -92,7 +92,7 @@ async fn all_levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_a_node_is_cut_off_killed_and_restarted() -> Result<()> {
     let (bed, mut loads) = loaded("levels-killed").await?;
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "isolate ap")?;
     wan.isolate("ap");
     loads.while_it_lasts(&["eu", "us", "ap"]).await?;
@@ -111,7 +111,7 @@ async fn all_levels_hold_when_a_node_is_cut_off_killed_and_restarted() -> Result
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_two_regions_have_only_a_relay_between_them() -> Result<()> {
     let (bed, mut loads) = loaded("levels-relay").await?;
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "cut eu from ap")?;
     wan.partition(&["eu"], &["ap"]);
     loads.while_it_lasts(&["eu", "us", "ap"]).await?;
@@ -129,7 +129,7 @@ async fn all_levels_hold_when_two_regions_have_only_a_relay_between_them() -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_a_clock_is_ahead_and_a_link_is_cut_one_way() -> Result<()> {
     let (bed, mut loads) = loaded("levels-clock").await?;
-    let wan = bed.cluster().wan().context("the cluster has links")?;
+    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "n3 ahead by 10 s; cut us to eu")?;
     let ahead = bed.cluster().node(2);
     ahead.restart_with(&["--clock-skew-ms", "10000"], PATIENCE).await?;
@@ -158,7 +158,7 @@ async fn what_is_written_in_one_is_read_in_the_other(
     let (writer, reader) = (keyspace(from, Level::Causal), keyspace(to, Level::Eventual));
     let (writes, reads) = (bed.number(writes).await?, bed.number(reads).await?);
     let mut written = 0;
-    eventually(&format!("{to} reads what {from} wrote, unfolded"), async || {
+    eventually(&format!("{to} reads an unfolded write of {from}"), async || {
         written += 1;
         let value = format!("from {from}, {written}");
         // Use a range that the writer's node leads: the reader's node does not receive its log.
@@ -168,7 +168,7 @@ async fn what_is_written_in_one_is_read_in_the_other(
         writer.put(&key, value.clone()).await?;
         for _ in 0..1_000 {
             let answer = reader.get(&key).await?;
-            let receipt = answer.receipt.context("a receipt was asked for")?;
+            let receipt = answer.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node.0 == reads, "answered by {}", receipt.node);
             if answer.value.is_some_and(|found| found.bytes == value) {
                 let unfolded: Vec<u32> = receipt.unfolded.iter().map(|of| of.node.0).collect();

@@ -54,7 +54,9 @@ async fn readers_get_a_learner(bed: &Bed) -> Result<()> {
 async fn the_leader_follows_a_hot_key_that_is_named_and_not_split(bed: &Bed) -> Result<()> {
     const KEY: &str = "the \"star\"";
     run(bed, "admin keyspace create one --place eu=1,us=1,ap=1 --prefer follow-load")?;
-    let refused = run(bed, "admin keyspace set one --prefer mars").err().context("mars leads")?;
+    let refused = run(bed, "admin keyspace set one --prefer mars")
+        .err()
+        .context("an unknown region was accepted")?;
     ensure!(refused.to_string().contains("prefer ap, eu, us"), "{refused}");
     let (client, us) = (bed.client(US), bed.number(IN_US).await?);
     let one = client.keyspace("one");
@@ -157,7 +159,7 @@ async fn until(
 }
 
 async fn says(bed: &Bed, line: &str, words: &str) -> Result<()> {
-    eventually(&format!("`{line}` says {words}"), async || {
+    eventually(&format!("`{line}` prints {words}"), async || {
         let printed = run(bed, line)?;
         ensure!(printed.contains(words), "{printed}");
         Ok(())

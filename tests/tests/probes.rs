@@ -161,9 +161,9 @@ async fn what_is_named_is_counted(node: &Single) -> Result<()> {
     };
     raw.execute(local).await?;
     let unnamed = v1::Command { level: 0, ..raw::command("default", raw::get("")) };
-    raw.execute(unnamed).await.err().context("a key has bytes")?;
+    raw.execute(unnamed).await.err().context("an empty key was accepted")?;
     let admin = node.client().admin();
-    let range = admin.ranges("default").await?.pop().context("the keyspace has a range")?;
+    let range = admin.ranges("default").await?.pop().context("the keyspace has no range")?;
     admin.audit(RangeId(range.range_id), None).await?;
     let counted = eventually("it has measured its peer", async || {
         let (_, counted) = http(node.address(), "/metrics").await?;
@@ -187,7 +187,10 @@ async fn what_is_named_is_counted(node: &Single) -> Result<()> {
     for (file, text) in NAMING.into_iter().chain([("a released version", RELEASED)]) {
         ensure!(text.contains("latitude_"), "{file} names no metric");
         let missing = missing(text);
-        ensure!(missing.is_empty(), "{file} names what no node counts: {missing:?}");
+        ensure!(
+            missing.is_empty(),
+            "{file} names metrics that the node does not export: {missing:?}"
+        );
     }
     for line in [
         "latitude_operations_total{operation=\"put\",level=\"strict\",result=\"ok\"} 1",

@@ -56,7 +56,7 @@ async fn sixty_four_ranges_are_led_by_all_nodes_survive_one_and_vanish_when_drop
 
     let dropped = client.admin().drop_keyspace("many").await?;
     ensure!(dropped.0 == first.keyspace_id, "{dropped:?} was dropped");
-    eventually("every node has let go of the dropped ranges", async || {
+    eventually("every node has deleted the dropped ranges", async || {
         for node in bed.cluster().nodes() {
             let status = client.status_of(&node.address().to_string()).await?;
             // The meta range and the range of `default` remain.

@@ -145,7 +145,7 @@ async fn leaders_moved_twice_a_second_let_no_error_reach_a_caller() -> Result<()
     let (mut moved, mut refused) = (0, 0);
     while Instant::now() < ends {
         let ranges = bed.ranges(KEYSPACE).await?;
-        let range = ranges.choose(&mut random).context("there are ranges")?;
+        let range = ranges.choose(&mut random).context("the keyspace has no range")?;
         let to = (range.leader + random.random_range(0..2)) % 3 + 1;
         // A transfer during another one may be refused: it is not a client's request.
         match admin.transfer_leader(RangeId(range.range_id), NodeId(to)).await {

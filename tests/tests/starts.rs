@@ -88,7 +88,7 @@ async fn a_node_whose_clock_is_wrong_at_its_start_says_so_ends_when_told_and_com
     let address = node.address().to_string();
     node.restart_with(&AN_HOUR_AHEAD, PATIENCE).await?;
     let client = bed.client(node.region());
-    eventually("it says what is wrong", async || {
+    eventually("the node reports its clock error", async || {
         let why = client.status_of(&address).await?.not_serving;
         ensure!(why.contains("ahead of those of most nodes"), "{why:?}");
         Ok(())
@@ -122,7 +122,7 @@ async fn a_node_alone_serves_after_a_life_with_a_clock_an_hour_ahead() -> Result
     let found = keyspace.get("k").await?.value.context("the value is lost")?;
     ensure!(found.version.time == put.value.time, "{found:?}");
     let next = keyspace.put("k", "w").await?;
-    ensure!(next.value.time > put.value.time, "its times go back");
+    ensure!(next.value.time > put.value.time, "the timestamps regress");
     node.stop().await?;
     dir.discard();
     Ok(())

@@ -141,10 +141,10 @@ async fn is_live(bed: &Bed, number: u32) -> Result<bool> {
 /// address must not be mistaken for it.
 async fn not_live(bed: &Bed, number: u32) -> Result<()> {
     let missed = async || {
-        ensure!(!is_live(bed, number).await?, "n{number} passes for live");
+        ensure!(!is_live(bed, number).await?, "n{number} is still reported as live");
         Ok(())
     };
-    eventually("the node is missed", missed).await?;
+    eventually("the node is reported as down", missed).await?;
     sleep(SYNC_NOTED).await;
     missed().await
 }
@@ -246,7 +246,8 @@ async fn a_shortened_log_is_quarantined(
     node.kill9().await?;
     shorten_log(&node.store().join("journal"))?;
     node.restart(PATIENCE).await?;
-    let status = eventually("the node tells its status", async || status(bed, node).await).await?;
+    let status =
+        eventually("the node reports its status", async || status(bed, node).await).await?;
     ensure!(!status.quarantine.is_empty(), "the damage was not noticed: {status:?}");
     ensure!(status.quarantine.contains("neither vote nor serve"), "{}", status.quarantine);
     ensure!(status.leaders == 0, "it leads {} ranges", status.leaders);
@@ -321,7 +322,7 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
     let files = fs::read_dir(node.store().join("db"))?.flatten().map(|file| file.path());
     let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
     let table = tables.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len()));
-    let table = table.context("a node flushes its tables when it stops")?;
+    let table = table.context("the stopped node has flushed no table")?;
     let mut bytes = fs::read(&table)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -335,7 +336,7 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
         let ranges = bed.ranges("default").await?;
         let own = ranges[0].replicas.iter().filter(|replica| replica.node == number);
         ensure!(own.map(|replica| replica.generation).eq([2]), "{ranges:?}");
-        let health = status(&bed, node).await?.health.context("it is in the cluster")?;
+        let health = status(&bed, node).await?.health.context("the node is not in the cluster")?;
         ensure!(health.healthy(), "{health:?}");
         Ok(())
     })

@@ -165,7 +165,12 @@ async fn a_scan_and_a_pinned_handle_fail_when_their_keyspace_is_replaced() -> Re
     for key in ["a", "b"] {
         pinned.put(key, "old").await?;
     }
-    let rest = by_name.scan(Scan::all().limit(1)).await?.value.next.context("one row is left")?;
+    let rest = by_name
+        .scan(Scan::all().limit(1))
+        .await?
+        .value
+        .next
+        .context("the scan has no next page")?;
     // Another client still has the routes of the old keyspace when it pins the new one.
     let stale = node.client().keyspace("orders");
     stale.get("a").await?;

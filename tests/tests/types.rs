@@ -72,7 +72,7 @@ async fn every_type_is_written_and_read_as_what_it_is_and_as_nothing_else() -> R
     siblings(&cli)?;
     wrong_types(&cli)?;
     let file = dir.path().join("session");
-    local_writes(&cli, file.to_str().context("the path is UTF-8")?)?;
+    local_writes(&cli, file.to_str().context("the path is not UTF-8")?)?;
     audits(&cli)?;
     node.stop().await?;
     dir.discard();
@@ -153,17 +153,17 @@ fn siblings(cli: &Cli) -> Result<()> {
     let mut both = values(&read);
     both.sort();
     ensure!(both == ["one", "two"], "{read}");
-    let context = read["context"].as_str().context("a context")?;
+    let context = read["context"].as_str().context("the reply has no context")?;
     cli.ok(&format!("put note three {keyspace}"))?;
     cli.ok(&format!("put note both {keyspace} --context {context}"))?;
     let mut left = values(&cli.json(&format!("get note {keyspace}"))?);
     left.sort();
-    ensure!(left == ["both", "three"], "what was not read stays: {left:?}");
+    ensure!(left == ["both", "three"], "unread siblings stay: {left:?}");
     let (_, _, said) = cli.run(&format!("get note {keyspace}"))?;
-    let context = said.trim_end().strip_prefix("context: ").context("a context on stderr")?;
+    let context = said.trim_end().strip_prefix("context: ").context("stderr has no context")?;
     cli.ok(&format!("put note late {keyspace}"))?;
     cli.ok(&format!("delete note {keyspace} --context {context}"))?;
-    ensure!(cli.ok(&format!("get note {keyspace}"))? == "late", "what was not read stays");
+    ensure!(cli.ok(&format!("get note {keyspace}"))? == "late", "unread siblings stay");
     cli.ok(&format!("delete note {keyspace}"))?;
     ensure!(cli.run(&format!("get note {keyspace}"))?.0 == 1, "siblings that were deleted");
     cli.refused(&format!("put note x {keyspace} --context AQID"), "ARGUMENT_INVALID")
@@ -175,7 +175,7 @@ fn audits(cli: &Cli) -> Result<()> {
     ensure!(found["verdict"] == "equal" && found["keyspace"] == "maps", "{found}");
     let replica = &found["replicas"][0];
     ensure!(replica["role"] == "leader" && replica["keys"] == 1, "{found}");
-    let range = found["range"].as_u64().context("a range is a number")?;
+    let range = found["range"].as_u64().context("the range is not a number")?;
     let again = cli.ok(&format!("admin audit --range r{range}"))?;
     ensure!(
         again.starts_with(&format!("r{range}e1 of maps at ")) && again.contains(": equal\n"),
@@ -216,6 +216,6 @@ fn local_writes(cli: &Cli, session: &str) -> Result<()> {
     cli.ok(&format!("set add basket milk -k sets --level causal {in_session}"))?;
     cli.ok(&format!("set remove basket milk -k sets --level strict {in_session}"))?;
     let (code, out, _) = cli.run(&format!("get basket -k sets --level causal {in_session}"))?;
-    ensure!(code == 1, "removed through the log what was added beside it: {out}");
+    ensure!(code == 1, "a strict remove missed a causal add: {out}");
     Ok(())
 }

@@ -265,7 +265,7 @@ fn address_of(node: u32) -> String {
     format!("node-{node}:{PORT}")
 }
 
-pub(crate) const NO_PANIC: &str = "nothing panics while it holds this";
+pub(crate) const NO_PANIC: &str = "no thread panics while holding this lock";
 
 impl Cluster {
     /// Lays out a cluster; its nodes start with the first step and wait for [`Cluster::init`].
@@ -495,7 +495,7 @@ impl Cluster {
                 return Ok(value);
             }
         }
-        bail!("a client's program did not end within {within:?}")
+        bail!("a client's program did not finish within {within:?}")
     }
 
     /// Initializes the cluster through the admin API.
@@ -505,7 +505,7 @@ impl Cluster {
         let within = Duration::from_secs(60);
         self.run_client(within, |host| async move { host.client.admin().init(Some(within)).await })?
             .map(drop)
-            .map_err(|error| anyhow!("no cluster could be made: {error}"))
+            .map_err(|error| anyhow!("cannot initialize the cluster: {error}"))
     }
 
     /// Advances the simulation by one tick.

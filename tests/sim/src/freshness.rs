@@ -82,7 +82,7 @@ impl Freshness {
             Ok(())
         } else {
             Err(Check::Staleness.found(format!(
-                "a read of key {key}, sent at {sent:?} and to be no staler than {bound:?}, saw {version:?}, though \
+                "a read of key {key}, sent at {sent:?} with a staleness bound of {bound:?}, returned {version:?}, though \
                  {written:?} was acknowledged at {at:?}"
             )))
         }

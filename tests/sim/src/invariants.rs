@@ -406,7 +406,7 @@ impl Invariants {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("nothing panics while it holds the invariants")
+        self.inner.lock().expect("no thread panics while holding the invariants")
     }
 }
 

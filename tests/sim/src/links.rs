@@ -124,7 +124,7 @@ impl Links {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nothing panics while it holds the links")
+        self.0.lock().expect("no thread panics while holding the links")
     }
 }
 
@@ -170,7 +170,7 @@ pub(crate) enum Half {
 impl Breaker {
     fn trip(&self) {
         self.broken.store(true, Ordering::Relaxed);
-        let mut waiting = self.waiting.lock().expect("nothing panics while it holds the wakers");
+        let mut waiting = self.waiting.lock().expect("no thread panics while holding the wakers");
         waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
     }
 
@@ -188,7 +188,7 @@ impl Breaker {
         let polled = poll(cx);
         if polled.is_pending() {
             let mut waiting =
-                self.waiting.lock().expect("nothing panics while it holds the wakers");
+                self.waiting.lock().expect("no thread panics while holding the wakers");
             waiting[half as usize] = Some(cx.waker().clone());
         }
         polled
@@ -209,7 +209,7 @@ mod tests {
         assert!(links.is_cut("a", "b"));
         assert!(links.mend(&a, &b));
         assert!(!links.is_cut("a", "b"));
-        assert!(!links.mend(&a, &b), "it was whole");
+        assert!(!links.mend(&a, &b), "it was not cut");
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(links.delay_of(&way), ms(500));
         assert!(links.hasten_all() && !links.hasten_all());
         links.hasten(&a, &b, ms(500));
-        assert_eq!(links.delay_of(&way), ms(0), "it was taken back already");
+        assert_eq!(links.delay_of(&way), ms(0), "the delay was already removed");
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //!
 //! Exit status: 0 if all checks passed, 1 if one failed, 2 if the arguments are invalid.
 
-#![expect(clippy::print_stdout, reason = "a command-line tool talks on its standard output")]
+#![expect(clippy::print_stdout, reason = "a command-line tool prints its results")]
 
 mod tally;
 
@@ -97,9 +97,9 @@ impl std::str::FromStr for Seeds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let number = |text: &str| {
-            text.trim().parse::<u64>().map_err(|error| format!("{text:?} is no seed: {error}"))
+            text.trim().parse::<u64>().map_err(|error| format!("{text:?} is not a seed: {error}"))
         };
-        let (from, until) = text.split_once("..").ok_or("seeds are A..B, or A.. with --minutes")?;
+        let (from, until) = text.split_once("..").ok_or("expected A..B, or A.. with --minutes")?;
         let until = (!until.is_empty()).then(|| number(until)).transpose()?;
         Ok(Self { from: number(from)?, until })
     }
@@ -142,7 +142,7 @@ fn one(seed: u64, arguments: &Arguments) -> Result<bool> {
     }
     let report = Report::new(seed, arguments.length(), &ran);
     if arguments.json {
-        println!("{}", serde_json::to_string(&report).context("a report is always JSON")?);
+        println!("{}", serde_json::to_string(&report).context("cannot encode the report as JSON")?);
     } else {
         println!("{report}");
     }
@@ -150,7 +150,7 @@ fn one(seed: u64, arguments: &Arguments) -> Result<bool> {
 }
 
 fn write_trace(trace: Option<&Trace>, file: Option<&PathBuf>) -> Result<()> {
-    let trace = trace.context("the run did not begin: there is no trace")?;
+    let trace = trace.context("the run did not start, so there is no trace")?;
     match file {
         Some(path) => {
             let shown = || format!("cannot write {}", path.display());
@@ -170,9 +170,9 @@ fn many(arguments: &Arguments) -> Result<bool> {
         false => arguments.seeds.clone(),
     };
     if until.is_none() && arguments.minutes.is_none() && !arguments.nightly {
-        bail!("seeds without an end need --minutes");
+        bail!("an open range of seeds needs --minutes");
     }
-    let program = env::current_exe().context("this program has no path")?;
+    let program = env::current_exe().context("cannot find the path of this program")?;
     let begun = now();
     let minutes = arguments.minutes.or(arguments.nightly.then_some(NIGHTLY_MINUTES));
     let limit = minutes.map(|minutes| Duration::from_secs_f64(minutes.max(0.0) * 60.0));
@@ -190,7 +190,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
                 if is_over(seeds.start, tally) {
                     return Ok(());
                 }
-                seeds.next().context("seeds do not run out")?
+                seeds.next().context("no seeds are left")?
             };
             let report = run_apart(&program, seed, arguments)?;
             let (_, tally) = &mut *lock();
@@ -214,7 +214,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
 }
 
 /// Seeds derived from the current time, far above the seeds that people choose.
-#[expect(clippy::disallowed_methods, reason = "chooses the seeds of a run, outside of any")]
+#[expect(clippy::disallowed_methods, reason = "chooses the seeds, outside of any simulation")]
 fn nightly() -> Seeds {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let from = now.as_secs() << 20;
@@ -249,7 +249,7 @@ fn run(seed: u64, length: Length, twice: bool) -> Ran {
             (Some(one), Some(other)) => one.first_difference(other),
             // Both results already have the reason why the run did not start.
             (None, None) => None,
-            (..) => Some("one of the two runs did not begin".into()),
+            (..) => Some("one of the two runs did not start".into()),
         };
         if let Some(difference) = difference {
             ran.result = Err(Check::Determinism.found(difference));
@@ -258,7 +258,7 @@ fn run(seed: u64, length: Length, twice: bool) -> Ran {
     ran
 }
 
-#[expect(clippy::disallowed_methods, reason = "shows a person how long the seeds took")]
+#[expect(clippy::disallowed_methods, reason = "reports the real time that the seeds took")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -279,7 +279,7 @@ mod tests {
     fn the_arguments_fit_together() {
         use clap::CommandFactory;
         Arguments::command().debug_assert();
-        assert!(Arguments::try_parse_from(["sim", "--trace"]).is_err(), "of which seed?");
+        assert!(Arguments::try_parse_from(["sim", "--trace"]).is_err(), "--trace needs --seed");
         let one = Arguments::try_parse_from(["sim", "--seed", "7", "--trace"]).unwrap();
         assert_eq!((one.seed, one.trace), (Some(7), Some(None)));
     }

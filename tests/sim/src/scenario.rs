@@ -108,9 +108,10 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     let mut nemesis = Nemesis::new(&mut cluster, running.hosts(), plan.workload.split_keys());
     make_faults(&mut cluster, &mut nemesis, &plan)?;
     let open = quorum_serves(&mut cluster, &mut nemesis, &plan)
-        .context("while a quorum is whole and the others are away")?;
+        .context("while only a quorum of the nodes is healthy")?;
     nemesis.end(&mut cluster);
-    served(&mut cluster, &mut nemesis, &plan.workload, "all", open).context("when all is whole")?;
+    served(&mut cluster, &mut nemesis, &plan.workload, "all", open)
+        .context("after all faults have ended")?;
     let is_far = plan.faults.contains(&fault::Kind::FarSkew);
     let history =
         running.finish(&mut cluster, if is_far { SLEWED_WITHIN } else { Duration::ZERO })?;
@@ -118,8 +119,7 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     nemesis.look(&mut cluster)?;
     let summary = history.judge()?;
     if summary.by_lease > 0 && !plan.leases {
-        let what =
-            format!("{} reads were answered by a lease, and leases are off", summary.by_lease);
+        let what = format!("{} reads were served by a lease, but leases are off", summary.by_lease);
         bail!(Check::Proofs.found(what));
     }
     let (elections, receipts) = cluster.elections_and_receipts();
@@ -221,12 +221,12 @@ fn served(
     });
     while !client.is_ready() {
         if cluster.now() > deadline + Duration::from_secs(10) {
-            bail!(Check::Deadline.found("a put or a read does not end by its deadline"));
+            bail!(Check::Deadline.found("a put or a read did not finish by its deadline"));
         }
         cluster.step()?;
         nemesis.look(cluster)?;
     }
-    Ok(client.take().context("the client has ended")??)
+    Ok(client.take().context("the client has no result")??)
 }
 
 fn become_the_same(cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -19,11 +19,11 @@ const TASK_LISTS_MAX: u64 = 64;
 /// if it is alone in its process.
 pub(crate) fn align_task_ids() {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.expect("a runtime without I/O takes nothing of the system");
+    let runtime = runtime.expect("a runtime without I/O needs no system resources");
     loop {
         let task = runtime.spawn(future::ready(()));
         let id = task.id().to_string().parse::<u64>();
-        if id.expect("a task's name is its number").is_multiple_of(TASK_LISTS_MAX) {
+        if id.expect("a task id is a number").is_multiple_of(TASK_LISTS_MAX) {
             break;
         }
     }

@@ -88,7 +88,7 @@ impl fmt::Display for Report {
         let seed = self.seed;
         if let Some(Run { ok, unknown, failed, simulated_ms, faults, trace, .. }) = &self.run {
             let (simulated, faults) = (*simulated_ms as f64 / 1e3, faults.join(", "));
-            write!(f, "seed {seed}: right; {ok} ok, {unknown} unknown, {failed} failed; ")?;
+            write!(f, "seed {seed}: passed; {ok} ok, {unknown} unknown, {failed} failed; ")?;
             write!(f, "{simulated:.1} s; {faults}; trace {trace}")?;
         }
         if let Some(Wrong { check, message, simulated_ms }) = &self.wrong {
@@ -177,10 +177,10 @@ impl Tally {
                 operations as f64 / took
             ),
             format!(
-                "looked at: {looked_at} applied batches, {elections} elections, {receipts} receipts; \
+                "checked: {looked_at} applied batches, {elections} elections, {receipts} receipts; \
                  snapshots installed: {snapshots}"
             ),
-            format!("causality could not be judged: {} seeds", self.causality_open),
+            format!("no verdict on causality: {} seeds", self.causality_open),
             format!("faults: {faults}"),
             format!("marks: {}", self.marks.iter().map(counted).collect::<Vec<_>>().join(", ")),
         ];

@@ -141,7 +141,7 @@ impl Trace {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("nothing panics while it holds the trace")
+        self.inner.lock().expect("no thread panics while holding the trace")
     }
 }
 

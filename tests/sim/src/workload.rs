@@ -346,7 +346,7 @@ impl Running {
             cluster.step()?;
         }
         for client in clients {
-            client.take().context("the client has ended")??;
+            client.take().context("the client has no result")??;
         }
         if shared.workload.local > 0 {
             cluster.run_for(clocks_agree_within + FOLDED_WITHIN)?;

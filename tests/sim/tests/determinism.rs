@@ -29,7 +29,7 @@ fn run(seed: u64) -> anyhow::Result<Trace> {
     cluster.restart(2);
     cluster.run_for(5 * second)?;
     let summary = running.finish(&mut cluster, Duration::ZERO)?.judge()?;
-    assert!(summary.outcomes[0] > 50, "hardly anything was done: {summary:?}");
+    assert!(summary.outcomes[0] > 50, "too few operations succeeded: {summary:?}");
     Ok(cluster.trace().clone())
 }
 
@@ -41,8 +41,8 @@ fn the_same_seed_is_the_same_run_and_another_seed_is_another() {
     assert_eq!(first.hash(), second.hash());
     assert_ne!(first.hash(), run(8).unwrap().hash());
     for seed in SWARM {
-        let runs =
-            [0, 1].map(|_| scenario::run_traced(seed, Length::Short).trace.expect("it begins"));
+        let runs = [0, 1]
+            .map(|_| scenario::run_traced(seed, Length::Short).trace.expect("the run starts"));
         assert_eq!(runs[0].first_difference(&runs[1]), None, "seed {seed}");
     }
 }

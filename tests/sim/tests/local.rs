@@ -51,8 +51,8 @@ fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
                 let put = near.put(key, value.clone()).await?;
                 let got = near.get(key).await?;
                 let took = host.now() - asked;
-                ensure!(took < ONE_WAY, "a put and a get near by took {took:?}");
-                let receipt = put.receipt.context("a receipt was asked for")?;
+                ensure!(took < ONE_WAY, "a nearby put and get took {took:?}");
+                let receipt = put.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(node), "{receipt}");
                 ensure!(
                     got.value.is_some_and(|value| &value.bytes[..] == format!("{node}").as_bytes())
@@ -67,7 +67,8 @@ fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
             run_near(&mut cluster, reader, move |host| async move {
                 let keyspace = host.client.keyspace(KEYSPACE).with_level(level);
                 for key in KEYS {
-                    let value = keyspace.get(key).await?.value.context("it was written")?;
+                    let value =
+                        keyspace.get(key).await?.value.context("the written key is missing")?;
                     ensure!(
                         &value.bytes[..] == format!("{node}").as_bytes(),
                         "{level} at {reader}: {value:?}"
@@ -119,7 +120,7 @@ fn a_region_that_is_cut_off_goes_on_and_what_it_wrote_is_folded_once_it_is_back(
             for key in KEYS {
                 for level in Level::ALL {
                     let got = host.client.keyspace(KEYSPACE).with_level(level).get(key).await?;
-                    let value = got.value.context("it was acknowledged")?;
+                    let value = got.value.context("an acknowledged write is missing")?;
                     ensure!(&value.bytes[..] == b"eventual", "{level}: {value:?}");
                 }
             }
@@ -168,7 +169,7 @@ fn a_put_that_a_larger_time_outweighs_is_told_so() {
         let mut superseded = Vec::new();
         for key in &KEYS[..2] {
             let put = near.put(*key, "born early").await?;
-            superseded.push(put.receipt.context("a receipt was asked for")?.superseded);
+            superseded.push(put.receipt.context("the reply has no receipt")?.superseded);
         }
         anyhow::Ok(superseded)
     });
@@ -188,7 +189,7 @@ fn a_put_that_a_larger_time_outweighs_is_told_so() {
     assert_eq!(late.take().unwrap().unwrap(), [true, false], "only it wrote the second key");
     run_near(&mut cluster, 2, |host| async move {
         let got = host.client.keyspace(KEYSPACE).with_level(Level::Strict).get(KEYS[0]).await?;
-        let got = got.value.context("it was written")?;
+        let got = got.value.context("the written key is missing")?;
         ensure!(&got.bytes[..] == b"born late", "{got:?}");
         Ok(())
     });
@@ -228,7 +229,7 @@ fn a_stream_goes_on_after_a_restart_in_ranges_of_which_nothing_was_dropped() {
             for key in KEYS {
                 for level in Level::ALL {
                     let got = host.client.keyspace(KEYSPACE).with_level(level).get(key).await?;
-                    let value = got.value.with_context(|| format!("{level}: {key} was written"))?;
+                    let value = got.value.with_context(|| format!("{level}: {key} is missing"))?;
                     ensure!(&value.bytes[..] == b"late", "{level}: {key} holds {value:?}");
                 }
             }
@@ -257,7 +258,7 @@ fn an_eventual_remove_ends_what_an_eventual_read_has_shown() {
     let leader = run_near(&mut cluster, 1, |host| async move {
         let sets = host.client.keyspace("sets").with_level(Level::Strict);
         let got = sets.with_receipt(ReceiptDetail::Full).members("k").await?;
-        Ok(got.receipt.context("a receipt was asked for")?.node.0)
+        Ok(got.receipt.context("the reply has no receipt")?.node.0)
     });
     let (near, cut_off) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.partition(leader, cut_off);
@@ -265,7 +266,7 @@ fn an_eventual_remove_ends_what_an_eventual_read_has_shown() {
         let session = Session::new();
         let sets = host.client.keyspace("sets").with_level(Level::Strict);
         sets.with_session(session.clone()).set_add("k", "cause").await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
     run_near(&mut cluster, near, |host| {
         let token = token.clone();
@@ -282,7 +283,10 @@ fn an_eventual_remove_ends_what_an_eventual_read_has_shown() {
         ensure!(causal.members("k").await?.value.is_empty(), "its cause is not here");
         ensure!(eventual.members("k").await?.value == ["effect"]);
         eventual.set_remove("k", "effect").await?;
-        ensure!(eventual.members("k").await?.value.is_empty(), "it was shown, and removed");
+        ensure!(
+            eventual.members("k").await?.value.is_empty(),
+            "the removed element is still visible"
+        );
         Ok(())
     });
     cluster.heal();

@@ -57,7 +57,7 @@ fn folds_name_what_followers_hold_and_carry_what_they_lack() {
     write(&mut cluster, origin, "b", 1);
     cluster.run_for(Duration::from_millis(300)).unwrap();
     let refused = Mark::FoldRefused.count();
-    assert!((1..=4).contains(&refused), "{refused}: only the folds that were under way");
+    assert!((1..=4).contains(&refused), "{refused}: only the folds that were in flight");
 
     // The follower is now needed for a quorum, and it received the deltas only through the log.
     cluster.crash(origin, Crash::Killed);

@@ -74,21 +74,21 @@ fn with_any_seed_nothing_wrong_is_answered_and_everything_is_served_again() {
         }
         println!("seed {seed}: {run}");
         let count = |name: &str| run[name].as_u64().expect("reports count it");
-        assert!(count("looked_at") > 0, "no invariant was looked at");
-        assert!(count("elections") > 0, "no replica was seen to begin to lead");
-        assert!(count("receipts") > 0, "no receipt was held against what followed");
+        assert!(count("looked_at") > 0, "no invariant was checked");
+        assert!(count("elections") > 0, "no election was observed");
+        assert!(count("receipts") > 0, "no receipt was checked");
         snapshots += count("snapshots");
         let marks = report.as_ref().ok().and_then(|report| report["marks"].as_object());
         hit.extend(marks.expect("reports have marks").keys().cloned());
     }
-    assert!(failed == 0, "{failed} seeds were wrong");
+    assert!(failed == 0, "{failed} seeds failed");
     if env::var("LATITUDE_SIM_SEED").is_err() {
-        assert!(snapshots > 0, "no run needed a snapshot: they show nothing about them");
+        assert!(snapshots > 0, "no run needed a snapshot, so snapshots are untested");
     }
     if seeds == scenario::QUICK {
         let expected = Mark::ALL.iter().filter(|mark| !RARE.contains(mark));
         let missed: Vec<_> =
             expected.map(|mark| mark.name()).filter(|name| !hit.contains(*name)).collect();
-        assert!(missed.is_empty(), "never hit, so nothing is shown about them: {missed:?}");
+        assert!(missed.is_empty(), "these marks were never hit: {missed:?}");
     }
 }

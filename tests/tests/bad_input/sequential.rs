@@ -94,7 +94,7 @@ pub(super) async fn tokens_are_refused_for_what_is_wrong_with_them(node: &Raw) -
         ] {
             let command = v1::Command { token: token.clone().into(), ..command };
             let error = node.execute(command).await.err();
-            let error = error.with_context(|| format!("{what} was taken"))?;
+            let error = error.with_context(|| format!("{what} was accepted"))?;
             ensure_refused(&what, &error, &[reason])?;
             ensure!(!error.may_have_applied(), "{what}: {error:?}");
         }
@@ -134,32 +134,36 @@ pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
         }
     }
     // A consistent token is accepted.
-    ensure!(taken > 0, "no noise was a token");
+    ensure!(taken > 0, "no random token was accepted");
     // A token that names thousands of nodes is not: every session that read its writes would grow by them.
     let mut crowded = genuine.clone();
     let mut past = Dependencies::default();
     (1..=8_000).for_each(|node| past.seen.raise(NodeId(node), genuine.clock()));
     crowded.meet_past(&past);
     let command = v1::Command { token: crowded.encode().into(), ..sequential(get("kept")) };
-    let error = node.execute(command).await.err().context("a crowd of nodes was taken")?;
-    ensure_refused("a crowd of nodes", &error, &[Reason::TokenInvalid])
+    let error =
+        node.execute(command).await.err().context("a token with 8,000 nodes was accepted")?;
+    ensure_refused("a token with 8,000 nodes", &error, &[Reason::TokenInvalid])
 }
 
 /// A follower that cannot prove a staleness bound forwards the read to the leader, or rejects it if
 /// forwarding is off.
 pub(super) async fn a_bound_nobody_can_prove_moves_the_read_on(bed: &Bed) -> Result<()> {
-    let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has a range")?;
+    let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
     for node in bed.cluster().nodes() {
         let raw = Raw::to(node.address())?;
         let here = raw.client().hello(v1::HelloRequest::default()).await?.into_inner().node;
         let no_staleness = v1::Command { max_staleness_ms: Some(0), ..sequential(get("kept")) };
         let reply = raw.execute(no_staleness.clone()).await?;
-        let receipt = reply.receipt.context("a receipt was asked for")?;
+        let receipt = reply.receipt.context("the reply has no receipt")?;
         let leads = receipt.node == range.leader && receipt.role() == v1::Role::Leader;
         ensure!(leads && receipt.level_given() == v1::Level::Sequential, "{receipt:?}");
         let stays = v1::Command { no_forward: true, ..no_staleness };
         match raw.execute(stays).await {
-            Ok(_) => ensure!(here == range.leader, "n{here} proved what it cannot know"),
+            Ok(_) => ensure!(
+                here == range.leader,
+                "n{here} is not the leader, but proved zero staleness"
+            ),
             Err(error) => {
                 ensure!(here != range.leader, "the leader is not fresh enough: {error:?}");
                 ensure_refused("no staleness", &error, &[Reason::StalenessUnproved])?;
@@ -209,11 +213,11 @@ pub(super) async fn a_node_without_a_replica_passes_the_read_on(bed: &Bed) -> Re
     for node in &bed.cluster().nodes()[1..] {
         let raw = Raw::to(node.address())?;
         let read = v1::Command { keyspace: FAR.to_owned(), ..sequential(get("k")) };
-        let reply = eventually("the node has heard of the keyspace", async || {
+        let reply = eventually("the node knows the keyspace", async || {
             Ok(raw.execute(read.clone()).await?)
         })
         .await?;
-        let receipt = reply.receipt.context("a receipt was asked for")?;
+        let receipt = reply.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == holder, "{receipt:?}");
         let stays = v1::Command { no_forward: true, ..read };
         let error = raw.execute(stays).await.err().context("served without a replica")?;
@@ -235,7 +239,7 @@ pub(super) async fn a_token_is_handed_on_as_text(bed: &Bed) -> Result<()> {
         let wanted = round.checked_sub(1).map(|before| Bytes::from(before.to_string()));
         ensure!(found == wanted, "round {round} in {region} found {found:?}, not {wanted:?}");
         keyspace.put("handed on", round.to_string()).await?;
-        text = session.token().context("the session has seen something")?;
+        text = session.token().context("the session has no token")?;
     }
     Ok(())
 }
@@ -249,7 +253,7 @@ pub(super) async fn the_sdk_tells_the_same_of_tokens(bed: &Bed, node: &Raw) -> R
                 let keyspace = bed.client("eu").keyspace(KEYSPACE).with_session(session.clone());
                 let write = keyspace.put("kept", "by a bad token").await.err();
                 ensure_refused(&what, &write.with_context(|| what.clone())?, &[reason])?;
-                keyspace.get("kept").await.err().with_context(|| format!("{what} was taken"))?
+                keyspace.get("kept").await.err().with_context(|| format!("{what} was accepted"))?
             }
         };
         ensure_refused(&what, &refused, &[reason])?;

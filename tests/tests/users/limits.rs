@@ -39,7 +39,7 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
     }
     let get = || raw::command("default", raw::get("k"));
     let mut minutes = 600;
-    eventually("six operations are served, also those that are passed on", async || {
+    eventually("six operations are served, including forwarded ones", async || {
         minutes += 1;
         it.root(&format!("admin user set anonymous --rate 6/{minutes}m --bandwidth none"), "")?;
         for left in (0..6).rev() {
@@ -112,14 +112,14 @@ async fn applications_share_a_bucket_and_a_node_that_is_cut_off_allows_its_part(
     let token = it.root("admin user create ada --role app --token", "")?;
     let take = || it.run("limit take k --rate 1/h", &[("LATITUDE_TOKEN", &token)], "");
     ensure!(take()? == (0, "allowed: 0 of 1 left".into(), String::new()));
-    eventually("the command says no", async || {
+    eventually("the command is refused", async || {
         let (code, out, _) = take()?;
         ensure!(code == 1 && out.starts_with("refused"), "{code}: {out}");
         Ok(())
     })
     .await?;
 
-    let wan = it.bed.cluster().wan().context("the cluster has links")?;
+    let wan = it.bed.cluster().wan().context("the cluster has no WAN links")?;
     wan.isolate(it.bed.cluster().node(2).region());
     allow(&nodes[2..], "minority", 4).await?;
     allow(&nodes[..2], "majority", 12).await?;

@@ -56,12 +56,12 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
 
     let listed: serde_json::Value =
         serde_json::from_str(&it.root("admin user list --output json", "")?)?;
-    let id = listed["token_ids"][0].as_str().context("ada has a token")?;
+    let id = listed["token_ids"][0].as_str().context("ada has no token")?;
     let change = format!(
         "admin user set ada --password --token --revoke-token {id} --cert-subject shop.example.com"
     );
     let by_new_token = it.with_token(2, &it.root(&change, "another one")?)?;
-    eventually("the old proofs open nothing", async || {
+    eventually("the old credentials are rejected", async || {
         refused(by_password.get("k").await, Unauthenticated, "password")?;
         refused(by_token.get("k").await, Unauthenticated, "revoked")?;
         refused(by_cert.get("k").await, PermissionDenied, "belongs to no user")
@@ -108,7 +108,7 @@ async fn a_node_that_is_cut_off_serves_users_for_a_limited_time_and_root_for_eve
     let root = keyspace(it.at(2, Some("root"))?);
     root.get("k").await?;
     eventually("ada writes", async || Ok(ada.put("k", "before").await?)).await?;
-    let wan = it.bed.cluster().wan().context("the cluster has links")?;
+    let wan = it.bed.cluster().wan().context("the cluster has no WAN links")?;
     wan.isolate(it.bed.cluster().node(2).region());
     ada.put("k", "cut off").await?;
     eventually("the permissions expire", async || {
@@ -134,7 +134,7 @@ async fn a_dropped_user_stays_dropped_on_a_node_that_is_killed_and_cut_off() -> 
     it.root(&format!("admin user drop ada --to {}", it.address(2)), "")?;
     let node = it.bed.cluster().node(2);
     node.kill9().await?;
-    it.bed.cluster().wan().context("the cluster has links")?.isolate(node.region());
+    it.bed.cluster().wan().context("the cluster has no WAN links")?.isolate(node.region());
     node.restart(PATIENCE).await?;
     let ada = it.with_token(2, &token)?;
     eventually("the node refuses ada", async || {

@@ -34,7 +34,7 @@ impl Cluster {
             failures.extend(site.failure.lock().expect(NO_PANIC).take().map(|why| (*node, why)));
         }
         for (node, why) in &failures {
-            tracing::info!(node, why, "stopped by itself");
+            tracing::info!(node, why, "stopped with a fatal error");
             self.fault("stopped", json!({ "node": node, "why": why }));
             self.crash(*node, Crash::Killed);
         }

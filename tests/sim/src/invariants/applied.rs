@@ -61,7 +61,8 @@ impl AppliedEntries {
             };
             let (id, hash) = (row.entry.id, row.hash);
             if index == upto.index && id != upto {
-                let what = format!("{range} says it applied {upto:?}, and its log has {id:?}");
+                let what =
+                    format!("{range} reports that it applied {upto:?}, but its log has {id:?}");
                 return Err(Check::StateMachine.found(what));
             }
             let mut is_first = false;
@@ -71,7 +72,7 @@ impl AppliedEntries {
             });
             if *expected != (id, hash) {
                 let what =
-                    format!("{range} applies {id:?}, and another replica applied {:?}", expected.0);
+                    format!("{range} applies {id:?}, but another replica applied {:?}", expected.0);
                 return Err(Check::StateMachine.found(what));
             }
             if let Some(members) = row.entry.members.as_ref().filter(|_| is_first) {
@@ -99,7 +100,7 @@ impl AppliedEntries {
     ) -> Option<Violation> {
         self.hosts.entry(Arc::clone(host)).or_default().insert(range, upto.index);
         let known = self.id(range, upto.index).filter(|known| *known != upto)?;
-        let what = format!("{range} installs a snapshot up to {upto:?}, and {known:?} was applied");
+        let what = format!("{range} installs a snapshot up to {upto:?}, but {known:?} was applied");
         Some(Check::StateMachine.found(what))
     }
 

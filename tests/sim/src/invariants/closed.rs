@@ -69,7 +69,7 @@ fn violation(
 ) -> Violation {
     let (time, upto) = told;
     Check::Closed.found(format!(
-        "{range} has entry {index} stamped {stamp}, and a receipt said that everything below {time} was among \
+        "{range} has entry {index} at {stamp}, but a receipt claimed that everything below {time} was among \
          the entries up to {upto}"
     ))
 }

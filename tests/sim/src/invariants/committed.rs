@@ -134,7 +134,7 @@ impl Committed {
         (!durable).then(|| {
             let holders: Vec<_> = configs.iter().flatten().filter(holds).collect();
             Check::Committed.found(format!(
-                "{range} is applied up to entry {}, which is durable on no more than {holders:?}",
+                "{range} is applied up to entry {}, which is durable only on {holders:?}",
                 at.index
             ))
         })

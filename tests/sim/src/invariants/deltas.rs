@@ -309,7 +309,7 @@ pub(crate) mod tests {
         assert!(deltas.first_unsynced(NodeId(1)).is_none() && deltas.knows(&id_of(&one.id)));
         assert_eq!(deltas.taken(NodeId(1), Timestamp(9), Timestamp(10)).count(), 1);
         assert_eq!(deltas.taken(NodeId(1), Timestamp(10), Timestamp(20)).count(), 0);
-        assert!(deltas.writes(&b, &row(&one)).is_empty(), "another's");
+        assert!(deltas.writes(&b, &row(&one)).is_empty(), "a remote delta");
         assert!(!deltas.disk("node-2").unwrap().has(&one));
         deltas.synced(&b);
         assert!(deltas.disk("node-2").unwrap().has(&one));

@@ -66,7 +66,7 @@ impl Folds {
             let taken = deltas.taken(delta.origin, before, delta.position).next();
             if taken.is_none_or(|taken| **taken != delta) {
                 found = Some(Check::Ids.found(format!(
-                    "{range} folds a local write of {} at {}, which {} does not have so on its disk",
+                    "{range} folds a local write of {} at {}, which is missing or different on the disk of {}",
                     delta.origin, delta.position, delta.origin
                 )));
             }
@@ -92,7 +92,7 @@ impl Folds {
             let was = was.map(|origin| origin.folded).unwrap_or_default();
             if origin.folded < was {
                 let what = format!(
-                    "{} has folded {node} up to {was}, and now to {}",
+                    "the folded timestamp of {} for {node} regresses from {was} to {}",
                     after.id, origin.folded
                 );
                 return Some(Check::Ids.found(what));
@@ -114,7 +114,7 @@ impl Folds {
             for delta in taken {
                 if !known.effects.contains_key(&(node, delta.position)) {
                     return Some(Check::Ids.found(format!(
-                        "{} says that it has folded {node} up to {}, and the local write at {} was in none of entries \
+                        "{} has folded {node} up to {}, but the local write at {} was in none of entries \
                          {} to {to}",
                         after.id,
                         origin.folded,
@@ -166,7 +166,7 @@ impl Folds {
         (!is_new).then(|| {
             let names: Vec<_> = here.map(|(node, at, _)| format!("{at} of {node}")).collect();
             let what = format!(
-                "entry {index} of {range} folds {} into {} once more",
+                "entry {index} of {range} folds {} into {} a second time",
                 names.join(", "),
                 row.escape_ascii()
             );
@@ -264,6 +264,9 @@ mod tests {
     #[test]
     fn what_is_folded_is_what_its_origin_took() {
         let (mut folds, deltas) = folded();
-        assert!(folds.applied(RANGE, 3, &entry(103, &[30]), &deltas).is_some(), "it has no such");
+        assert!(
+            folds.applied(RANGE, 3, &entry(103, &[30]), &deltas).is_some(),
+            "the origin has no such delta"
+        );
     }
 }

@@ -33,7 +33,7 @@ impl Frontiers {
         *said = up_to.max(*said);
         let unsynced = deltas.first_unsynced(origin).filter(|delta| delta.position <= up_to)?;
         Some(Check::Frontier.found(format!(
-            "{origin} says that its local writes are durable up to {up_to}, and the one at {} is not synced",
+            "{origin} reports its local writes as durable up to {up_to}, but the one at {} is not synced",
             unsynced.position
         )))
     }
@@ -43,7 +43,7 @@ impl Frontiers {
         let said = self.said.get(&delta.origin).copied().unwrap_or_default();
         (delta.position <= said).then(|| {
             Check::Frontier.found(format!(
-                "{} takes a local write at {}, and has said that there is none more up to {said}",
+                "{} accepts a local write at {}, but has reported its stream as complete up to {said}",
                 delta.origin, delta.position
             ))
         })
@@ -55,7 +55,7 @@ impl Frontiers {
         let id = (version.time, client.0, version.sequence);
         (!deltas.knows(&id)).then(|| {
             Check::Frontier.found(format!(
-                "a local write was acknowledged at {version:?}, and was never durable"
+                "a local write was acknowledged at {version:?}, but was never durable"
             ))
         })
     }
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!(says(25, &deltas), None);
         assert!(frontiers.takes(&delta(1, 25)).is_some());
         assert!(frontiers.takes(&delta(1, 26)).is_none());
-        assert!(frontiers.takes(&delta(2, 5)).is_none(), "another's stream");
+        assert!(frontiers.takes(&delta(2, 5)).is_none(), "another origin's stream");
     }
 
     #[test]

@@ -71,7 +71,7 @@ impl Held {
         let is_lost = disk.base(disk.range_of(delta)?).is_some() && !disk.has_folded(delta);
         is_lost.then(|| {
             Check::Held.found(format!(
-                "the local write of {origin} at {position} is dropped, and is not in the base of {}",
+                "the local write of {origin} at {position} is dropped, but is not in the base of {}",
                 delta.range
             ))
         })
@@ -90,7 +90,7 @@ fn lacks(
         deltas.taken(origin, from, to).filter(|delta| disk.range_of(delta) == Some(range));
     let lacked = of_range.find(|delta| !disk.has(delta))?;
     Some(Check::Held.found(format!(
-        "it says that it holds the local writes of {origin} in {range} up to {to}, and lacks the one at {}",
+        "the watermark of {origin} in {range} is {to}, but the node lacks the local write at {}",
         lacked.position
     )))
 }

@@ -49,7 +49,8 @@ impl Ids {
         let id = self.applied.get(&row.stamp)?.get(row.ordinal as usize)?;
         let first = *self.effects.entry((id.birth.0, id.client.0, id.sequence)).or_insert(place);
         (first != place).then(|| {
-            Check::Ids.found(format!("{id:?} takes effect at {place:?}, and did at {first:?}"))
+            Check::Ids
+                .found(format!("{id:?} takes effect at {place:?}, but already did at {first:?}"))
         })
     }
 
@@ -59,8 +60,9 @@ impl Ids {
         let stamp = CommitTimestamp { time: version.time, node };
         let operations = self.applied.get(&stamp).map_or(0, Vec::len) as u64;
         (operations <= version.sequence).then(|| {
-            let what =
-                format!("a write was acknowledged at {version:?}, and nothing was applied there");
+            let what = format!(
+                "a write was acknowledged at {version:?}, but no such operation was applied"
+            );
             Check::Durability.found(what)
         })
     }

@@ -36,11 +36,11 @@ impl Merged {
     ) -> Option<Violation> {
         let asked = self.asked.remove(&(wire.clone(), call));
         if let Some(asked) = asked.filter(|asked| *asked > clock) {
-            let what = format!("a frame has the clock {clock}, and answers one that had {asked}");
+            let what = format!("a reply has the clock {clock}, below its request's {asked}");
             return Some(Check::Merged.found(what));
         }
         (frontier > clock).then(|| {
-            Check::Merged.found(format!("a frame has the clock {clock}, and tells of {frontier}"))
+            Check::Merged.found(format!("a frame has the clock {clock}, but reports {frontier}"))
         })
     }
 }
@@ -49,7 +49,8 @@ impl Merged {
 /// `seen`.
 pub(crate) fn wrote(seen: Timestamp, written: Timestamp) -> Option<Violation> {
     (written <= seen).then(|| {
-        let what = format!("a write is stamped {written}, and its session had seen {seen} before");
+        let what =
+            format!("a write has the timestamp {written}, but its session had already seen {seen}");
         Check::Merged.found(what)
     })
 }
@@ -73,7 +74,7 @@ mod tests {
             merged.asked((&wire, 2), at(90));
             merged.answered((&wire, 1), at(clock), at(frontier)).map(|found| found.check)
         };
-        assert_eq!(answer(10, 10), None, "a frame's clock is read, and nothing is stamped with it");
+        assert_eq!(answer(10, 10), None, "a frame's clock need not advance");
         assert_eq!(answer(9, 5), Some(Check::Merged), "its clock was not merged");
         assert_eq!(answer(20, 21), Some(Check::Merged), "the clock was read before");
     }

@@ -129,7 +129,7 @@ impl Replays {
                 Ok(applied) => applied,
                 Err(error) => {
                     self.0.remove(&range);
-                    let what = format!("entry {index} of {range} cannot be applied again: {error}");
+                    let what = format!("entry {index} of {range} cannot be replayed: {error}");
                     return Some(Check::Replicas.found(what));
                 }
             };
@@ -258,7 +258,7 @@ fn is_same(expected: Option<&Bytes>, found: Option<&Bytes>) -> bool {
 
 fn differs(range: RangeId, index: u64, row: &[u8]) -> Violation {
     Check::Replicas.found(format!(
-        "{range} has another row {} than its log up to entry {index} leaves",
+        "row {} of {range} differs from a replay of its log up to entry {index}",
         row.escape_ascii()
     ))
 }

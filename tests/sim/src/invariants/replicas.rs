@@ -30,7 +30,7 @@ impl Applied {
             self.0.entry((after.id, row.to_vec())).or_insert_with(|| (Arc::clone(host), hash));
         (*expected != hash).then(|| {
             Check::Replicas.found(format!(
-                "{} differs from what {first} had after the same entry: {after:?}",
+                "{} differs from its replica on {first} after the same entry: {after:?}",
                 after.id
             ))
         })

@@ -88,12 +88,12 @@ impl Look<'_> {
         let Self { disk, now, served, deltas } = self;
         let found = |cause: String| {
             Check::Shown.found(format!(
-                "it shows the local write of {} at {}, and {cause}, which it follows",
+                "the local write of {} at {} is visible, but {cause}",
                 delta.origin, delta.position
             ))
         };
         if !disk.has(delta) {
-            return Some(found("does not hold it itself".into()));
+            return Some(found("the node does not store it".into()));
         }
         for (origin, shown) in *now {
             let mut causes = deltas.taken(*origin, *shown, delta.past.seen.of(*origin));
@@ -102,7 +102,7 @@ impl Look<'_> {
                 .find(|cause| self.serves(cause) && !disk.has_folded(cause) && !is_before(cause));
             if let Some(cause) = hidden {
                 return Some(found(format!(
-                    "not that of {} at {} in {}",
+                    "its dependency of {} at {} in {} is not",
                     cause.origin, cause.position, cause.range
                 )));
             }
@@ -113,8 +113,9 @@ impl Look<'_> {
             let exact = exact.map(|(.., stamp)| *stamp).unwrap_or_default();
             let needed = stamps(*range, delta.past.log_floor).unwrap_or_default().max(exact);
             let applied = disk.base(*range)?.last_stamp;
-            (applied < needed)
-                .then(|| found(format!("not entry {needed} of {range}, which is at {applied}")))
+            (applied < needed).then(|| {
+                found(format!("it depends on entry {needed} of {range}, which is at {applied}"))
+            })
         })
     }
 }
@@ -162,10 +163,10 @@ mod tests {
     #[test]
     fn a_delta_is_shown_with_the_local_writes_it_follows() {
         let after_x = |effect: &mut Delta| effect.past.seen.raise(X, Timestamp(10));
-        assert_eq!(shows(0, 19, after_x, 0), None, "not shown yet");
+        assert_eq!(shows(0, 19, after_x, 0), None, "not visible yet");
         assert_eq!(shows(9, 20, after_x, 0), Some(Check::Shown));
         assert_eq!(shows(10, 20, after_x, 0), None);
-        assert_eq!(shows(0, 20, |_| {}, 0), None, "it follows nothing");
+        assert_eq!(shows(0, 20, |_| {}, 0), None, "it has no dependencies");
     }
 
     #[test]

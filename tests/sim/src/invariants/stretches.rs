@@ -91,7 +91,7 @@ pub(crate) fn violation(wanted: &Wanted, stretch: &Stretch, deltas: &Deltas) -> 
         .collect();
     let left_out = taken.find(|delta| !sent.contains(&delta.position))?;
     Some(Check::Held.found(format!(
-        "it sends the local writes of {origin} above {} up to {}, and leaves out the one at {} in {}",
+        "a stretch of {origin} above {} up to {} omits the local write at {} in {}",
         Timestamp(stretch.from),
         Timestamp(stretch.to),
         left_out.position,
@@ -132,7 +132,7 @@ mod tests {
                 Stretch { from: 10, to: 30, deltas: deltas_of.collect(), ..Stretch::default() };
             violation(wanted, &stretch, &deltas).is_none()
         };
-        assert!(sends(&wanted, &[20, 30]), "what was held before need not come");
+        assert!(sends(&wanted, &[20, 30]), "deltas below the watermark need not be sent");
         assert!(!sends(&wanted, &[30]));
         let elsewhere = stretches.asked(&b, "node-1", (&wire, 3), &pull(RangeId(9))).unwrap();
         assert!(sends(&elsewhere, &[]));

@@ -270,7 +270,7 @@ impl Values {
             meaning.log(at, operation, done);
             if !meaning.is_answered(done) {
                 return Some(Check::Answers.found(format!(
-                    "{:?} in entry {} of {} is answered with {done:?}, and the writes in the log come to {}",
+                    "{:?} in entry {} of {} returns {done:?}, but the model has {}",
                     operation.op,
                     entry.stamp,
                     after.id,
@@ -284,7 +284,7 @@ impl Values {
             let meaning = self.keys.get(name)?;
             (!meaning.is(found.as_ref(), entry.stamp)).then(|| {
                 Check::Ids.found(format!(
-                    "after entry {} of {} the row {} has {:?}, and the writes in the log come to {}",
+                    "after entry {} of {} the row {} has {:?}, but the model has {}",
                     entry.stamp,
                     after.id,
                     name.escape_ascii(),
@@ -325,7 +325,7 @@ mod tests {
         deletes.op = Op::Delete;
         meaning.fold(&deletes);
         assert!(is(&meaning, Content::Deleted, deletes.time()));
-        assert!(!meaning.is(None, CommitTimestamp::ZERO), "its record went too early");
+        assert!(!meaning.is(None, CommitTimestamp::ZERO), "the tombstone was dropped too early");
         assert!(!is(&meaning, value, new.time()));
     }
 
@@ -347,7 +347,10 @@ mod tests {
         meaning.fold(&reset(Op::Reset));
         assert!(is(&meaning, Content::Counter(0), add.time()));
         meaning.fold(&Delta { op: Op::Add { amount: 5 }, ..late.clone() });
-        assert!(is(&meaning, Content::Counter(0), add.time()), "it was ended before it came");
+        assert!(
+            is(&meaning, Content::Counter(0), add.time()),
+            "the add was cancelled before it arrived"
+        );
         meaning.fold(&reset(Op::Delete));
         assert!(
             is(&meaning, Content::Deleted, add.time()) && meaning.is(None, CommitTimestamp::ZERO)

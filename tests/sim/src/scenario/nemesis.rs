@@ -73,7 +73,7 @@ impl Nemesis {
                 bail!(Check::Alarm.found(format!("node {node} stopped: {why}")));
             }
             if !self.may_stop.contains(&node) {
-                bail!(Check::Stopped.found(format!("node {node} stopped by itself: {why}")));
+                bail!(Check::Stopped.found(format!("node {node} stopped without a fault: {why}")));
             }
         }
         Ok(())
@@ -186,7 +186,7 @@ impl Nemesis {
 
 /// The timeout for sealing or admitting an origin. The run continues after a timeout.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
-const NO_PANIC: &str = "nothing panics while it holds this";
+const NO_PANIC: &str = "no thread panics while holding this lock";
 
 impl Admin {
     /// Splits ranges at these keys, in a random order. A split that fails is not repeated.

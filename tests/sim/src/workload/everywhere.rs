@@ -61,7 +61,7 @@ async fn agree(host: &ClientHost, nodes: u32, keyspace: &str, key: String) -> Re
             let Some(wire::reply::Result::Get(got)) = reply.result else {
                 bail!(Check::Answers.found(format!("a read of {key} got {:?}", reply.result)))
             };
-            let near = Held::from_wire(got).context("a node answers what a client can read")?;
+            let near = Held::from_wire(got).context("cannot decode the reply to a get")?;
             let unfolded = reply.receipt.is_none_or(|receipt| !receipt.unfolded.is_empty());
             if unfolded || comparable(near.clone()) != comparable(strict.clone()) {
                 bail!(Check::Convergence.found(format!(

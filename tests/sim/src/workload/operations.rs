@@ -327,7 +327,7 @@ pub(super) fn expected(error: &Error) -> Result<()> {
     tracing::debug!(%error, "an operation failed");
     match error.reason {
         Reason::Internal | Reason::Malformed | Reason::ArgumentInvalid => {
-            Err(Check::Answers.found(format!("no fault explains this: {error}")).into())
+            Err(Check::Answers.found(format!("no fault explains this error: {error}")).into())
         }
         _ => Ok(()),
     }

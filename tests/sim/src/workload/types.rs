@@ -220,7 +220,7 @@ impl Typed {
         self.ask(turn, asked.clone(), adding, |outcome| match outcome {
             AddOutcome::Applied(added) if by_log => match added.sum {
                 Some(sum) => Ok(Some(with(Value::Integer(sum)))),
-                None => bail!(Check::Answers.found("an add through the log answers no sum")),
+                None => bail!(Check::Answers.found("an add through the log returned no sum")),
             },
             AddOutcome::Applied(_) => Ok(Some(asked)),
             AddOutcome::OutOfBounds { .. } => Ok(None),
@@ -419,7 +419,7 @@ mod tests {
             };
             let extras = Extras { level: Some(level.to_string()), is_final, ..Extras::default() };
             recorder.invoke(process, 0, vec![asked], extras).expect("it is a history");
-            recorder.ok(process, 0, vec![operation], Extras::default()).expect("it is one");
+            recorder.ok(process, 0, vec![operation], Extras::default()).expect("it is a history");
         }
         judge(&recorder.history()).err().map(|error| Violation::of(&error).check)
     }

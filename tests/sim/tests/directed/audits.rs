@@ -118,7 +118,7 @@ fn what_is_not_folded_yet_is_neither_compared_nor_touched() {
         }
         Ok(held)
     });
-    assert!(held > 0, "no audit met a write that was not folded");
+    assert!(held > 0, "no audit ran while a write was unfolded");
     let written = loop {
         cluster.step().unwrap();
         if let Some(written) = writer.take() {

@@ -15,8 +15,8 @@ const PLENTY: u64 = 1 << 40;
 /// A cluster that is ready to serve.
 fn cluster(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(Layout::small(seed));
-    cluster.init().expect("its nodes found it");
-    cluster.run_for(Duration::from_secs(3)).expect("nothing is violated");
+    cluster.init().expect("the cluster initializes");
+    cluster.run_for(Duration::from_secs(3)).expect("the invariants hold");
     cluster
 }
 
@@ -68,7 +68,7 @@ fn a_node_whose_sync_fails_stops_and_the_others_lose_nothing() {
     let mut cluster = cluster(4);
     let before =
         cluster.run_client(WITHIN, |host| async move { put(&host.client, "k", "1").await });
-    before.unwrap().expect("all is well");
+    before.unwrap().expect("the write succeeds");
     cluster.fail_next_sync(1);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     let stopped = cluster.failures();
@@ -88,13 +88,13 @@ fn a_replica_whose_log_is_damaged_is_quarantined_and_its_node_and_the_others_go_
     let mut cluster = cluster(5);
     let before =
         cluster.run_client(WITHIN, |host| async move { put(&host.client, "k", "1").await });
-    before.unwrap().expect("all is well");
+    before.unwrap().expect("the write succeeds");
     cluster.crash(1, Crash::Killed);
     // The range of the keyspace `default` comes after the meta range.
     assert!(cluster.damage_log(1, RangeId(2), 1));
     cluster.restart(1);
     cluster.run_for(Duration::from_secs(5)).unwrap();
-    assert_eq!(cluster.failures(), [], "the node goes on");
+    assert_eq!(cluster.failures(), [], "the node keeps running");
     let (told, seen) = cluster
         .run_client(WITHIN, |host| async move {
             let told = host.client.status_of("node-1:7400").await.map(|status| status.quarantine);
@@ -115,8 +115,8 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
         snapshots: SnapshotSettings { log_bytes_max: 128 << 10, ..SnapshotSettings::default() },
         ..Layout::small(5)
     });
-    cluster.init().expect("its nodes found it");
-    cluster.run_for(Duration::from_secs(3)).expect("nothing is violated");
+    cluster.init().expect("the cluster initializes");
+    cluster.run_for(Duration::from_secs(3)).expect("the invariants hold");
     let write = |cluster: &mut Cluster, from: u32, count: u32, pause: u64| {
         let written = cluster.run_client(WITHIN, move |host| async move {
             for at in from..from + count {
@@ -125,7 +125,7 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
             }
             Ok::<_, latitude_types::Error>(())
         });
-        written.unwrap().expect("two of three are there");
+        written.unwrap().expect("two of three nodes are a quorum");
     };
     cluster.isolate(3);
     write(&mut cluster, 0, 400, 1);
@@ -133,7 +133,11 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     cluster.slow_disk(3, Duration::from_secs(2));
     cluster.heal();
     write(&mut cluster, 400, 150, 100);
-    assert_eq!(cluster.snapshots_installed() - installed, 1, "then it goes on by the log");
+    assert_eq!(
+        cluster.snapshots_installed() - installed,
+        1,
+        "the replica then catches up from the log"
+    );
     cluster.slow_disk(3, Duration::ZERO);
     cluster.run_for(Duration::from_secs(10)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);

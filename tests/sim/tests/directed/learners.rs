@@ -63,9 +63,9 @@ fn a_learner_serves_sequential_reads_near_by_and_says_what_it_is() {
         for _ in 0..20 {
             let asked = host.now();
             let answer = near.get("k").await?;
-            ensure!(host.now() - asked < ONE_WAY, "a read near by took {:?}", host.now() - asked);
+            ensure!(host.now() - asked < ONE_WAY, "a nearby read took {:?}", host.now() - asked);
             ensure!(answer.value.is_some_and(|value| &value.bytes[..] == b"1"));
-            let receipt = answer.receipt.context("a receipt was asked for")?;
+            let receipt = answer.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(LEARNER), "{receipt}");
             ensure!(receipt.role == Some(Role::Learner), "{receipt}");
             ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
@@ -107,9 +107,9 @@ fn a_learner_is_counted_neither_for_a_write_nor_for_a_read_nor_for_a_closed_time
         run_near(&mut cluster, LEARNER, |host| async move {
             let near = host.client.keyspace(KEYSPACE).with_level(Level::Sequential);
             let near = near.with_timeout(Duration::from_secs(4));
-            ensure!(near.get("k").await?.value.is_some(), "what is known is answered");
+            ensure!(near.get("k").await?.value.is_some(), "the learner serves its own state");
             let fresh = near.with_max_staleness(Duration::from_millis(900));
-            ensure!(fresh.get("k").await.is_err(), "no quorum, no time is closed");
+            ensure!(fresh.get("k").await.is_err(), "a timestamp was closed without a quorum");
             Ok(())
         });
         cluster.heal();
@@ -170,7 +170,7 @@ fn p7_a_leader_that_was_replaced_closes_no_time_for_its_learner() {
         let session = Session::new();
         let keyspace = host.client.keyspace(KEYSPACE).with_session(session.clone());
         keyspace.with_timeout(Duration::from_secs(40)).put("k", "new").await?;
-        session.token().context("it has seen its write")
+        session.token().context("the session has no token")
     });
     run_near(&mut cluster, LEARNER, move |host| {
         let token = token.clone();

@@ -17,20 +17,20 @@ fn proof(cluster: &mut Cluster) -> Proof {
         let keyspace = host.client.keyspace("default").with_level(Level::Strict);
         keyspace.with_receipt(latitude_client::ReceiptDetail::Full).get("k").await
     });
-    let answer = read.expect("it ends").expect("it is served");
+    let answer = read.expect("the client finishes").expect("it is served");
     assert_eq!(&answer.value.expect("it was written").bytes[..], b"v");
     answer.receipt.and_then(|receipt| receipt.proof).expect("a full receipt")
 }
 
 fn founded(layout: Layout) -> Cluster {
     let mut cluster = Cluster::new(layout);
-    cluster.init().expect("a cluster is made");
-    cluster.run_for(Duration::from_secs(3)).expect("nothing breaks");
+    cluster.init().expect("the cluster initializes");
+    cluster.run_for(Duration::from_secs(3)).expect("the invariants hold");
     let put = cluster.run_client(WITHIN, |host| async move {
         host.client.keyspace("default").with_level(Level::Strict).put("k", "v").await.map(drop)
     });
-    put.expect("it ends").expect("it is served");
-    cluster.run_for(SETTLED).expect("nothing breaks");
+    put.expect("the client finishes").expect("it is served");
+    cluster.run_for(SETTLED).expect("the invariants hold");
     cluster
 }
 
@@ -38,7 +38,7 @@ fn restart(cluster: &mut Cluster, node: u32, read_mode: ReadMode) {
     cluster.set_read_mode(node, read_mode);
     cluster.crash(node, Crash::Killed);
     cluster.restart(node);
-    cluster.run_for(SETTLED).expect("nothing breaks");
+    cluster.run_for(SETTLED).expect("the invariants hold");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_wall_clock_that_is_set_ends_a_lease_until_a_quorum_has_answered_again() {
         cluster.skew(node, 200);
     }
     assert_eq!(proof(&mut cluster), Proof::ReadIndex);
-    cluster.run_for(Duration::from_secs(1)).expect("nothing breaks");
+    cluster.run_for(Duration::from_secs(1)).expect("the invariants hold");
     assert_eq!(proof(&mut cluster), Proof::Lease);
 }
 
@@ -93,7 +93,7 @@ fn put(value: &'static str) -> wire::Command {
 /// The receipt of a command, if the node serves it.
 fn receipt_at(cluster: &mut Cluster, node: u32, command: wire::Command) -> Option<wire::Receipt> {
     let reply = cluster.run_client(WITHIN, |host| async move { host.send(node, command).await });
-    reply.expect("it ends").ok()?.receipt
+    reply.expect("the client finishes").ok()?.receipt
 }
 
 /// Pitfall 33: the leader does not learn that a voter has restarted without leases, and keeps its lease with
@@ -109,7 +109,7 @@ fn p33_an_early_election_bypasses_no_lease() {
     let leader = (1..=3).find(|node| receipt_at(&mut cluster, *node, put("older")).is_some());
     let leader = leader.expect("the range has a leader");
     let (restarted, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    cluster.run_for(Duration::from_millis(200)).expect("nothing breaks");
+    cluster.run_for(Duration::from_millis(200)).expect("the invariants hold");
 
     cluster.partition(leader, restarted);
     restart(&mut cluster, restarted, ReadMode::ReadIndex);

@@ -162,7 +162,7 @@ fn nodes_that_come_take_their_share_by_themselves() {
             println!("from {before:?} to {counts:?}");
             break;
         }
-        assert!(cluster.now() < deadline, "the nodes that came do not get their share: {counts:?}");
+        assert!(cluster.now() < deadline, "the new nodes do not get their share: {counts:?}");
         cluster.run_for(Duration::from_secs(2)).unwrap();
     }
     cluster.run_for(Duration::from_secs(5)).unwrap();

@@ -139,7 +139,7 @@ fn what_any_node_holds_of_a_lost_one_outlives_it() {
         host.client.admin().create_keyspace(request).await?;
         let ranges = host.client.admin().ranges("near").await?;
         let replicas = ranges[0].replicas.iter().map(|replica| replica.node);
-        replicas.clone().find(|node| *node != LOST).context("there are three")
+        replicas.clone().find(|node| *node != LOST).context("the range has no other replica")
     });
     // Wait until it is admitted as an origin.
     cluster.run_for(Duration::from_secs(3)).unwrap();
@@ -227,7 +227,7 @@ fn a_forgotten_node_that_was_only_cut_off_serves_nothing() {
         }
     };
     cluster.isolate(LOST);
-    assert!(run_near(&mut cluster, LOST, put_at_lost("early")), "it takes writes while cut off");
+    assert!(run_near(&mut cluster, LOST, put_at_lost("early")), "it accepts writes while cut off");
     cluster.run_for(Duration::from_secs(5)).unwrap();
     run_near(&mut cluster, 1, |host| async move {
         host.client.admin().set_node(NodeId(LOST), NodeState::Gone).await?;
@@ -237,7 +237,7 @@ fn a_forgotten_node_that_was_only_cut_off_serves_nothing() {
     cluster.run_for(Duration::from_secs(5)).unwrap();
     assert!(
         !run_near(&mut cluster, LOST, put_at_lost("late")),
-        "it takes writes although forgotten"
+        "it accepts writes although forgotten"
     );
     run_near(&mut cluster, 1, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);

@@ -133,7 +133,7 @@ fn a_running_replica_that_an_audit_cannot_read_is_rebuilt_under_load() {
     let keyspace = run_near(&mut cluster, 1, |host| async move {
         host.client.keyspace(KEYSPACE).put("cold", "v").await?;
         let all = host.client.admin().keyspaces().await?;
-        let found = all.iter().find(|of| of.name == KEYSPACE).context("it was created")?;
+        let found = all.iter().find(|of| of.name == KEYSPACE).context("the keyspace is missing")?;
         Ok(KeyspaceId(found.keyspace_id))
     });
     let running = workload.start(&mut cluster);

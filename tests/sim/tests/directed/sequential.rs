@@ -68,17 +68,17 @@ fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
                 let asked = host.now();
                 let answer = near.get(key).await?;
                 let took = host.now() - asked;
-                let receipt = answer.receipt.context("a receipt was asked for")?;
+                let receipt = answer.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(node), "served by {}", receipt.node);
-                ensure!(took < ONE_WAY, "a read near by took {took:?}");
+                ensure!(took < ONE_WAY, "a nearby read took {took:?}");
                 ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
                 let role = if node == leader { Role::Leader } else { Role::Follower };
                 ensure!(receipt.role == Some(role), "{receipt}");
                 // Staleness counts from the request for a closed timestamp, which was sent one one-way
                 // latency before the leader closed it.
-                let staleness = receipt.staleness.context("a bound is proved")?;
+                let staleness = receipt.staleness.context("the receipt has no staleness")?;
                 ensure!(staleness < Duration::from_millis(500) + 2 * ONE_WAY, "{staleness:?}");
-                let closed = receipt.closed.context("a time is closed")?;
+                let closed = receipt.closed.context("the receipt has no closed timestamp")?;
                 let lag = Duration::from_millis(host.unix_ms().saturating_sub(closed.unix_ms()));
                 ensure!(lag < Duration::from_millis(500) + ONE_WAY, "closed time lags by {lag:?}");
                 tokio::time::sleep(Duration::from_millis(37)).await;
@@ -113,14 +113,14 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
         let answer = sequential.get(key).await?;
         let took = host.now() - asked;
         ensure!(answer.value.is_some_and(|value| &value.bytes[..] == b"1"));
-        let receipt = answer.receipt.context("a receipt was asked for")?;
+        let receipt = answer.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == NodeId(away), "{receipt}");
         ensure!(receipt.proof == Some(Proof::ClosedTime), "{receipt}");
         // To the leader, from there to its quorum (perhaps after the previous heartbeat), and back.
         ensure!(took < 6 * ONE_WAY + Duration::from_millis(50), "{took:?}");
         // Only the leader can prove this bound, so it serves the read.
         let strictest = sequential.with_max_staleness(Duration::ZERO);
-        let receipt = strictest.get(key).await?.receipt.context("a receipt was asked for")?;
+        let receipt = strictest.get(key).await?.receipt.context("the reply has no receipt")?;
         ensure!(receipt.staleness == Some(Duration::ZERO), "{receipt}");
         ensure!(receipt.node == NodeId(leader), "{receipt}");
         ensure!(receipt.level_given == Some(Level::Sequential), "{receipt}");
@@ -233,7 +233,7 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
     let ahead = run_near(&mut cluster, leader, move |host| async move {
         let session = Session::new();
         host.client.keyspace(KEYSPACE).with_session(session.clone()).put(key, "2").await?;
-        session.token().context("it has seen its write")
+        session.token().context("the session has no token")
     });
     run_near(&mut cluster, cut_off, move |host| {
         let ahead = ahead.clone();
@@ -269,7 +269,7 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
             .with_timeout(Duration::from_secs(8));
         ensure!(strict.get(key).await.is_err(), "no quorum, no strict answer");
         let answer = strict.with_accept([Level::Sequential]).get(key).await?;
-        let receipt = answer.receipt.context("a receipt was asked for")?;
+        let receipt = answer.receipt.context("the reply has no receipt")?;
         ensure!(receipt.level_asked == Some(Level::Strict), "{receipt}");
         ensure!(receipt.level_given == Some(Level::Sequential), "{receipt}");
         Ok(())
@@ -318,7 +318,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         others.iter().for_each(|other| cluster.release(leader, *other));
         let deadline = cluster.now() + WITHIN;
         while !(writer.is_ready() && reader.is_ready()) {
-            assert!(cluster.now() < deadline, "neither may wait for ever");
+            assert!(cluster.now() < deadline, "a client waits forever");
             cluster.step().unwrap();
         }
         let (read, token) = reader.take().unwrap().unwrap();
@@ -328,7 +328,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
             seen[usize::from(below)] += 1;
             assert!(
                 !below || read.is_some_and(|value| &value.bytes[..] == b"e"),
-                "seed {seed}: the session stands at {stood} and has not seen what is below"
+                "seed {seed}: the session timestamp is {stood}, but it missed an earlier write"
             );
         }
     }
@@ -375,7 +375,7 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
             // A higher timestamp is closed, and a read relies on it.
             let fresh = patient.clone().with_max_staleness(Duration::from_millis(500));
             fresh.with_level(Level::Sequential).get(key).await?;
-            session.token().context("it has seen its write")
+            session.token().context("the session has no token")
         });
         assert_eq!(near.get(), 1);
         let stood = Token::decode(&BASE64.decode(&token).unwrap()).unwrap().stood();
@@ -385,8 +385,9 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
             loop {
                 let ranges = admin.ranges(KEYSPACE).await?;
                 let of_key = ranges.iter().filter(|range| &range.start[..] <= key.as_bytes());
-                let range =
-                    of_key.max_by_key(|range| range.start.clone()).context("it is there")?;
+                let range = of_key
+                    .max_by_key(|range| range.start.clone())
+                    .context("no range has the key")?;
                 if range.leader == old {
                     return Ok(());
                 }
@@ -398,11 +399,11 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
         let outcome = writers.into_iter().find_map(|writer| writer.take().unwrap()).unwrap();
         assert!(
             outcome.is_err_and(|error| error.may_have_applied()),
-            "seed {seed}: it was stamped"
+            "seed {seed}: the write got a timestamp"
         );
         let last = run_near(&mut cluster, old, move |host| async move {
             let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
-            let found = keyspace.get(key).await?.value.context("it was written")?;
+            let found = keyspace.get(key).await?.value.context("the written key is missing")?;
             ensure!(&found.bytes[..] == b"c", "seed {seed}: {found:?}");
             Ok(keyspace.put(key, "f").await?.value.time)
         });
@@ -417,7 +418,7 @@ fn tokens_from_the_future_and_from_elsewhere_are_refused() {
     let mut cluster = cluster(16);
     run_near(&mut cluster, 1, |host| async move {
         let about = host.client.cluster().await?;
-        let ours = about.identity.context("it is initialized")?;
+        let ours = about.identity.context("the cluster is not initialized")?;
         let at = |cluster, ahead_ms| {
             let mut token = Token::new(cluster);
             let time = Timestamp::from_ms(about.clock.ms() + ahead_ms);
@@ -429,7 +430,10 @@ fn tokens_from_the_future_and_from_elsewhere_are_refused() {
         };
         let asked = host.now();
         with(at(ours, 400)?).get("k000").await?;
-        ensure!(host.now() - asked > Duration::from_millis(50), "it was waited for");
+        ensure!(
+            host.now() - asked > Duration::from_millis(50),
+            "the node did not wait for the token's clock"
+        );
         let error = with(at(ours, 60_000)?).get("k000").await.unwrap_err();
         ensure!(error.reason.name() == "TOKEN_FROM_FUTURE", "{error}");
         let restored = ClusterIdentity { incarnation: ours.incarnation + 1, ..ours };

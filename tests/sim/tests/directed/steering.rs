@@ -23,7 +23,7 @@ fn five_nodes(seed: u64, rebalance: bool) -> Cluster {
 /// The first range of the workload, and the nodes that hold it.
 async fn first_range(admin: &Admin) -> Result<(RangeId, BTreeSet<u32>)> {
     let ranges = admin.ranges(KEYSPACE).await?;
-    let range = ranges.first().context("the keyspace has a range")?;
+    let range = ranges.first().context("the keyspace has no range")?;
     let nodes = range.replicas.iter().map(|replica| replica.node).collect();
     Ok((RangeId(range.range_id), nodes))
 }
@@ -65,7 +65,8 @@ fn a_node_that_is_to_stay_after_all_keeps_what_has_not_moved() {
         admin.set_node(NodeId(2), NodeState::Up).await?;
         sleep(Duration::from_secs(20)).await;
         let nodes = admin.nodes().await?;
-        let node = nodes.iter().find(|node| node.node == 2).context("it is in the cluster")?;
+        let node =
+            nodes.iter().find(|node| node.node == 2).context("the node is not in the cluster")?;
         ensure!(node.live && node.state() == NodeState::Up, "{node:?}");
         Ok(node.replicas)
     });

@@ -50,7 +50,7 @@ async fn find(host: &ClientHost) -> Result<()> {
         let sum = of(LIKES).counter("photo").await?.value;
         ensure!(sum == ADDS + 1, "{level}: {sum} likes");
         let gone = of(CARTS).members("bob").await?.value;
-        ensure!(gone.is_empty(), "{level}: what was removed is back: {gone:?}");
+        ensure!(gone.is_empty(), "{level}: a removed element is back: {gone:?}");
         let there = of(CARTS).members("alice").await?.value;
         ensure!(there == ["milk"], "{level}: {there:?}");
     }

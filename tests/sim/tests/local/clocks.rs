@@ -84,7 +84,7 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
         for (at, key) in KEYS.into_iter().enumerate() {
             let level = [Level::Causal, Level::Strict][at % 2];
             let put = keyspace.clone().with_level(level).put(key, "of the others").await?;
-            let receipt = put.receipt.context("a receipt was asked for")?;
+            let receipt = put.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node != NodeId(liar), "{receipt}");
             let time = put.value.time.unix_ms();
             let ahead = Duration::from_millis(time.saturating_sub(host.unix_ms()));
@@ -102,7 +102,7 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
             for key in KEYS {
                 for level in Level::ALL {
                     let got = keyspace.clone().with_level(level).get(key).await?;
-                    let got = got.value.context("it was written")?;
+                    let got = got.value.context("the written key is missing")?;
                     ensure!(&got.bytes[..] == b"of the others", "{level} at {node}: {got:?}");
                 }
             }
@@ -110,7 +110,7 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
             let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
             let near = near.with_receipt(ReceiptDetail::Short);
             let put = near.put(format!("{}/{node}", KEYS[0]), "v").await?;
-            let receipt = put.receipt.context("a receipt was asked for")?;
+            let receipt = put.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(node), "{receipt}");
             Ok(())
         });
@@ -129,8 +129,8 @@ fn writes_at(cluster: &mut Cluster, node: u32) {
         };
         for level in [Level::Causal, Level::Eventual] {
             let put =
-                origin(level).put("k", "v").await.context("a node with a right time serves")?;
-            let receipt = put.receipt.context("a receipt was asked for")?;
+                origin(level).put("k", "v").await.context("a node with a correct clock refused")?;
+            let receipt = put.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(node), "{receipt}");
         }
         origin(Level::Strict).put("k", "v").await?;

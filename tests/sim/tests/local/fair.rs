@@ -40,9 +40,12 @@ fn crowd(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
 
 /// The total number of background puts. The clients must still be running, or the measurement had no load.
 fn done(cluster: &mut Cluster, crowd: Vec<Pending<Result<usize>>>) -> usize {
-    assert!(crowd.iter().all(|client| !client.is_ready()), "the crowd was gone before the end");
+    assert!(
+        crowd.iter().all(|client| !client.is_ready()),
+        "the background load ended before the measurement"
+    );
     cluster.run_for(2 * LASTS).unwrap();
-    crowd.into_iter().map(|client| client.take().expect("it has ended").unwrap()).sum()
+    crowd.into_iter().map(|client| client.take().expect("the client has finished").unwrap()).sum()
 }
 
 /// The highest latency of some strict puts from near the leader.
@@ -69,7 +72,7 @@ async fn folds(host: ClientHost) -> Result<Duration> {
         let taken = host.now();
         loop {
             let got = near.get(KEYS[0]).await?;
-            if got.receipt.context("a receipt was asked for")?.unfolded.is_empty() {
+            if got.receipt.context("the reply has no receipt")?.unfolded.is_empty() {
                 break;
             }
             ensure!(host.now() - taken < WITHIN / 2, "it is not folded");
@@ -94,7 +97,7 @@ fn measured<F: Future<Output = Result<Duration>> + 'static>(
     cluster.run_for(LASTS / 4).unwrap();
     let beside = run_near(&mut cluster, leader, &measure);
     let done = done(&mut cluster, crowd);
-    assert!(done > 10 * CROWD, "it was no crowd: {done}");
+    assert!(done > 10 * CROWD, "too few background puts: {done}");
     (alone, beside, done)
 }
 

@@ -69,7 +69,7 @@ async fn write(host: ClientHost, node: u32, value: String) -> Result<()> {
     for (at, key) in keys(node).enumerate() {
         let level = [Level::Causal, Level::Eventual][at % 2];
         let put = near.clone().with_level(level).put(key, value.clone()).await?;
-        let receipt = put.receipt.context("a receipt was asked for")?;
+        let receipt = put.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == NodeId(node), "{receipt}");
     }
     Ok(())
@@ -81,7 +81,7 @@ async fn await_all(host: ClientHost, level: Level, value: String, near: u32) -> 
     let keyspace = keyspace.with_level(level).with_timeout(Duration::from_secs(2));
     let is_there = async |key: String| loop {
         if let Ok(got) = keyspace.get(&key).await {
-            let receipt = got.receipt.context("a receipt was asked for")?;
+            let receipt = got.receipt.context("the reply has no receipt")?;
             let is_near = level == Level::Strict || receipt.node == NodeId(near);
             if is_near && got.value.is_some_and(|got| got.bytes == value.as_bytes()) {
                 return Ok(());

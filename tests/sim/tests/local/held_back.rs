@@ -35,7 +35,7 @@ fn follow(cluster: &mut Cluster, node: u32, key: &'static str) -> Vec<(HeldBack,
         let put = command(KEYSPACE, Level::Causal, put(key, "v"));
         let put = wire::Command { id: Some(new_id(&host, 1)), ..put };
         let range =
-            host.send(node, put).await?.receipt.context("a receipt was asked for")?.range_id;
+            host.send(node, put).await?.receipt.context("the reply has no receipt")?.range_id;
         let (mut said, began) = (Vec::new(), host.now());
         while host.now() < began + Duration::from_secs(5) {
             let Some(of) = own(&host, &address, node, range).await? else { break };

@@ -43,9 +43,9 @@ fn a_node_that_lags_behind_more_than_is_kept_for_it_has_the_rest_by_the_log() {
             for level in [Level::Causal, Level::Eventual] {
                 for at in 0..WRITES {
                     let got = near.clone().with_level(level).get(key(at)).await?;
-                    let receipt = got.receipt.context("a receipt was asked for")?;
+                    let receipt = got.receipt.context("the reply has no receipt")?;
                     ensure!(receipt.node == NodeId(3), "{level}: {receipt}");
-                    let found = got.value.context("it was acknowledged")?.bytes;
+                    let found = got.value.context("an acknowledged write is missing")?.bytes;
                     ensure!(found == format!("{at:0width$}", width = VALUE_LEN), "{level}: {at}");
                 }
             }

@@ -44,7 +44,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
         let mut took = Vec::new();
         let refused = loop {
             let at = took.len();
-            ensure!(at < 10 * QUOTA / VALUE_LEN, "nothing ends it");
+            ensure!(at < 10 * QUOTA / VALUE_LEN, "the quota never fills");
             let asked = host.now();
             match near.put(key(at), value(at)).await {
                 Ok(_) => took.push(host.now() - asked),
@@ -71,7 +71,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
                 let asked = host.now();
                 let got = near.clone().with_level(level).get(key(at)).await?;
                 ensure!(host.now() - asked < ONE_WAY, "{level}: it took {:?}", host.now() - asked);
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(3), "{level}: {receipt}");
                 let got = got.value.map(|value| value.bytes);
                 ensure!(got.as_deref() == Some(value(at).as_bytes()), "{level}: {got:?}");

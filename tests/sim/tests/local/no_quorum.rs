@@ -159,7 +159,7 @@ fn the_sdk_falls_back_at_once_near_a_former_leader_and_near_a_follower() {
             let written = host.now();
             let get = strict.get(KEYS[0]).await?.receipt;
             for (receipt, took) in [(put, written - began), (get, host.now() - written)] {
-                let receipt = receipt.context("one is given")?;
+                let receipt = receipt.context("the reply has no receipt")?;
                 ensure!(receipt.level_given == Some(Level::Causal), "{receipt}");
                 ensure!(receipt.fallback.as_deref() == Some("NO_QUORUM"), "{receipt}");
                 ensure!(took <= AT_ONCE, "it took {took:?}: {receipt}");
@@ -196,7 +196,8 @@ fn a_quiet_range_a_transfer_an_election_and_a_restart_are_no_lost_quorum() {
                         }
                     }
                 }
-                let receipt = accepting.put("k", "v").await?.receipt.context("one is given")?;
+                let receipt =
+                    accepting.put("k", "v").await?.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.level_given == Some(Level::Strict), "{receipt}");
                 sleep(Duration::from_millis(50)).await;
             }
@@ -219,7 +220,7 @@ fn a_quiet_range_a_transfer_an_election_and_a_restart_are_no_lost_quorum() {
     is_over.set(true);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     for client in clients {
-        let served = client.take().expect("it has ended").unwrap();
+        let served = client.take().expect("the client has finished").unwrap();
         assert!(served > 50, "{served}");
     }
 }

@@ -61,7 +61,8 @@ async fn ranges(host: &ClientHost, keyspace: &str) -> Result<Vec<RangeId>> {
 /// A node's report on an origin, for every range.
 async fn origins(host: &ClientHost, at: u32, of: u32) -> Result<Vec<OriginStatus>> {
     let nodes = host.client.admin().nodes().await?;
-    let asked = nodes.iter().find(|node| node.node == at).context("it is a node")?;
+    let asked =
+        nodes.iter().find(|node| node.node == at).context("the node is not in the cluster")?;
     let reply = host.client.origins_at(&asked.address, "").await?;
     Ok(reply.origins.into_iter().filter(|origin| origin.node == of).collect())
 }
@@ -76,7 +77,7 @@ fn taken_by(cluster: &mut Cluster, near: u32) -> Vec<NodeId> {
         keyspace.get(KEYS[0]).await?;
         for key in KEYS {
             let put = keyspace.put(key, "mine").await?;
-            taken_by.push(put.receipt.context("a receipt was asked for")?.node);
+            taken_by.push(put.receipt.context("the reply has no receipt")?.node);
         }
         Ok(taken_by)
     })
@@ -171,13 +172,16 @@ fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = keyspace.with_receipt(ReceiptDetail::Full).get(KEYS[1]).await?;
         ensure!(got.value.is_none(), "no other node has it");
-        let range = got.receipt.context("a receipt was asked for")?.range;
+        let range = got.receipt.context("the reply has no receipt")?.range;
         let admin = host.client.admin();
         let error = admin.seal(range, NodeId(2), Duration::from_secs(3)).await.unwrap_err();
         ensure!(error.reason == Reason::SealPending && error.is_retryable(), "{error}");
         ensure!(error.message.contains("n2") && error.message.contains("not heard"), "{error}");
         let found = origins(&host, 1, 2).await?;
-        let of_range = found.iter().find(|of| of.range_id == range.0).context("it is one")?;
+        let of_range = found
+            .iter()
+            .find(|of| of.range_id == range.0)
+            .context("the node is not an origin of the range")?;
         ensure!(of_range.state() == OriginState::Sealing && !of_range.live, "{of_range:?}");
         // Other nodes are not affected.
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
@@ -215,7 +219,7 @@ fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
     let sealed = run_near(&mut cluster, 1, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = keyspace.with_receipt(ReceiptDetail::Full).get(KEYS[0]).await?;
-        let range = got.receipt.context("a receipt was asked for")?.range;
+        let range = got.receipt.context("the reply has no receipt")?.range;
         let sealed = host.client.admin().seal(range, NodeId(2), Duration::from_secs(10)).await?;
         Ok(sealed)
     });
@@ -227,7 +231,7 @@ fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
         let session = Session::new();
         let near = host.client.keyspace(KEYSPACE).with_session(session.clone());
         near.with_level(Level::Causal).put(KEYS[1], "unheard").await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
     cluster.crash(2, Crash::PowerLost);
     run_near(&mut cluster, 1, move |host| {
@@ -241,7 +245,7 @@ fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
             };
             for level in [Level::Strict, Level::Sequential, Level::Causal] {
                 let got = keyspace()?.with_level(level).get(KEYS[0]).await?;
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 let capped: Vec<_> = receipt.capped.iter().map(|(of, at)| (*of, at.0)).collect();
                 ensure!(capped == [(NodeId(2), last)], "{level}: {capped:?}");
                 // The SDK would retry at node 2 if it were up.
@@ -254,7 +258,7 @@ fn no_request_waits_for_a_sealed_origin_that_is_out_of_reach() {
                 ensure!(refused.reason == expected, "{level}: {refused}");
             }
             let put = keyspace()?.with_level(Level::Strict).put(KEYS[0], "after").await?;
-            let capped = put.receipt.context("a receipt was asked for")?.capped;
+            let capped = put.receipt.context("the reply has no receipt")?.capped;
             ensure!(capped.len() == 1, "{capped:?}");
             Ok(())
         }

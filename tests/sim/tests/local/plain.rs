@@ -73,9 +73,16 @@ fn a_node_without_a_replica_finds_the_ones_that_are_left() {
     cluster.init().unwrap();
     create(&mut cluster, "spread", wire::ValueType::Register);
     let (first, outside) = run_near(&mut cluster, 1, |host| async move {
-        let range = host.client.admin().ranges("spread").await?.pop().context("it has one")?;
+        let range = host
+            .client
+            .admin()
+            .ranges("spread")
+            .await?
+            .pop()
+            .context("the keyspace has no range")?;
         let on: Vec<u32> = range.replicas.iter().map(|replica| replica.node).collect();
-        let outside = (1..=5).find(|node| !on.contains(node)).context("it is not everywhere")?;
+        let outside =
+            (1..=5).find(|node| !on.contains(node)).context("every node has a replica")?;
         Ok((on[0], outside))
     });
     cluster.crash(first, Crash::PowerLost);
@@ -85,7 +92,7 @@ fn a_node_without_a_replica_finds_the_ones_that_are_left() {
             host.send(outside, wire::Command { level, ..plain("spread", put("k", value)) }).await?;
             let read = host.send(outside, wire::Command { level, ..plain("spread", get("k")) });
             let Some(wire::reply::Result::Get(got)) = read.await?.result else {
-                bail!("a get is answered otherwise")
+                bail!("the reply is not that of a get")
             };
             ensure!(got.value.as_deref() == Some(value.as_bytes()), "{got:?}");
         }
@@ -106,7 +113,7 @@ fn an_operation_waits_until_the_local_writes_of_its_session_can_be_folded() {
         let session = Session::new();
         let near = host.client.keyspace(KEYSPACE).with_session(session.clone());
         near.with_level(Level::Causal).put(key, "unheard").await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
     let reads = [leader, other].map(|node| {
         let token = decoded(&token).0;
@@ -121,7 +128,7 @@ fn an_operation_waits_until_the_local_writes_of_its_session_can_be_folded() {
     cluster.run_for(Duration::from_secs(12)).unwrap();
     for read in reads {
         let Some(wire::reply::Result::Get(got)) = read.take().unwrap().unwrap().result else {
-            panic!("a get is answered otherwise")
+            panic!("the reply is not that of a get")
         };
         assert_eq!(got.value.as_deref(), Some(&b"unheard"[..]));
     }

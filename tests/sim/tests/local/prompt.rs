@@ -54,7 +54,7 @@ async fn watch(
         let mut left = Vec::new();
         for Taken { key, leader, at } in open {
             let got = near.get(&key).await?;
-            let receipt = got.receipt.context("a receipt was asked for")?;
+            let receipt = got.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(node), "{receipt}");
             match got.value.is_some() && receipt.unfolded.is_empty() {
                 true => lags.push(host.now() - at),
@@ -63,7 +63,7 @@ async fn watch(
         }
         open = left;
         tokio::time::sleep(Duration::from_millis(2)).await;
-        ensure!(host.now() - looked_at < FOLDED_WITHIN, "it looks too seldom");
+        ensure!(host.now() - looked_at < FOLDED_WITHIN, "the polling is too slow");
     }
     Ok(lags)
 }
@@ -79,7 +79,7 @@ fn a_local_write_is_folded_within_a_quarter_of_a_second_and_a_round_trip() {
             let (regions, taken) = (regions.clone(), Arc::clone(&taken));
             cluster.start_client(WITHIN, move |host| async move {
                 let place = regions.iter().position(|region| *region == host.region);
-                let node = place.context("clients are in regions")? as u32 + 1;
+                let node = place.context("the client's region has no node")? as u32 + 1;
                 let led = leaders.iter().filter(|leader| **leader == node).count();
                 let wanted = led * regions.len() * WRITES / KEYS.len();
                 let (_, lags) =
@@ -89,7 +89,8 @@ fn a_local_write_is_folded_within_a_quarter_of_a_second_and_a_round_trip() {
         })
         .collect();
     cluster.run_for(WITHIN).unwrap();
-    let ended = clients.iter().map(|client| client.take().expect("it has ended").unwrap());
+    let ended =
+        clients.iter().map(|client| client.take().expect("the client has finished").unwrap());
     let mut lags: Vec<_> = ended.flatten().collect();
     assert_eq!(lags.len(), regions.len() * WRITES);
     lags.sort();
@@ -115,7 +116,7 @@ fn a_strict_read_after_a_local_write_of_its_session_takes_no_second_round_trip()
                 let asked = host.now();
                 let got = keyspace.with_level(Level::Strict).get(key).await?;
                 let is_mine = got.value.is_some_and(|got| &got.bytes[..] == b"mine");
-                ensure!(is_mine || !writes, "it does not see what it wrote");
+                ensure!(is_mine || !writes, "the session misses its own write");
                 Result::<Duration>::Ok(host.now() - asked)
             })
         };

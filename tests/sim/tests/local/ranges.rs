@@ -39,7 +39,7 @@ fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         let ranges = host.client.admin().ranges("dropped").await?;
-        Ok(RangeId(ranges.first().context("it has one")?.range_id))
+        Ok(RangeId(ranges.first().context("the keyspace has no range")?.range_id))
     });
     cluster.range_dropped(dropped);
     run_near(&mut cluster, 1, |host| async move {
@@ -78,7 +78,7 @@ fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
     let range = run_near(&mut cluster, 3, move |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
         let put = near.with_receipt(ReceiptDetail::Full).put(broken, "taken before").await?;
-        let receipt = put.receipt.context("a receipt was asked for")?;
+        let receipt = put.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == NodeId(3), "{receipt}");
         Ok(receipt.range)
     });
@@ -93,9 +93,10 @@ fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
         let session = Session::new();
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
         let near = near.with_session(session.clone()).with_receipt(ReceiptDetail::Full);
-        let receipt = near.put(whole, "taken after").await?.receipt.context("one is given")?;
+        let receipt =
+            near.put(whole, "taken after").await?.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == NodeId(3), "{receipt}");
-        session.token().context("the session has written")
+        session.token().context("the session has no token")
     });
     cluster.run_for(Duration::from_secs(1)).unwrap();
     for node in [1, 2] {
@@ -108,7 +109,7 @@ fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
                 let session = Session::from_token(&token)?;
                 for (key, expected) in [(whole, "taken after"), (broken, "taken before")] {
                     let got = near.clone().with_session(session.clone()).get(key).await?;
-                    let receipt = got.receipt.context("a receipt was asked for")?;
+                    let receipt = got.receipt.context("the reply has no receipt")?;
                     ensure!(receipt.node == NodeId(node), "{key}: {receipt}");
                     let value = got.value.map(|value| value.bytes);
                     ensure!(value.as_deref() == Some(expected.as_bytes()), "{key}: {value:?}");
@@ -174,7 +175,7 @@ fn a_token_names_what_a_node_with_a_replica_of_a_new_range_does_not_show() {
                     // There are writes in other keyspaces, so that progress is reported.
                     near("busy").put("k", "v").await?;
                     near("busy").with_session(session.clone()).get("k").await?;
-                    tokens.push(session.token().context("the session has read")?);
+                    tokens.push(session.token().context("the session has no token")?);
                 }
                 Ok(tokens)
             }

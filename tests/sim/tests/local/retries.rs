@@ -69,7 +69,8 @@ fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() 
     cluster.isolate(away);
     let range = run_near(&mut cluster, leader, move |host| async move {
         let admin = host.client.admin();
-        let range = admin.ranges(COUNTERS).await?.first().context("it has one")?.range_id;
+        let range =
+            admin.ranges(COUNTERS).await?.first().context("the keyspace has no range")?.range_id;
         let (range, origin) = (RangeId(range), NodeId(origin));
         admin.seal(range, origin, Duration::from_secs(5)).await?;
         admin.admit(range, origin, Duration::from_secs(5)).await?;
@@ -113,7 +114,7 @@ fn the_retry_of_a_folded_put_takes_no_delta_at_any_node() {
         ensure!(takes_delta(1).await?);
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in 1..=3 {
-            ensure!(!takes_delta(node).await?, "node {node} has taken it again");
+            ensure!(!takes_delta(node).await?, "node {node} has stored a second delta");
         }
         Ok(())
     });

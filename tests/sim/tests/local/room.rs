@@ -19,7 +19,7 @@ async fn put(host: &ClientHost, level: Level, field: String) -> Result<NodeId> {
     let maps = host.client.keyspace(MAPS).with_level(level).with_receipt(ReceiptDetail::Full);
     let maps = maps.with_timeout(Duration::from_secs(20));
     let put = maps.map_put(KEY, field, vec![1; VALUE_LEN]).await?;
-    Ok(put.receipt.context("a receipt was asked for")?.node)
+    Ok(put.receipt.context("the reply has no receipt")?.node)
 }
 
 fn is_full(refused: &anyhow::Error) -> bool {

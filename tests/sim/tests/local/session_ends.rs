@@ -122,7 +122,7 @@ fn what_a_session_saw_and_ended_does_not_come_back_when_it_is_folded() {
             operate(&near, added).await?;
             let got = near.with_session(session.clone()).get_any(key).await?;
             ensure!(got.value.value == seen, "{:?}", got.value);
-            let receipt = got.receipt.context("a receipt was asked for")?;
+            let receipt = got.receipt.context("the reply has no receipt")?;
             let unfolded: Vec<_> = receipt.unfolded.iter().map(|of| of.node).collect();
             ensure!(unfolded == [NodeId(x)], "{receipt}");
             let asked = host.now();

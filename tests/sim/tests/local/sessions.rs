@@ -28,7 +28,7 @@ fn a_strict_operation_without_its_sessions_local_writes_is_not_done_and_says_why
         let session = Session::new();
         let near = host.client.keyspace(KEYSPACE).with_session(session.clone());
         near.with_level(Level::Causal).put(key, "unheard").await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
     let before = token.clone();
     run_near(&mut cluster, leader, move |host| {
@@ -98,7 +98,7 @@ fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
             let session = Session::new();
             let sets = host.client.keyspace(SETS).with_level(level).with_session(session.clone());
             sets.set_add("k", element).await?;
-            session.token().context("it has written")
+            session.token().context("the session has no token")
         })
     };
     let by_log = added(&mut cluster, leader, Level::Strict, "by log");
@@ -120,7 +120,7 @@ fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
                 ensure!(refused.reason == Reason::ReplicaBehind, "{refused}");
                 ensure!(!refused.may_have_applied(), "{refused}");
                 let taken = host.send(x, at_x(Operation::SetAdd(add), 2)).await?;
-                let receipt = taken.receipt.context("a receipt was asked for")?;
+                let receipt = taken.receipt.context("the reply has no receipt")?;
                 ensure!(!receipt.covers_session, "{receipt:?}");
                 Ok(())
             }
@@ -163,7 +163,7 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
         let session = Session::new();
         let near = host.client.keyspace(KEYSPACE).with_session(session.clone());
         near.with_level(Level::Causal).put(KEYS[0], "unheard").await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
     let before = token.clone();
     run_near(&mut cluster, y, move |host| {
@@ -180,13 +180,13 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
                 let asked = host.now();
                 let got = of_session.get(key).await?;
                 ensure!(host.now() - asked < ONE_WAY, "it took {:?}", host.now() - asked);
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(y), "{receipt}");
                 ensure!(!receipt.covers_session, "{key}: {receipt}");
                 let got = got.value.map(|value| value.bytes);
                 ensure!(got.as_deref() == expected, "{key}: {got:?}");
             }
-            let after = session.token().context("it has read")?;
+            let after = session.token().context("the session has no token")?;
             let (before, after) = (decoded(&token).1, decoded(&after).1);
             ensure!(after.past().seen == before.past().seen, "{after:?}");
             // It may list fewer log entries, because every replica has them.
@@ -196,7 +196,7 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
             // A causal read would have added a dependency.
             let session = Session::new();
             causal.with_session(session.clone()).get(KEYS[1]).await?;
-            let after = decoded(&session.token().context("it has read")?).1;
+            let after = decoded(&session.token().context("the session has no token")?).1;
             ensure!(after.past().seen.of(NodeId(y)) > before.past().seen.of(NodeId(y)));
             // It would also wait for the missing write.
             let refused = get_at(&host, y, Level::Causal, KEYS[0], &decoded(&token).0).await;
@@ -215,11 +215,11 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
                 let keyspace = host.client.keyspace(KEYSPACE).with_session(session);
                 let keyspace = keyspace.with_level(level).with_receipt(ReceiptDetail::Full);
                 let got = keyspace.get(KEYS[0]).await?;
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.covers_session, "{level}: {receipt}");
                 ensure!(got.value.is_some_and(|value| &value.bytes[..] == b"unheard"), "{level}");
                 let put = keyspace.put(KEYS[2], "next").await?;
-                let receipt = put.receipt.context("a receipt was asked for")?;
+                let receipt = put.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.covers_session, "{level}: {receipt}");
             }
             Ok(())
@@ -252,7 +252,7 @@ fn who_reads_a_log_write_reads_on_only_where_its_causes_are() {
             (at, _) = get_at(&host, z, Level::Eventual, effect, &[]).await?;
         }
         let (got, _) = get_at(&host, z, Level::Eventual, cause, &[]).await?;
-        ensure!(got.is_none(), "it came too soon to show anything: {got:?}");
+        ensure!(got.is_none(), "the cause arrived too early for this test: {got:?}");
         let (got, reply) = get_at(&host, z, Level::Causal, effect, &[]).await?;
         ensure!(got.as_deref() == Some("b"), "{got:?}");
         // The same through a session's token, as another client would use it.

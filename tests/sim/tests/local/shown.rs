@@ -26,7 +26,7 @@ fn receipts_tell_where_a_local_write_is() {
         let near = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
         let causal = near.clone().with_level(Level::Causal).with_session(Session::new());
         let put = causal.put(key, "v").await?;
-        let receipt = put.receipt.context("a receipt was asked for")?;
+        let receipt = put.receipt.context("the reply has no receipt")?;
         ensure!(receipt.proof == Some(Proof::Durable), "{receipt}");
         ensure!(receipt.durable_on == [NodeId(x)], "{:?}", receipt.durable_on);
         ensure!(receipt.duplicate == Some(Duplicate::No) && receipt.retry_safe, "{receipt:?}");
@@ -35,7 +35,7 @@ fn receipts_tell_where_a_local_write_is() {
         ensure!(receipt.log.is_none(), "no log has it: {receipt:?}");
         for keyspace in [causal, near.with_level(Level::Eventual)] {
             let got = keyspace.get(key).await?;
-            let read = got.receipt.context("a receipt was asked for")?;
+            let read = got.receipt.context("the reply has no receipt")?;
             let [unfolded] = &read.unfolded[..] else { anyhow::bail!("{read:?}") };
             ensure!((unfolded.node, unfolded.count) == (NodeId(x), 1), "{read:?}");
             ensure!(Some(unfolded.highest) == receipt.as_of, "{read:?}");
@@ -48,7 +48,7 @@ fn receipts_tell_where_a_local_write_is() {
     run_near(&mut cluster, elsewhere, move |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = strict.with_receipt(ReceiptDetail::Full).get(key).await?;
-        let receipt = got.receipt.context("a receipt was asked for")?;
+        let receipt = got.receipt.context("the reply has no receipt")?;
         ensure!(got.value.is_none() && receipt.version.is_none(), "{receipt:?}");
         ensure!(receipt.unfolded.is_empty(), "a strict read sees the log alone: {receipt:?}");
         Ok(())
@@ -60,10 +60,10 @@ fn receipts_tell_where_a_local_write_is() {
             for level in Level::ALL {
                 let keyspace = host.client.keyspace(KEYSPACE).with_level(level);
                 let got = keyspace.with_receipt(ReceiptDetail::Full).get(key).await?;
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.unfolded.is_empty(), "{level} at {node}: {receipt:?}");
                 ensure!(receipt.version == Some(version), "{level} at {node}: {receipt:?}");
-                let value = got.value.context("it was acknowledged")?;
+                let value = got.value.context("an acknowledged write is missing")?;
                 ensure!(value.version == version && &value.bytes[..] == b"v", "{value:?}");
             }
             Ok(())
@@ -187,7 +187,7 @@ fn a_laggard_gets_from_another_what_that_one_has_folded() {
                 for (node, unfolded) in [(x, &[][..]), (y, &[of][..])] {
                     let (got, reply) = get_at(&host, node, level, &key(of), &[]).await?;
                     ensure!(got.as_deref() == Some(&expected[..]), "{level} at {node}: {got:?}");
-                    let receipt = reply.receipt.context("a receipt was asked for")?;
+                    let receipt = reply.receipt.context("the reply has no receipt")?;
                     let of_nodes: Vec<_> = receipt.unfolded.iter().map(|of| of.node).collect();
                     ensure!(of_nodes == unfolded, "{level} at {node}: {receipt:?}");
                 }

@@ -61,9 +61,13 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
         let session = Session::new();
         let near = host.client.keyspace(COUNTERS).with_session(session.clone());
         near.with_level(Level::Causal).add(KEY, 5).await?;
-        session.token().context("it has written")
+        session.token().context("the session has no token")
     });
-    assert_eq!(decoded(&wrote).1.past().seen.by_node.len(), 1, "no other node can show it yet");
+    assert_eq!(
+        decoded(&wrote).1.past().seen.by_node.len(),
+        1,
+        "the write is not visible everywhere yet"
+    );
     // Followers report their visible prefixes every second.
     cluster.run_for(Duration::from_secs(6)).unwrap();
     let read = |token: Option<String>| {
@@ -74,7 +78,7 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
                 let near = host.client.keyspace(COUNTERS).with_session(session.clone());
                 let sum = near.with_level(Level::Causal).counter(KEY).await?.value;
                 ensure!(sum == 105, "{sum}");
-                session.token().context("it has read")
+                session.token().context("the session has no token")
             }
         }
     };
@@ -144,7 +148,7 @@ fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
         let mut cluster = cluster(seed);
         let (token, _) = sessions(&mut cluster);
         let read = decoded(&token).1;
-        assert_eq!(read.past().seen.by_node, [], "every node shows it: {read:?}");
+        assert_eq!(read.past().seen.by_node, [], "the write is visible everywhere: {read:?}");
         let own: Vec<_> = read.own().by_node.iter().map(|(node, _)| *node).collect();
         assert_eq!(own, [NodeId(LEARNER)], "no log has it: {read:?}");
         let get = Operation::Get(wire::Get { key: KEY.as_bytes().into() });
@@ -162,7 +166,7 @@ fn a_reset_ends_also_what_its_session_need_not_say_that_it_saw() {
         let mut cluster = cluster(seed);
         let (_, token) = sessions(&mut cluster);
         let read = decoded(&token).1;
-        assert_eq!(read.past().seen.by_node, [], "every node shows it: {read:?}");
+        assert_eq!(read.past().seen.by_node, [], "the write is visible everywhere: {read:?}");
         assert_eq!(read.own().by_node, [], "it is not its own: {read:?}");
         let key = KEY.as_bytes().into();
         let reset = Operation::CounterReset(wire::CounterReset { key });

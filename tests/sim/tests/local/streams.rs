@@ -41,7 +41,7 @@ fn what_two_nodes_do_not_hear_of_each_other_comes_by_a_third() {
             let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
             for key in KEYS {
                 let got = near.clone().with_receipt(ReceiptDetail::Full).get(key).await?;
-                let receipt = got.receipt.context("a receipt was asked for")?;
+                let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(reader), "{receipt}");
                 let value = got.value.map(|value| value.bytes);
                 let expected = format!("of {writer}");
@@ -112,7 +112,7 @@ fn two_nodes_that_are_each_other_s_nearest_turn_to_one_that_hears_the_writer() {
             for key in KEYS {
                 let put = near.clone().with_receipt(ReceiptDetail::Short);
                 let put = put.put(format!("{key}/{turn}"), "relayed").await?;
-                let receipt = put.receipt.context("a receipt was asked for")?;
+                let receipt = put.receipt.context("the reply has no receipt")?;
                 ensure!([writer, 1, 4].contains(&receipt.node.0), "{receipt}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -145,7 +145,7 @@ fn a_write_is_acknowledged_once_as_many_replicas_hold_it_as_its_client_wants() {
                 let put = keyspace.clone().with_level(level).with_ack_replicas(replicas);
                 let put = put.put(KEYS[0], "held").await?;
                 ensure!(host.now() - asked > ROUND_TRIP / 2, "no other node can have it by then");
-                let on = put.receipt.context("a receipt was asked for")?.durable_on;
+                let on = put.receipt.context("the reply has no receipt")?.durable_on;
                 ensure!(on.len() >= replicas as usize, "{level}: on {on:?}");
             }
         }
@@ -185,9 +185,9 @@ fn a_bound_of_staleness_is_kept_at_every_level_or_refused() {
             let got = keyspace.with_receipt(ReceiptDetail::Full).get(KEYS[0]).await;
             match got {
                 Ok(answer) => {
-                    let receipt = answer.receipt.context("a receipt was asked for")?;
+                    let receipt = answer.receipt.context("the reply has no receipt")?;
                     ensure!(may, "no node can prove it: {receipt}");
-                    let staleness = receipt.staleness.context("it was to be proved")?;
+                    let staleness = receipt.staleness.context("the receipt has no staleness")?;
                     ensure!(staleness <= bound, "{level}: {staleness:?}");
                     let value = answer.value.map(|value| value.bytes);
                     ensure!(value.as_deref() == Some(b"fresh"), "{level}: {value:?}");
@@ -230,7 +230,8 @@ fn a_write_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
         let refused = keyspace.put(KEYS[2], "strict").await.map(drop).unwrap_err();
         ensure!(!refused.may_have_applied(), "{refused}");
         let accepting = keyspace.with_accept([Level::Sequential, Level::Causal]);
-        let receipt = accepting.put(KEYS[2], "causal").await?.receipt.context("one is given")?;
+        let receipt =
+            accepting.put(KEYS[2], "causal").await?.receipt.context("the reply has no receipt")?;
         ensure!(receipt.level_asked == Some(Level::Strict), "{receipt}");
         ensure!(receipt.level_given == Some(Level::Causal), "{receipt}");
         ensure!(receipt.fallback.is_some(), "{receipt}");
@@ -269,7 +270,7 @@ fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
             let refused = strict.get(key).await.map(drop).unwrap_err();
             ensure!(refused.reason == Reason::NoQuorum, "{refused}");
             let got = strict.clone().with_accept([Level::Causal]).get(key).await?;
-            let receipt = got.receipt.context("one is given")?;
+            let receipt = got.receipt.context("the reply has no receipt")?;
             ensure!(receipt.level_asked == Some(Level::Strict), "{receipt}");
             ensure!(receipt.level_given == Some(Level::Causal), "{receipt}");
             ensure!(receipt.fallback.is_some(), "{receipt}");
@@ -283,7 +284,7 @@ fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
     run_near(&mut cluster, 3, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = strict.with_accept([Level::Causal]).get(KEYS[1]).await?;
-        let receipt = got.receipt.context("one is given")?;
+        let receipt = got.receipt.context("the reply has no receipt")?;
         ensure!(receipt.level_given == Some(Level::Strict), "{receipt}");
         ensure!(receipt.fallback.is_none(), "{receipt}");
         Ok(())
@@ -313,7 +314,7 @@ fn a_node_that_restarts_while_cut_off_serves_the_sessions_it_served_before() {
                 let keyspace = keyspace.with_level(Level::Causal);
                 for (at, key) in KEYS.into_iter().enumerate() {
                     let got = keyspace.clone().with_receipt(ReceiptDetail::Full).get(key).await?;
-                    let receipt = got.receipt.context("a receipt was asked for")?;
+                    let receipt = got.receipt.context("the reply has no receipt")?;
                     ensure!(
                         receipt.node == NodeId(3),
                         "{key}: {receipt}, at {:?}, attempts {}",
@@ -322,7 +323,7 @@ fn a_node_that_restarts_while_cut_off_serves_the_sessions_it_served_before() {
                     );
                     ensure!(got.value.is_some() == (at == 0), "{key}: {:?}", got.value);
                 }
-                session.token().context("the session has read")
+                session.token().context("the session has no token")
             }
         })
     };
@@ -351,7 +352,7 @@ fn a_token_forgets_what_every_node_shows() {
                 };
                 let keyspace = host.client.keyspace(KEYSPACE).with_session(session.clone());
                 keyspace.with_level(Level::Causal).put(KEYS[0], "seen").await?;
-                session.token().context("the session has written")
+                session.token().context("the session has no token")
             }
         }));
     }
@@ -364,10 +365,10 @@ fn a_token_forgets_what_every_node_shows() {
             let session = Session::from_token(&before)?;
             let keyspace = host.client.keyspace(KEYSPACE).with_session(session.clone());
             keyspace.with_level(Level::Causal).get(KEYS[0]).await?;
-            session.token().context("the session has read")
+            session.token().context("the session has no token")
         }
     });
-    assert_eq!(seen(&after), [], "every node shows all of it: {after}");
+    assert_eq!(seen(&after), [], "all writes are visible everywhere: {after}");
     assert_eq!(met(&after), 0, "every replica has applied it: {after}");
     // The token lists entries that one replica lacks.
     cluster.isolate(3);
@@ -380,7 +381,7 @@ fn a_token_forgets_what_every_node_shows() {
             keyspace.clone().with_level(Level::Strict).put(KEYS[0], "not at n3").await?;
             tokio::time::sleep(Duration::from_secs(4)).await;
             keyspace.with_level(Level::Causal).get(KEYS[0]).await?;
-            session.token().context("the session has read")
+            session.token().context("the session has no token")
         }
     });
     assert_eq!(met(&after), 1, "{after}");

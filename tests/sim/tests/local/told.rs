@@ -18,7 +18,7 @@ use crate::local::{KEYS, cluster};
 
 /// How far a session has seen the stream of a node.
 fn seen_of(session: &Session, node: u32) -> anyhow::Result<Timestamp> {
-    let token = session.token().context("the session has done something")?;
+    let token = session.token().context("the session has no token")?;
     let token = Token::decode(&BASE64.decode(token)?)?;
     Ok(token.past().seen.of(NodeId(node)))
 }
@@ -69,9 +69,9 @@ fn who_writes_on_a_condition_follows_what_was_there() {
         for (who, session) in [
             ("a condition that did not hold", failed),
             ("a condition that held", held),
-            ("a reader of what it wrote", reader),
-            ("bounds that would be left", bounded),
-            ("an add that is told the sum", added),
+            ("a read of the value that it wrote", reader),
+            ("an add that is out of bounds", bounded),
+            ("an add that returns the sum", added),
         ] {
             let seen = seen_of(&session, 2)?;
             ensure!(seen >= cause, "{who}: {seen}, and the cause is at {cause}");
@@ -116,7 +116,7 @@ fn a_leader_that_is_cut_off_under_load_says_what_was_not_proposed() {
     let leader = run_near(&mut cluster, 1, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         let got = strict.with_receipt(ReceiptDetail::Full).get(KEYS[0]).await?;
-        Ok(got.receipt.context("a receipt was asked for")?.node.0)
+        Ok(got.receipt.context("the reply has no receipt")?.node.0)
     });
     let region = cluster.layout().regions[leader as usize - 1].clone();
     for _ in 0..96 {
@@ -138,7 +138,8 @@ fn a_leader_that_is_cut_off_under_load_says_what_was_not_proposed() {
         let error = strict.put(KEYS[0], "late").await.map(drop).unwrap_err();
         ensure!(!error.may_have_applied(), "nothing of it was proposed: {error}");
         let accepting = strict.with_accept([Level::Causal]);
-        let receipt = accepting.put(KEYS[0], "late").await?.receipt.context("one is given")?;
+        let receipt =
+            accepting.put(KEYS[0], "late").await?.receipt.context("the reply has no receipt")?;
         ensure!(receipt.level_given == Some(Level::Causal), "{receipt}");
         ensure!(receipt.fallback.as_deref() == Some("NO_QUORUM"), "{receipt}");
         Ok(())
@@ -156,7 +157,8 @@ fn a_write_that_its_client_has_not_named_is_not_safe_to_repeat_wherever_it_was_d
             let put = command(KEYSPACE, Level::Strict, put(KEYS[0], "v"));
             let id = named.then(|| new_id(&host, 1));
             let put = wire::Command { id, no_forward: false, ..put };
-            let receipt = host.send(node, put).await?.receipt.context("one was asked for")?;
+            let receipt =
+                host.send(node, put).await?.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == leader, "{receipt:?}");
             ensure!(receipt.retry_safe == named, "{receipt:?}");
             Ok(())

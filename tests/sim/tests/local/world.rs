@@ -55,7 +55,7 @@ pub(crate) fn leader_of(cluster: &mut Cluster, keyspace: &'static str, key: &'st
     run_near(cluster, 1, move |host| async move {
         let ranges = host.client.admin().ranges(keyspace).await?;
         let of_key = ranges.into_iter().filter(|range| &range.start[..] <= key.as_bytes());
-        Ok(of_key.max_by_key(|range| range.start.clone()).context("some range has it")?.leader)
+        Ok(of_key.max_by_key(|range| range.start.clone()).context("no range has the key")?.leader)
     })
 }
 
@@ -129,6 +129,7 @@ pub(crate) fn decoded(token: &str) -> (Vec<u8>, Token) {
 /// The address of a node.
 pub(crate) async fn address_of(host: &ClientHost, node: u32) -> Result<String> {
     let nodes = host.client.admin().nodes().await?;
-    let of_node = nodes.into_iter().find(|of| of.node == node).context("it is a node")?;
+    let of_node =
+        nodes.into_iter().find(|of| of.node == node).context("the node is not in the cluster")?;
     Ok(of_node.address)
 }

@@ -22,7 +22,7 @@ pub(super) fn begins_to_lead(
         id.leader < leader && !purged && has != Some(*id)
     });
     lacks.map(|(_, id)| {
-        let what = format!("{range} is led by {leader:?}, which lacks {id:?}, applied before");
+        let what = format!("{range} is led by {leader:?}, which lacks the applied entry {id:?}");
         Check::Leader.found(what)
     })
 }
@@ -49,6 +49,6 @@ mod tests {
         };
         assert_eq!(lead(&[id(1, 1), id(1, 2)], 2), None);
         assert_eq!(lead(&[id(1, 1)], 2), Some(Check::Leader));
-        assert_eq!(lead(&[id(1, 1)], 0), None, "an old leadership learns late that it was one");
+        assert_eq!(lead(&[id(1, 1)], 0), None, "a stale leader may learn late of its election");
     }
 }

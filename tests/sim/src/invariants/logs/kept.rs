@@ -35,7 +35,7 @@ pub(super) fn overwrites(
 /// An entry that is not purged is deleted.
 pub(super) fn cuts(range: RangeId, entry: EntryId, applied: &AppliedEntries) -> Option<Violation> {
     (applied.id(range, entry.index) == Some(entry))
-        .then(|| Check::Kept.found(format!("{range} cuts off {entry:?}, which was applied")))
+        .then(|| Check::Kept.found(format!("{range} truncates {entry:?}, which was applied")))
 }
 
 #[cfg(test)]
