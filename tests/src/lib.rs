@@ -11,12 +11,12 @@
 //! These tests cover only behaviour that needs real processes, disks or sockets. Waits have long time limits,
 //! and fail with an error that names the condition. No test checks a latency.
 
-pub mod bed;
+pub mod fixture;
 pub mod litmus;
 pub mod load;
 pub mod single;
 pub mod steady;
 
-pub use bed::{Bed, eventually, regions};
+pub use fixture::{Fixture, eventually, regions};
 pub use latitude_jepsen::raw;
 pub use load::{Load, Workload};

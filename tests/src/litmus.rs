@@ -16,7 +16,7 @@ use latitude_client::{Client, Keyspace, Level, Session};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::bed::{Bed, PATIENCE, eventually, regions};
+use crate::fixture::{Fixture, TIMEOUT, eventually, regions};
 
 /// The number of runs in flight.
 const AT_ONCE: usize = 20;
@@ -31,8 +31,9 @@ pub struct Runs {
 
 impl Runs {
     /// Starts `count` runs of every program, several at a time.
-    pub fn start(bed: &Bed, keyspace: &str, count: usize) -> Self {
-        let clients: Vec<Client> = regions().into_iter().map(|region| bed.client(region)).collect();
+    pub fn start(fixture: &Fixture, keyspace: &str, count: usize) -> Self {
+        let clients: Vec<Client> =
+            regions().into_iter().map(|region| fixture.client(region)).collect();
         let (mut running, done) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));
         for lane in 0..AT_ONCE {
             let (clients, keyspace, done) =
@@ -83,7 +84,7 @@ async fn one(clients: &[Client], keyspace: &str, run: usize) -> Result<()> {
             .keyspace(keyspace)
             .with_level(Level::Sequential)
             .with_session(Session::new())
-            .with_timeout(PATIENCE);
+            .with_timeout(TIMEOUT);
         sessions.spawn(async move {
             // Sessions start at different times.
             sleep(Duration::from_millis((run * 7 + at * 3) as u64 % 10)).await;

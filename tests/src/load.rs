@@ -9,7 +9,7 @@ use latitude_jepsen::load::{Extent, Finished};
 pub use latitude_jepsen::load::{Phase, RANGES, Workload};
 use tokio::time::Instant;
 
-use crate::bed::{Bed, PATIENCE};
+use crate::fixture::{Fixture, TIMEOUT};
 
 /// The load of a test.
 pub struct Load(latitude_jepsen::Load);
@@ -33,11 +33,16 @@ impl Load {
     ///
     /// # Errors
     /// If the history cannot be written.
-    pub fn start(bed: &Bed, workload: Workload) -> Result<Self> {
-        let history = bed.dir().join(format!("{workload}.jsonl"));
+    pub fn start(fixture: &Fixture, workload: Workload) -> Result<Self> {
+        let history = fixture.dir().join(format!("{workload}.jsonl"));
         let extent = Extent { clients: workload.clients(), rate: None };
-        let load =
-            latitude_jepsen::Load::start(&bed.target(), workload, extent, Instant::now(), &history);
+        let load = latitude_jepsen::Load::start(
+            &fixture.target(),
+            workload,
+            extent,
+            Instant::now(),
+            &history,
+        );
         Ok(Self(load?))
     }
 
@@ -47,27 +52,27 @@ impl Load {
     /// If a process fails, or they do not succeed in time.
     pub async fn until_ok(&mut self, phase: Phase, count: u64) -> Result<()> {
         let what = format!("operations succeeded {phase:?}");
-        self.until(&what, count, PATIENCE * 2, |load| load.ok_in(phase)).await
+        self.until(&what, count, TIMEOUT * 2, |load| load.ok_in(phase)).await
     }
 
     /// Waits until the history has enough operations, ends it, and checks it.
     ///
     /// # Errors
     /// If the history is invalid or a check fails. The error names the history's file.
-    pub async fn judge(mut self, bed: &Bed) -> Result<()> {
+    pub async fn judge(mut self, fixture: &Fixture) -> Result<()> {
         let workload = self.workload();
-        let wanted = Wanted::of(workload);
+        let wanted = Minimum::of(workload);
         let so_far = self.ok_in(Phase::Before) + self.ok_in(Phase::During);
         let missing = wanted.ok.saturating_sub(so_far).max(wanted.ok / 5);
         self.until_ok(Phase::After, missing).await?;
-        let most = PATIENCE * 2;
+        let most = TIMEOUT * 2;
         let handed_on = "tokens were transferred";
         self.until(handed_on, wanted.handed_on, most, |load| load.handed_on()).await?;
         let closed = "reads were served by a closed timestamp";
         self.until(closed, wanted.by_closed_time, most, |load| load.by_closed_time()).await?;
 
         let file = self.history().display().to_string();
-        let Finished { history, complete } = self.0.finish(&bed.target(), PATIENCE).await?;
+        let Finished { history, complete } = self.0.finish(&fixture.target(), TIMEOUT).await?;
         complete?;
         let ok = history.operations().iter().filter(|op| op.outcome == Outcome::Ok).count();
         ensure!(ok as u64 >= wanted.ok, "only {ok} operations succeeded");
@@ -79,7 +84,7 @@ impl Load {
 }
 
 /// The minimum counts for a meaningful history.
-struct Wanted {
+struct Minimum {
     /// Operations that succeeded; a fifth of them after the fault.
     ok: u64,
     /// Operations that continued a session by its token.
@@ -88,7 +93,7 @@ struct Wanted {
     by_closed_time: u64,
 }
 
-impl Wanted {
+impl Minimum {
     fn of(workload: Workload) -> Self {
         match workload {
             Workload::Register => Self { ok: 5_000, handed_on: 20, by_closed_time: 200 },

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use latitude_client::{Client, Level};
 use latitude_testbed::{Binary, Port, Process};
 
-use crate::bed::{PATIENCE, binary, eventually};
+use crate::fixture::{TIMEOUT, binary, eventually};
 
 /// A process of the program under test.
 pub struct Single {
@@ -45,7 +45,7 @@ impl Single {
 
     /// A client of the node.
     pub fn client(&self) -> Client {
-        Client::builder().seeds([self.address.to_string()]).timeout(PATIENCE).build()
+        Client::builder().seeds([self.address.to_string()]).timeout(TIMEOUT).build()
     }
 
     /// The node's whole output.
@@ -80,7 +80,7 @@ impl Single {
     /// If it does not exit, or fails.
     pub async fn stop(mut self) -> Result<()> {
         self.process.terminate()?;
-        let ended = tokio::time::timeout(PATIENCE, self.process.wait()).await;
+        let ended = tokio::time::timeout(TIMEOUT, self.process.wait()).await;
         let status = ended.context("the node does not exit")??;
         ensure!(status.success(), "it ended with {status}: {}", self.output()?);
         Ok(())
@@ -91,7 +91,7 @@ impl Single {
     /// # Errors
     /// If it keeps running, or exits successfully.
     pub async fn refused(mut self) -> Result<String> {
-        match tokio::time::timeout(PATIENCE, self.process.wait()).await {
+        match tokio::time::timeout(TIMEOUT, self.process.wait()).await {
             Ok(status) if !status.as_ref().is_ok_and(|status| status.success()) => self.output(),
             Ok(status) => bail!("it ended with {status:?}: {}", self.output()?),
             Err(_) => bail!("the node keeps running: {}", self.output()?),

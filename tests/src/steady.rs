@@ -9,7 +9,7 @@ use latitude_client::{Client, Level};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::bed::{Bed, PATIENCE, regions};
+use crate::fixture::{Fixture, TIMEOUT, regions};
 
 const WORKERS_PER_REGION: usize = 3;
 /// The timeout of an operation.
@@ -24,8 +24,8 @@ pub struct Steady {
 
 impl Steady {
     /// Starts the workers on a keyspace.
-    pub fn start(bed: &Bed, keyspace: &str) -> Self {
-        Self::with_clients(|region| bed.client(region), keyspace)
+    pub fn start(fixture: &Fixture, keyspace: &str) -> Self {
+        Self::with_clients(|region| fixture.client(region), keyspace)
     }
 
     /// The same, with a custom client for each region.
@@ -76,9 +76,9 @@ impl Steady {
     /// # Errors
     /// If a client sees an error, or they do not complete in time.
     pub async fn advance(&mut self, operations: u64) -> Result<()> {
-        let (from, deadline) = (self.done(), Instant::now() + PATIENCE);
+        let (from, deadline) = (self.done(), Instant::now() + TIMEOUT);
         while self.done() < from + operations {
-            self.ensure_untroubled()?;
+            self.ensure_no_errors()?;
             ensure!(Instant::now() < deadline, "the load makes no progress");
             sleep(Duration::from_millis(10)).await;
         }
@@ -89,7 +89,7 @@ impl Steady {
     ///
     /// # Errors
     /// The client's error.
-    pub fn ensure_untroubled(&mut self) -> Result<()> {
+    pub fn ensure_no_errors(&mut self) -> Result<()> {
         match self.workers.try_join_next() {
             Some(ended) => {
                 ended?.context("an error reached a caller")?;

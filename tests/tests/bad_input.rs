@@ -12,9 +12,9 @@ use latitude_client::{
 };
 use latitude_rpc::error_from_status;
 use latitude_testbed::RoundTrips;
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::raw::{self, Raw};
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Status};
 use v1::command::Operation;
@@ -25,16 +25,16 @@ const KEYSPACE: &str = "strictly";
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_is_refused_with_its_own_reason_and_large_values_commit_under_one_leader()
 -> Result<()> {
-    let bed = Bed::start("bad-input", |builder| {
+    let fixture = Fixture::start("bad-input", |builder| {
         builder.wan(RoundTrips::published()).flags(["--round-trip-max", "250ms"])
     })
     .await?;
-    let made = bed.keyspace(KEYSPACE, 1).await?;
-    let client = bed.client("eu");
+    let made = fixture.keyspace(KEYSPACE, 1).await?;
+    let client = fixture.client("eu");
     let keyspace = client.keyspace(KEYSPACE);
     keyspace.put("kept", "written before").await?;
 
-    let node = Raw::to(bed.cluster().node(0).address())?;
+    let node = Raw::to(fixture.cluster().node(0).address())?;
     let mut reasons = BTreeSet::new();
     for (what, command, wanted) in bad_commands(made.keyspace_id) {
         let refused = node.execute(command).await.err();
@@ -44,31 +44,31 @@ async fn bad_input_is_refused_with_its_own_reason_and_large_values_commit_under_
     }
     ensure!(reasons.len() >= 10, "the reasons are not distinct: {reasons:?}");
 
-    a_deadline_that_passes_is_told(&node).await?;
+    an_expired_deadline_is_reported(&node).await?;
     a_batch_too_large_is_refused(&node).await?;
-    more_split_points_than_ranges_there_may_be_are_refused(&client).await?;
-    bytes_that_are_no_message_are_refused(&node).await?;
-    the_sdk_tells_the_same(&client).await?;
+    too_many_split_points_are_refused(&client).await?;
+    malformed_messages_are_refused(&node).await?;
+    the_sdk_reports_the_same_errors(&client).await?;
 
-    sequential::tokens_are_refused_for_what_is_wrong_with_them(&node).await?;
+    sequential::bad_tokens_are_refused_with_their_reason(&node).await?;
     sequential::made_up_tokens_do_no_harm(&node).await?;
-    sequential::a_bound_nobody_can_prove_moves_the_read_on(&bed).await?;
+    sequential::an_unprovable_bound_forwards_the_read(&fixture).await?;
     sequential::only_weaker_levels_are_accepted_instead(&node).await?;
-    sequential::a_node_without_a_replica_passes_the_read_on(&bed).await?;
-    sequential::a_token_is_handed_on_as_text(&bed).await?;
-    sequential::the_sdk_tells_the_same_of_tokens(&bed, &node).await?;
+    sequential::a_node_without_a_replica_forwards_the_read(&fixture).await?;
+    sequential::a_token_is_transferred_as_text(&fixture).await?;
+    sequential::the_sdk_reports_the_same_token_errors(&fixture, &node).await?;
 
     // None of this has lost a write or stopped a node.
     let found = keyspace.get("kept").await?.value.context("the write is lost")?;
     ensure!(&found.bytes[..] == b"written before", "{found:?}");
-    for node in bed.cluster().nodes() {
+    for node in fixture.cluster().nodes() {
         ensure!(node.pid().await.is_some(), "{} is gone", node.name());
         ensure!(!node.log_tail(10_000).contains("panicked"), "{} panicked", node.name());
     }
-    large_values_commit_under_one_leader(&bed, &client).await?;
+    large_values_commit_under_one_leader(&fixture, &client).await?;
     large_conditions_commit_side_by_side(&client).await?;
-    answers_too_large_for_one_message_are_sent_in_several(&bed, &client).await?;
-    bed.passed();
+    answers_too_large_for_one_message_are_sent_in_several(&fixture, &client).await?;
+    fixture.passed();
     Ok(())
 }
 
@@ -170,7 +170,7 @@ fn ensure_refused(what: &str, error: &Error, reasons: &[Reason]) -> Result<()> {
     Ok(())
 }
 
-async fn a_deadline_that_passes_is_told(node: &Raw) -> Result<()> {
+async fn an_expired_deadline_is_reported(node: &Raw) -> Result<()> {
     // The quorum is an ocean away, so it cannot reply within one millisecond.
     let command = v1::Command { timeout_ms: 1, ..raw::command(KEYSPACE, get("k")) };
     let error = node.execute(command).await.err().context("a remote quorum replied within 1 ms")?;
@@ -188,7 +188,7 @@ async fn a_batch_too_large_is_refused(node: &Raw) -> Result<()> {
     // Each of these commands takes two bytes here, and hundreds in memory.
     let empty = Bytes::from([0x0a, 0x00].repeat(9 << 20));
     for call in ["Batch", "Stream"] {
-        let status = said(node, call, empty.clone()).await?.err();
+        let status = send_raw(node, call, empty.clone()).await?.err();
         let error = error_from_status(&status.with_context(|| format!("{call} was served"))?);
         ensure_refused("millions of empty commands", &error, &[Reason::BatchTooLarge])?;
     }
@@ -196,7 +196,7 @@ async fn a_batch_too_large_is_refused(node: &Raw) -> Result<()> {
 }
 
 /// Sends these bytes as a message. Returns the node's reply.
-async fn said(node: &Raw, call: &str, bytes: Bytes) -> Result<Result<Option<Bytes>, Status>> {
+async fn send_raw(node: &Raw, call: &str, bytes: Bytes) -> Result<Result<Option<Bytes>, Status>> {
     let path = format!("/latitude.v1.Latitude/{call}").parse()?;
     let mut grpc = tonic::client::Grpc::new(node.channel());
     grpc.ready().await?;
@@ -206,11 +206,11 @@ async fn said(node: &Raw, call: &str, bytes: Bytes) -> Result<Result<Option<Byte
         let mut answer = grpc.streaming(request, path, Verbatim).await?.into_inner();
         answer.message().await
     };
-    let answered = tokio::time::timeout(PATIENCE, answered).await;
+    let answered = tokio::time::timeout(TIMEOUT, answered).await;
     answered.with_context(|| format!("{what} hangs"))
 }
 
-async fn more_split_points_than_ranges_there_may_be_are_refused(client: &Client) -> Result<()> {
+async fn too_many_split_points_are_refused(client: &Client) -> Result<()> {
     let split_at = (0..200_000u32).map(|at| Bytes::copy_from_slice(&at.to_be_bytes())).collect();
     let request = v1::CreateKeyspaceRequest {
         name: "cut-up".to_owned(),
@@ -262,7 +262,7 @@ impl Decoder for Verbatim {
     }
 }
 
-async fn bytes_that_are_no_message_are_refused(node: &Raw) -> Result<()> {
+async fn malformed_messages_are_refused(node: &Raw) -> Result<()> {
     let nonsense: [&'static [u8]; 4] = [
         // The keyspace's name, encoded as a number.
         &[0x10, 0x07],
@@ -278,7 +278,7 @@ async fn bytes_that_are_no_message_are_refused(node: &Raw) -> Result<()> {
             // A frame holds commands: field 1.
             let framed = [&[0x0a, bytes.len() as u8][..], bytes].concat();
             let bytes = if call == "Stream" { framed } else { bytes.to_vec() };
-            let answered = said(node, call, Bytes::from(bytes.clone())).await?;
+            let answered = send_raw(node, call, Bytes::from(bytes.clone())).await?;
             let status = answered.err().with_context(|| format!("{call} accepted {bytes:?}"))?;
             let error = error_from_status(&status);
             ensure!(error.reason == Reason::Malformed, "{call} {bytes:?}: {status:?}");
@@ -289,7 +289,7 @@ async fn bytes_that_are_no_message_are_refused(node: &Raw) -> Result<()> {
 }
 
 /// The SDK rejects requests that every server would reject, and returns the server's errors.
-async fn the_sdk_tells_the_same(client: &Client) -> Result<()> {
+async fn the_sdk_reports_the_same_errors(client: &Client) -> Result<()> {
     let keyspace = client.keyspace(KEYSPACE);
     let long = vec![b'k'; 4097];
     let refused = [
@@ -324,7 +324,7 @@ async fn the_sdk_tells_the_same(client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Result<()> {
+async fn large_values_commit_under_one_leader(fixture: &Fixture, client: &Client) -> Result<()> {
     let request = v1::CreateKeyspaceRequest {
         name: "large".to_owned(),
         ranges: 1,
@@ -334,13 +334,13 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
     };
     client.admin().create_keyspace(request).await?;
     let term = async || {
-        let ranges = bed.ranges("large").await?;
+        let ranges = fixture.ranges("large").await?;
         let [range] = &ranges[..] else { anyhow::bail!("one range, not {ranges:?}") };
         Ok((range.leader, range.term))
     };
     // Wait until leadership has settled, because a leader may still move to its preferred node.
     eventually("the preferred node leads", async || {
-        let range = bed.ranges("large").await?.pop().context("the keyspace has no range")?;
+        let range = fixture.ranges("large").await?.pop().context("the keyspace has no range")?;
         ensure!(
             range.replicas.first().is_some_and(|first| first.node == range.leader),
             "{range:?}"
@@ -348,7 +348,7 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
         Ok(())
     })
     .await?;
-    let keyspace = client.keyspace("large").with_timeout(PATIENCE);
+    let keyspace = client.keyspace("large").with_timeout(TIMEOUT);
     keyspace.put("warm", "up").await?;
     let before = term().await?;
     for megabytes in [1usize, 8, 8, 1] {
@@ -356,7 +356,7 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
         let key = format!("{megabytes} MiB");
         keyspace.put(&key, value.clone()).await.with_context(|| key.clone())?;
         // Read it from the other side of the ocean.
-        let far = bed.client("ap").keyspace("large").with_timeout(PATIENCE);
+        let far = fixture.client("ap").keyspace("large").with_timeout(TIMEOUT);
         let found = far.get(&key).await?.value.context("it is not there")?;
         ensure!(found.bytes == value, "{key} is damaged");
     }
@@ -367,7 +367,7 @@ async fn large_values_commit_under_one_leader(bed: &Bed, client: &Client) -> Res
 
 /// Each request has two values of 8 MiB. Two requests in one frame would exceed the limit between nodes.
 async fn large_conditions_commit_side_by_side(client: &Client) -> Result<()> {
-    let keyspace = client.keyspace("large").with_timeout(PATIENCE);
+    let keyspace = client.keyspace("large").with_timeout(TIMEOUT);
     let held = |key: usize| Bytes::from(vec![key as u8; 8 << 20]);
     for key in 0..2 {
         keyspace.put(key.to_string(), held(key)).await?;
@@ -388,7 +388,7 @@ async fn large_conditions_commit_side_by_side(client: &Client) -> Result<()> {
 /// The replies to concurrent reads may exceed the size of a message. A stream sends several messages. A batch
 /// is one message, and returns only the reads that fit. Writes in the same batch are not lost.
 async fn answers_too_large_for_one_message_are_sent_in_several(
-    bed: &Bed,
+    fixture: &Fixture,
     client: &Client,
 ) -> Result<()> {
     const VALUES: usize = 24;
@@ -399,7 +399,7 @@ async fn answers_too_large_for_one_message_are_sent_in_several(
         ..v1::CreateKeyspaceRequest::default()
     };
     client.admin().create_keyspace(request).await?;
-    let keyspace = client.keyspace("many").with_session(Session::new()).with_timeout(PATIENCE);
+    let keyspace = client.keyspace("many").with_session(Session::new()).with_timeout(TIMEOUT);
     for key in 0..VALUES {
         keyspace.put(key.to_string(), vec![key as u8; 1 << 20]).await?;
     }
@@ -413,7 +413,7 @@ async fn answers_too_large_for_one_message_are_sent_in_several(
     let attempts = beside?.attempts;
     ensure!(attempts == 1, "the write beside them took {attempts} attempts");
 
-    let node = Raw::to(bed.cluster().node(0).address())?;
+    let node = Raw::to(fixture.cluster().node(0).address())?;
     let causal = |operation| v1::Command {
         level: v1::Level::Causal as i32,
         ..raw::command("many", operation)

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use latitude_testbed::{Binary, Process};
-use latitude_tests::bed::{PATIENCE, binary};
 use latitude_tests::eventually;
+use latitude_tests::fixture::{TIMEOUT, binary};
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,8 +19,8 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
     let flags = "bench --nodes 1 --workload get --clients 1 --keys 10 --seconds 600 --dir";
     let mut bench = Process::spawn(&bench.args(flags.split(' ')).args([&stores]), &log)?;
     eventually("a round has begun", async || {
-        let said = fs::read_to_string(&log)?;
-        ensure!(said.contains("round 1"), "{said}");
+        let printed = fs::read_to_string(&log)?;
+        ensure!(printed.contains("round 1"), "{printed}");
         Ok(())
     })
     .await?;
@@ -28,7 +28,7 @@ async fn a_closed_terminal_leaves_no_store_behind() -> Result<()> {
     ensure!(
         Command::new("sh").args(["-c", &format!("kill -HUP {}", bench.pid())]).status()?.success()
     );
-    timeout(PATIENCE, bench.wait()).await??;
+    timeout(TIMEOUT, bench.wait()).await??;
     ensure!(fs::read_dir(&stores)?.count() == 0, "{}", fs::read_to_string(&log)?);
     Ok(())
 }
@@ -40,8 +40,8 @@ fn a_program_that_cannot_be_measured_is_refused_by_its_name() -> Result<()> {
         ("bench --binary /", "/ is a directory"),
     ] {
         let ran = Command::new(binary()?).args(line.split(' ')).output()?;
-        let said = String::from_utf8_lossy(&ran.stderr);
-        ensure!(!ran.status.success() && said.contains(wanted), "{line}: {said}");
+        let printed = String::from_utf8_lossy(&ran.stderr);
+        ensure!(!ran.status.success() && printed.contains(wanted), "{line}: {printed}");
     }
     Ok(())
 }

@@ -8,19 +8,19 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use latitude_client::{Client, Tls};
-use latitude_tests::bed::{PATIENCE, binary};
 use latitude_tests::eventually;
+use latitude_tests::fixture::{TIMEOUT, binary};
 use latitude_tests::single::Single;
 use tempfile::TempDir;
 
 /// A working directory with an authority in `certs`.
-struct Desk(TempDir);
+struct WorkDir(TempDir);
 
-impl Desk {
+impl WorkDir {
     fn new() -> Result<Self> {
-        let desk = Self(tempfile::tempdir()?);
-        desk.run("certs init")?;
-        Ok(desk)
+        let workdir = Self(tempfile::tempdir()?);
+        workdir.run("certs init")?;
+        Ok(workdir)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -52,46 +52,50 @@ impl Desk {
         let file = |name: &str| self.path(dir).join(name);
         let own = (file("client.root.crt"), file("client.root.key"));
         let tls = Tls::client(file("ca.crt"), Some(own))?;
-        Ok(Client::builder().seeds([node.address().to_string()]).tls(tls).timeout(PATIENCE).build())
+        Ok(Client::builder().seeds([node.address().to_string()]).tls(tls).timeout(TIMEOUT).build())
     }
 }
 
 #[test]
 fn no_command_damages_an_authority() -> Result<()> {
-    let desk = Desk::new()?;
-    desk.run("certs init --certs other")?;
-    let read =
-        || anyhow::Ok([fs::read(desk.path("certs/ca.crt"))?, fs::read(desk.path("other/ca.crt"))?]);
+    let workdir = WorkDir::new()?;
+    workdir.run("certs init --certs other")?;
+    let read = || {
+        anyhow::Ok([
+            fs::read(workdir.path("certs/ca.crt"))?,
+            fs::read(workdir.path("other/ca.crt"))?,
+        ])
+    };
     let before = read()?;
-    std::os::unix::fs::symlink("certs", desk.path("link"))?;
+    std::os::unix::fs::symlink("certs", workdir.path("link"))?;
     for out in ["./certs", "certs/../certs", "link"] {
-        desk.run(&format!("certs client ada --overwrite --out {out}"))?;
-        desk.run(&format!("certs node --overwrite --out {out}"))?;
+        workdir.run(&format!("certs client ada --overwrite --out {out}"))?;
+        workdir.run(&format!("certs node --overwrite --out {out}"))?;
     }
-    desk.refuses("certs client ada --out other", "another certificate authority")?;
+    workdir.refuses("certs client ada --out other", "another certificate authority")?;
     ensure!(read()? == before);
-    fs::copy(desk.path("other/ca.key"), desk.path("certs/ca.key"))?;
-    desk.refuses("certs client bob", "ca.key belongs to no certificate")
+    fs::copy(workdir.path("other/ca.key"), workdir.path("certs/ca.key"))?;
+    workdir.refuses("certs client bob", "ca.key belongs to no certificate")
 }
 
 #[test]
 fn a_certificate_has_usable_names_and_identifies_its_authority() -> Result<()> {
-    let desk = Desk::new()?;
+    let workdir = WorkDir::new()?;
     for host in
         ["", "eu1:7400", "https://eu1", "eu1,us1", "0.0.0.0", "[::]", "10.0.0.256", "*", "*.com"]
     {
-        desk.refuses(&format!("certs node eu1 {host}"), "matches no address")?;
+        workdir.refuses(&format!("certs node eu1 {host}"), "matches no address")?;
     }
-    desk.refuses("certs node --node-cert-name root", "cannot be the name of nodes")?;
-    desk.refuses("certs client node", "the name of nodes")?;
-    desk.run("certs node eu1.example.com. *.db.example.com [fd00::1] 10.0.0.1")?;
-    let listed = desk.run("certs list")?;
+    workdir.refuses("certs node --node-cert-name root", "cannot be the name of nodes")?;
+    workdir.refuses("certs client node", "the name of nodes")?;
+    workdir.run("certs node eu1.example.com. *.db.example.com [fd00::1] 10.0.0.1")?;
+    let listed = workdir.run("certs list")?;
     ensure!(listed.contains("(eu1.example.com, *.db.example.com, fd00::1, 10.0.0.1, "), "{listed}");
 
-    desk.run("certs client ada")?;
+    workdir.run("certs client ada")?;
     const AUTHORITY_KEY_IDENTIFIER: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x23];
     for file in ["certs/node.crt", "certs/client.ada.crt"] {
-        let text = fs::read_to_string(desk.path(file))?;
+        let text = fs::read_to_string(workdir.path(file))?;
         let der = STANDARD
             .decode(text.lines().filter(|line| !line.starts_with('-')).collect::<String>())?;
         ensure!(der.windows(5).any(|bytes| bytes == AUTHORITY_KEY_IDENTIFIER), "{file}");
@@ -101,24 +105,24 @@ fn a_certificate_has_usable_names_and_identifies_its_authority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()> {
-    let desk = Desk::new()?;
+    let workdir = WorkDir::new()?;
     for line in ["node --out eu1", "node --out us1", "client root", "client root --out stolen"] {
-        desk.run(&format!("certs {line}"))?;
+        workdir.run(&format!("certs {line}"))?;
     }
-    let node = desk.node("eu1", &[])?;
-    let (root, thief) = (desk.root("certs", &node)?, desk.root("stolen", &node)?);
+    let node = workdir.node("eu1", &[])?;
+    let (root, thief) = (workdir.root("certs", &node)?, workdir.root("stolen", &node)?);
     eventually("the node serves", async || Ok(thief.keyspace("default").put("k", "v").await?))
         .await?;
 
-    desk.run("certs init --certs other")?;
-    desk.refuses("certs revoke eu1/node.crt --certs other", "did not sign")?;
-    desk.refuses("certs revoke certs/ca.crt", "the authority itself")?;
-    desk.refuses("certs revoke nobody", "neither a file nor a client")?;
-    desk.run("certs revoke stolen/client.root.crt")?;
-    desk.run("certs revoke us1/node.crt")?;
+    workdir.run("certs init --certs other")?;
+    workdir.refuses("certs revoke eu1/node.crt --certs other", "did not sign")?;
+    workdir.refuses("certs revoke certs/ca.crt", "the authority itself")?;
+    workdir.refuses("certs revoke nobody", "neither a file nor a client")?;
+    workdir.run("certs revoke stolen/client.root.crt")?;
+    workdir.run("certs revoke us1/node.crt")?;
     // `--out` also copies the revocation list.
-    desk.run("certs client ada --out eu1")?;
-    desk.run("certs revoke ada").err().context("ada's certificate is in eu1, not in certs")?;
+    workdir.run("certs client ada --out eu1")?;
+    workdir.run("certs revoke ada").err().context("ada's certificate is in eu1, not in certs")?;
     eventually("the thief's open connection ends", async || {
         let error = thief.admin().nodes().await.err().context("the thief is served")?;
         ensure!(error.message.contains("our certificate is revoked"), "{error}");
@@ -127,7 +131,7 @@ async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()
     .await?;
     root.keyspace("default").get("k").await?;
 
-    let joiner = desk.node("us1", &["--join", &node.address().to_string()])?;
+    let joiner = workdir.node("us1", &["--join", &node.address().to_string()])?;
     eventually("the revoked node logs why it cannot join", async || {
         let log = joiner.output()?;
         ensure!(log.contains("cannot join") && log.contains("certificate is revoked"), "{log}");
@@ -136,8 +140,8 @@ async fn a_revoked_certificate_is_refused_for_root_and_for_a_node() -> Result<()
     .await?;
     ensure!(root.admin().nodes().await?.len() == 1);
 
-    desk.run("certs revoke root")?;
-    let listed = desk.run("certs list")?;
+    workdir.run("certs revoke root")?;
+    let listed = workdir.run("certs list")?;
     ensure!(listed.contains("client.root.crt: root, revoked"), "{listed}");
     node.stop().await
 }

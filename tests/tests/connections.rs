@@ -8,17 +8,17 @@ use futures::StreamExt;
 use latitude_client::{Client, Level, Reason};
 use latitude_rpc::pb::v1::{self, command::Operation};
 use latitude_testbed::{Binary, Link, LinkOptions, Process, RoundTrips};
-use latitude_tests::bed::{Kept, PATIENCE, binary};
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::raw::{self, Raw};
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 /// A key in every range of a keyspace: the first of each.
-async fn keys(bed: &Bed, keyspace: &str) -> Result<Vec<Vec<u8>>> {
-    let ranges = bed.ranges(keyspace).await?;
+async fn keys(fixture: &Fixture, keyspace: &str) -> Result<Vec<Vec<u8>>> {
+    let ranges = fixture.ranges(keyspace).await?;
     Ok(ranges.iter().map(|range| [&range.start[..], b"!"].concat()).collect())
 }
 
@@ -35,24 +35,24 @@ async fn writes_all(node: &Raw, keyspace: &str, keys: &[Vec<u8>]) -> Result<()> 
 
 /// TCP would retransmit only after minutes, and notices nothing on idle connections.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_passes_requests_on_again_after_its_connections_fell_silent() -> Result<()> {
-    let bed = Bed::three("silent", Duration::from_millis(2)).await?;
-    bed.keyspace("spread", 12).await?;
-    bed.leaders_spread("spread").await?;
-    let keys = keys(&bed, "spread").await?;
-    let node = Raw::to(bed.cluster().node(0).address())?;
+async fn a_node_forwards_requests_again_after_its_connections_were_black_holed() -> Result<()> {
+    let fixture = Fixture::three("silent", Duration::from_millis(2)).await?;
+    fixture.keyspace("spread", 12).await?;
+    fixture.leaders_spread("spread").await?;
+    let keys = keys(&fixture, "spread").await?;
+    let node = Raw::to(fixture.cluster().node(0).address())?;
     eventually("the node forwards requests", async || writes_all(&node, "spread", &keys).await)
         .await?;
 
-    let wan = bed.cluster().wan().expect("a cluster of several regions has WAN links");
+    let wan = fixture.cluster().wan().expect("a cluster of several regions has WAN links");
     wan.strand("eu", "us");
     wan.strand("eu", "ap");
-    bed.leaders_spread("spread").await?;
+    fixture.leaders_spread("spread").await?;
     eventually("the node forwards requests again", async || {
         writes_all(&node, "spread", &keys).await
     })
     .await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -65,8 +65,9 @@ async fn link_to(node: SocketAddr) -> Result<(Link, Raw)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_closes_the_connections_of_clients_that_vanished() -> Result<()> {
-    let bed = Bed::start("vanished", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
-    let (link, client) = link_to(bed.cluster().node(0).address()).await?;
+    let fixture =
+        Fixture::start("vanished", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
+    let (link, client) = link_to(fixture.cluster().node(0).address()).await?;
     client.clock().await?;
     link.strand();
     // The node does not see the end of the connection either.
@@ -77,19 +78,19 @@ async fn a_node_closes_the_connections_of_clients_that_vanished() -> Result<()> 
         Ok(())
     })
     .await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 /// The value of a node's metric, from `/metrics`.
-async fn counted(node: SocketAddr, name: &str) -> Result<usize> {
+async fn metric(node: SocketAddr, name: &str) -> Result<usize> {
     let mut stream = TcpStream::connect(node).await?;
-    let ask = format!("GET /metrics HTTP/1.1\r\nhost: {node}\r\nconnection: close\r\n\r\n");
-    stream.write_all(ask.as_bytes()).await?;
-    let mut told = String::new();
-    stream.read_to_string(&mut told).await?;
-    let line = told.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(line.with_context(|| format!("{name} is not in {told}"))?.trim().parse()?)
+    let request = format!("GET /metrics HTTP/1.1\r\nhost: {node}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let line = response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(line.with_context(|| format!("{name} is not in {response}"))?.trim().parse()?)
 }
 
 /// The peak memory of a process, in bytes.
@@ -100,12 +101,13 @@ fn memory_peak(pid: u32) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_reads_no_answers_is_not_kept_them_all() -> Result<()> {
+async fn unread_replies_are_not_buffered_without_limit() -> Result<()> {
     const ROWS: usize = 85;
     const ROW_LEN: usize = 100_000;
     const SCANS: u64 = 300;
-    let bed = Bed::start("unread", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
-    let node = bed.cluster().node(0);
+    let fixture =
+        Fixture::start("unread", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
+    let node = fixture.cluster().node(0);
     let reader = Raw::to(node.address())?;
     for row in 0..ROWS {
         let (key, value) = (format!("row {row:02}").into(), vec![b'v'; ROW_LEN].into());
@@ -126,7 +128,7 @@ async fn a_client_that_reads_no_answers_is_not_kept_them_all() -> Result<()> {
     let (link, client) = link_to(node.address()).await?;
     let _unread = client.client().stream(frames).await?;
     eventually("answers wait to be read", async || {
-        let waiting = counted(node.address(), "latitude_unsent_bytes").await?;
+        let waiting = metric(node.address(), "latitude_unsent_bytes").await?;
         ensure!(waiting > 4 * ROWS * ROW_LEN, "{waiting} bytes");
         Ok(())
     })
@@ -143,13 +145,13 @@ async fn a_client_that_reads_no_answers_is_not_kept_them_all() -> Result<()> {
 
     drop(link);
     eventually("nothing waits once the client is gone", async || {
-        let waiting = counted(node.address(), "latitude_unsent_bytes").await?;
+        let waiting = metric(node.address(), "latitude_unsent_bytes").await?;
         // Only the reply to this request may be buffered.
         ensure!(waiting < ROW_LEN, "{waiting} bytes");
         Ok(())
     })
     .await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -175,7 +177,7 @@ async fn serves(address: SocketAddr) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_on_which_nothing_is_said_do_not_use_up_a_nodes_files() -> Result<()> {
+async fn idle_connections_do_not_exhaust_a_nodes_file_descriptors() -> Result<()> {
     const FILES: usize = 256;
     let dir = Kept::new("files")?;
     let (mut node, address) =
@@ -213,8 +215,9 @@ async fn a_node_whose_log_cannot_be_written_goes_on() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
-    let bed = Bed::start("stopping", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
-    let node = bed.cluster().node(0);
+    let fixture =
+        Fixture::start("stopping", |builder| builder.nodes_in(&["eu"]).without_wan()).await?;
+    let node = fixture.cluster().node(0);
     let mut clients = JoinSet::new();
     for client in 0..32 {
         let node = Raw::to(node.address())?;
@@ -228,41 +231,43 @@ async fn a_stopping_node_sends_its_clients_elsewhere() -> Result<()> {
             }
         });
     }
-    node.terminate(PATIENCE).await?;
+    node.terminate(TIMEOUT).await?;
     while let Some(refused) = clients.join_next().await {
         let refused = refused?;
         ensure!(refused.reason != Reason::TooManyRequests, "a client received: {refused}");
     }
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 /// The node must not wait 10 s for a successor that cannot exist.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_of_a_cluster_stops_without_a_hand_over() -> Result<()> {
-    let bed = Bed::start("stopping-last", |builder| builder.nodes_in(&["eu"; 3]).without_wan());
-    let bed = bed.await?;
-    let (leader, mut last) = (bed.ranges("default").await?[0].leader, 0);
-    while bed.number(last).await? != leader {
+    let fixture =
+        Fixture::start("stopping-last", |builder| builder.nodes_in(&["eu"; 3]).without_wan());
+    let fixture = fixture.await?;
+    let (leader, mut last) = (fixture.ranges("default").await?[0].leader, 0);
+    while fixture.number(last).await? != leader {
         last += 1;
     }
     for other in (0..3).filter(|other| *other != last) {
-        bed.cluster().node(other).kill9().await?;
+        fixture.cluster().node(other).kill9().await?;
     }
-    let node = bed.cluster().node(last);
-    node.terminate(PATIENCE).await?;
+    let node = fixture.cluster().node(last);
+    node.terminate(TIMEOUT).await?;
     let log = std::fs::read_to_string(node.log())?;
     ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 /// The node must not wait for a voter with every entry: under load over a long distance there is none.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<()> {
-    let bed = Bed::start("stopping-busy", |builder| builder.wan(RoundTrips::published())).await?;
-    bed.keyspace("busy", 1).await?;
-    let keyspace = bed.client("eu").keyspace("busy");
+    let fixture =
+        Fixture::start("stopping-busy", |builder| builder.wan(RoundTrips::published())).await?;
+    fixture.keyspace("busy", 1).await?;
+    let keyspace = fixture.client("eu").keyspace("busy");
     keyspace.put("k", "v").await?;
     let mut writers = JoinSet::new();
     for writer in 0..32 {
@@ -271,16 +276,16 @@ async fn a_stopping_node_hands_over_a_range_with_entries_in_flight() -> Result<(
         // So that they do not wait for the same entry.
         tokio::time::sleep(Duration::from_millis(11)).await;
     }
-    let leader = bed.ranges("busy").await?[0].leader;
+    let leader = fixture.ranges("busy").await?[0].leader;
     let mut at = 0;
-    while bed.number(at).await? != leader {
+    while fixture.number(at).await? != leader {
         at += 1;
     }
-    let node = bed.cluster().node(at);
-    node.terminate(PATIENCE).await?;
+    let node = fixture.cluster().node(at);
+    node.terminate(TIMEOUT).await?;
     let log = std::fs::read_to_string(node.log())?;
     ensure!(!log.contains("stops while it still leads"), "{}", node.log_tail(20));
     keyspace.put("k", "w").await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Keyspace, Level, wire};
 use latitude_testbed::Node;
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 
-const HASTY: Duration = Duration::from_secs(5);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir(to)?;
@@ -28,8 +28,8 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn quarantine(bed: &Bed, address: &str) -> Result<String> {
-    Ok(bed.client("eu").status_of(address).await?.quarantine)
+async fn quarantine(fixture: &Fixture, address: &str) -> Result<String> {
+    Ok(fixture.client("eu").status_of(address).await?.quarantine)
 }
 
 async fn value(keyspace: &Keyspace) -> Result<Vec<u8>> {
@@ -40,42 +40,46 @@ async fn value(keyspace: &Keyspace) -> Result<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_copy_of_a_store_neither_votes_nor_serves_and_no_acknowledged_write_is_lost()
 -> Result<()> {
-    let bed = Bed::three("old-copy", Duration::from_millis(2)).await?;
+    let fixture = Fixture::three("old-copy", Duration::from_millis(2)).await?;
     let (first, second, third) =
-        (bed.cluster().node(0), bed.cluster().node(1), bed.cluster().node(2));
-    let keyspace = bed.client("eu").keyspace("default").with_level(Level::Strict);
+        (fixture.cluster().node(0), fixture.cluster().node(1), fixture.cluster().node(2));
+    let keyspace = fixture.client("eu").keyspace("default").with_level(Level::Strict);
     keyspace.put("k", "old").await?;
-    third.terminate(PATIENCE).await?;
+    third.terminate(TIMEOUT).await?;
     let backup = third.store().with_extension("backup");
     copy(third.store(), &backup)?;
-    second.terminate(PATIENCE).await?;
-    third.restart(PATIENCE).await?;
+    second.terminate(TIMEOUT).await?;
+    third.restart(TIMEOUT).await?;
     keyspace.put("k", "new").await?;
 
     // Of the two nodes with the new value, one is down, and the other has lost it from its disk.
-    third.terminate(PATIENCE).await?;
+    third.terminate(TIMEOUT).await?;
     first.kill9().await?;
     fs::remove_dir_all(third.store())?;
     fs::rename(&backup, third.store())?;
     third.start().await?;
     second.start().await?;
     let waits = eventually("the copied store is noticed", async || {
-        let why = quarantine(&bed, &third.address().to_string()).await?;
+        let why = quarantine(&fixture, &third.address().to_string()).await?;
         ensure!(why.contains("files were copied"), "{why}");
         Ok(())
     });
     waits.await?;
-    let hasty = bed.client("us").keyspace("default").with_level(Level::Strict).with_timeout(HASTY);
-    let read = hasty.get("k").await;
+    let short_timeout = fixture
+        .client("us")
+        .keyspace("default")
+        .with_level(Level::Strict)
+        .with_timeout(SHORT_TIMEOUT);
+    let read = short_timeout.get("k").await;
     ensure!(
         read.is_err(),
         "a strict read was served without a node that has the new value: {read:?}"
     );
-    ensure!(hasty.put("other", "x").await.is_err(), "the old copy voted for a write");
+    ensure!(short_timeout.put("other", "x").await.is_err(), "the old copy voted for a write");
 
     first.start().await?;
     let refused = eventually("the node with the newer record rejects the old copy", async || {
-        let why = quarantine(&bed, &third.address().to_string()).await?;
+        let why = quarantine(&fixture, &third.address().to_string()).await?;
         ensure!(why.contains("store lacks what"), "{why}");
         Ok(())
     });
@@ -86,17 +90,18 @@ async fn an_old_copy_of_a_store_neither_votes_nor_serves_and_no_acknowledged_wri
         "the other node does not log the reason"
     );
     // The quarantine is permanent.
-    third.restart(PATIENCE).await?;
-    let why = quarantine(&bed, &third.address().to_string()).await?;
+    third.restart(TIMEOUT).await?;
+    let why = quarantine(&fixture, &third.address().to_string()).await?;
     ensure!(why.contains("neither vote nor serve"), "{why}");
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 /// Tries several times to add to a counter at one node. Returns how many adds succeeded.
 async fn add(address: &str) -> i64 {
     let client = latitude_client::Client::builder().seeds([address]).region("ap").build();
-    let counters = client.keyspace("counters").with_level(Level::Causal).with_timeout(HASTY);
+    let counters =
+        client.keyspace("counters").with_level(Level::Causal).with_timeout(SHORT_TIMEOUT);
     let mut added = 0;
     for _ in 0..5 {
         added += i64::from(counters.add("c", 1).await.is_ok());
@@ -116,9 +121,9 @@ impl Copied {
         Ok(Self { store })
     }
 
-    fn start(&self, bed: &Bed) -> Result<Single> {
+    fn start(&self, fixture: &Fixture) -> Result<Single> {
         let join: Vec<_> =
-            bed.cluster().nodes().iter().map(|node| node.address().to_string()).collect();
+            fixture.cluster().nodes().iter().map(|node| node.address().to_string()).collect();
         let flags = ["--region", "ap", "--round-trip-max", "20ms", "--join", &join.join(",")];
         Single::start(&self.store, Single::free_address()?, &flags)
     }
@@ -127,18 +132,18 @@ impl Copied {
 #[tokio::test(flavor = "multi_thread")]
 async fn of_two_copies_of_a_store_one_is_the_node_and_no_acknowledged_local_write_is_lost()
 -> Result<()> {
-    let bed = Bed::three("clone", Duration::from_millis(2)).await?;
-    let node = bed.cluster().node(2);
-    bed.keyspace_of("counters", 1, wire::ValueType::Counter).await?;
-    let counters = bed.client("eu").keyspace("counters").with_level(Level::Strict);
+    let fixture = Fixture::three("clone", Duration::from_millis(2)).await?;
+    let node = fixture.cluster().node(2);
+    fixture.keyspace_of("counters", 1, wire::ValueType::Counter).await?;
+    let counters = fixture.client("eu").keyspace("counters").with_level(Level::Strict);
     counters.add("c", 1).await?;
-    node.terminate(PATIENCE).await?;
+    node.terminate(TIMEOUT).await?;
     let copied = Copied::of(node)?;
-    node.restart(PATIENCE).await?;
-    let second = copied.start(&bed)?;
+    node.restart(TIMEOUT).await?;
+    let second = copied.start(&fixture)?;
     let address = second.address().to_string();
     eventually("the second copy is refused", async || {
-        let why = quarantine(&bed, &address).await?;
+        let why = quarantine(&fixture, &address).await?;
         ensure!(why.contains("in use twice"), "{why}");
         Ok(())
     })
@@ -152,20 +157,20 @@ async fn of_two_copies_of_a_store_one_is_the_node_and_no_acknowledged_local_writ
     })
     .await?;
     second.stop().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_takes_over_is_the_node_and_the_original_is_refused() -> Result<()> {
-    let bed = Bed::three("moved", Duration::from_millis(2)).await?;
-    let node = bed.cluster().node(2);
-    bed.keyspace_of("counters", 1, wire::ValueType::Counter).await?;
-    node.terminate(PATIENCE).await?;
-    let moved = Copied::of(node)?.start(&bed)?;
+    let fixture = Fixture::three("moved", Duration::from_millis(2)).await?;
+    let node = fixture.cluster().node(2);
+    fixture.keyspace_of("counters", 1, wire::ValueType::Counter).await?;
+    node.terminate(TIMEOUT).await?;
+    let moved = Copied::of(node)?.start(&fixture)?;
     let address = moved.address().to_string();
     eventually("the other nodes accept the copy", async || {
-        let status = bed.client("eu").status_of(&address).await?;
+        let status = fixture.client("eu").status_of(&address).await?;
         ensure!(status.quarantine.is_empty() && status.replicas > 0, "{status:?}");
         Ok(())
     })
@@ -173,13 +178,13 @@ async fn a_copy_that_takes_over_is_the_node_and_the_original_is_refused() -> Res
     // Its files are still there, so it opens its replicas and must close them again.
     node.start().await?;
     eventually("the original is refused", async || {
-        let status = bed.client("eu").status_of(&node.address().to_string()).await?;
+        let status = fixture.client("eu").status_of(&node.address().to_string()).await?;
         ensure!(status.quarantine.contains("in use twice") && status.replicas == 0, "{status:?}");
         Ok(())
     })
     .await?;
     moved.stop().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -194,9 +199,9 @@ fn log_file(store: &Path) -> Result<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_lost_its_end_with_the_power_is_noticed_by_the_others() -> Result<()> {
-    let bed = Bed::three("power", Duration::from_millis(2)).await?;
-    let node = bed.cluster().node(2);
-    let keyspace = bed.client("eu").keyspace("default").with_level(Level::Strict);
+    let fixture = Fixture::three("power", Duration::from_millis(2)).await?;
+    let node = fixture.cluster().node(2);
+    let keyspace = fixture.client("eu").keyspace("default").with_level(Level::Strict);
     keyspace.put("k", "old").await?;
     let (marker, log) = (node.store().join("SYNCED"), log_file(node.store())?);
     // Zeros follow the records.
@@ -215,12 +220,12 @@ async fn a_log_that_lost_its_end_with_the_power_is_noticed_by_the_others() -> Re
     fs::write(log, old)?;
     node.start().await?;
     eventually("the other nodes detect the lost writes", async || {
-        let why = quarantine(&bed, &node.address().to_string()).await?;
+        let why = quarantine(&fixture, &node.address().to_string()).await?;
         ensure!(why.contains("writes durable at its start"), "{why}");
         Ok(())
     })
     .await?;
     ensure!(value(&keyspace).await? == b"new");
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -8,9 +8,9 @@ use anyhow::{Context, Result, ensure};
 use latitude_client::wire::{CreateKeyspaceRequest, NodeState, NodeStatus};
 use latitude_client::{Admin, Client, Level, NodeId, RangeId};
 use latitude_testbed::ClusterBuilder;
-use latitude_tests::bed::{Kept, PATIENCE, binary};
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tokio::time::timeout;
 
 const FLAGS: [&str; 4] = ["--round-trip-max", "20ms", "--replace-after", "3s"];
@@ -26,7 +26,7 @@ fn start(dir: &Path, store: &str, at: SocketAddr, join: &[SocketAddr]) -> Result
 }
 
 fn client(of: &[SocketAddr]) -> Client {
-    Client::builder().seeds(of.iter().map(SocketAddr::to_string)).timeout(PATIENCE).build()
+    Client::builder().seeds(of.iter().map(SocketAddr::to_string)).timeout(TIMEOUT).build()
 }
 
 async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
@@ -42,7 +42,7 @@ async fn is_healthy(client: &Client, nodes: u32) -> Result<()> {
 /// One node becomes three. The first loses its disk and restarts with an empty one, and replaces its old self
 /// automatically. Then all restart at other addresses, and a fourth node replaces one that leaves.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
+async fn a_cluster_grows_heals_moves_and_decommissions_a_node() -> Result<()> {
     let dir = Kept::new("elastic")?;
     let free = || Single::free_address();
     let at = [free()?, free()?, free()?];
@@ -96,7 +96,7 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
     )
     .await?;
     let range = RangeId(all.admin().ranges("default").await?[0].range_id);
-    let refused = all.admin().move_replica(range, NodeId(44), NodeId(2), PATIENCE).await;
+    let refused = all.admin().move_replica(range, NodeId(44), NodeId(2), TIMEOUT).await;
     ensure!(refused.is_err(), "a move from an unknown node was accepted");
     let leaving = NodeId(2);
     all.admin().set_node(leaving, NodeState::Leaving).await?;
@@ -105,7 +105,7 @@ async fn a_cluster_grows_heals_moves_and_lets_a_node_go() -> Result<()> {
         ensure!(nodes.iter().all(|node| node.node != leaving.0), "{nodes:?}");
         Ok(())
     });
-    timeout(3 * PATIENCE, gone).await??;
+    timeout(3 * TIMEOUT, gone).await??;
     is_healthy(&all, 3).await?;
     ensure!(strict(&all).get("k").await?.value.is_some(), "k is lost");
     dir.discard();
@@ -217,7 +217,7 @@ async fn the_death_of_a_leader_is_noticed_at_once() -> Result<()> {
     }
     let all = client(&at);
     eventually("there is a cluster", async || {
-        all.admin().init(Some(PATIENCE)).await?;
+        all.admin().init(Some(TIMEOUT)).await?;
         Ok(())
     })
     .await?;
@@ -239,12 +239,12 @@ async fn a_node_without_a_replica_finds_the_leader_when_the_preferred_one_is_dea
     let four = |builder: ClusterBuilder| {
         builder.nodes_in(&["eu"; 4]).without_wan().flags(["--rebalance", "false"])
     };
-    let bed = Bed::start("way", four).await?;
-    bed.keyspace("way", 1).await?;
-    let range = bed.ranges("way").await?.pop().context("the keyspace has no range")?;
+    let fixture = Fixture::start("way", four).await?;
+    fixture.keyspace("way", 1).await?;
+    let range = fixture.ranges("way").await?.pop().context("the keyspace has no range")?;
     let voters: Vec<u32> = range.replicas.iter().map(|replica| replica.node).collect();
     let outside = (1..=4).find(|node| !voters.contains(node)).context("every node is a voter")?;
-    let node = |number: u32| bed.cluster().node(number as usize - 1);
+    let node = |number: u32| fixture.cluster().node(number as usize - 1);
     node(voters[0]).kill9().await?;
     let admin = client(&[node(outside).address()]).admin();
     for to in [voters[2], voters[1]] {
@@ -252,6 +252,6 @@ async fn a_node_without_a_replica_finds_the_leader_when_the_preferred_one_is_dea
             async || Ok(admin.transfer_leader(RangeId(range.range_id), NodeId(to)).await?);
         eventually("the leader hands over", transfer).await?;
     }
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

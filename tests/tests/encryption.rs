@@ -12,9 +12,9 @@ use latitude_rpc::net::{self, Net, Tcp};
 use latitude_rpc::pb::peer::IdentifyRequest;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_testbed::Certs;
-use latitude_tests::bed::{PATIENCE, binary};
+use latitude_tests::fixture::{TIMEOUT, binary};
 use latitude_tests::steady::Steady;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const KEYSPACE: &str = "guarded";
@@ -23,24 +23,24 @@ fn tls_of(certs: &Certs, name: Option<&str>) -> Result<Tls> {
     Ok(Tls::client(certs.authority(), name.map(|name| certs.client(name)))?)
 }
 
-fn client(bed: &Bed, region: &str, net: impl Net) -> Client {
-    let seeds = bed.cluster().client_addresses(region);
+fn client(fixture: &Fixture, region: &str, net: impl Net) -> Client {
+    let seeds = fixture.cluster().client_addresses(region);
     let seeds = seeds.into_iter().map(|address| address.to_string());
-    Client::builder().seeds(seeds).region(region).timeout(PATIENCE).net(Arc::new(net)).build()
+    Client::builder().seeds(seeds).region(region).timeout(TIMEOUT).net(Arc::new(net)).build()
 }
 
 /// Restarts one node after the other with these flags, under load.
 async fn restart_in_turn(
-    bed: &Bed,
+    fixture: &Fixture,
     load: &mut Steady,
-    asks: &Client,
+    observer: &Client,
     flags: &[&str],
 ) -> Result<()> {
-    for node in bed.cluster().nodes() {
-        node.terminate(PATIENCE).await?;
-        node.restart_with(flags, PATIENCE).await?;
+    for node in fixture.cluster().nodes() {
+        node.terminate(TIMEOUT).await?;
+        node.restart_with(flags, TIMEOUT).await?;
         eventually("all nodes are live", async || {
-            let nodes = asks.admin().nodes().await?;
+            let nodes = observer.admin().nodes().await?;
             ensure!(nodes.len() == 3 && nodes.iter().all(|node| node.live), "{nodes:?}");
             Ok(())
         })
@@ -51,21 +51,21 @@ async fn restart_in_turn(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -> Result<()> {
-    let bed = Bed::three("tls", Duration::from_millis(2)).await?;
-    bed.keyspace(KEYSPACE, 4).await?;
-    let certs = Certs::make(&binary()?, bed.dir(), &["ada"]).await?;
+async fn a_cluster_switches_to_tls_node_by_node_and_no_caller_sees_an_error() -> Result<()> {
+    let fixture = Fixture::three("tls", Duration::from_millis(2)).await?;
+    fixture.keyspace(KEYSPACE, 4).await?;
+    let certs = Certs::make(&binary()?, fixture.dir(), &["ada"]).await?;
     let dir = certs.dir().to_string_lossy();
 
-    let mut load = Steady::start(&bed, KEYSPACE);
+    let mut load = Steady::start(&fixture, KEYSPACE);
     let both = ["--certs", &dir, "--allow-plaintext"];
-    restart_in_turn(&bed, &mut load, &bed.client("eu"), &both).await?;
+    restart_in_turn(&fixture, &mut load, &fixture.client("eu"), &both).await?;
     load.finish().await?;
 
     let tls = tls_of(&certs, Some("root"))?;
-    let mut load = Steady::with_clients(|region| client(&bed, region, tls.clone()), KEYSPACE);
-    let asks = client(&bed, "eu", tls.clone());
-    restart_in_turn(&bed, &mut load, &asks, &["--certs", &dir]).await?;
+    let mut load = Steady::with_clients(|region| client(&fixture, region, tls.clone()), KEYSPACE);
+    let observer = client(&fixture, "eu", tls.clone());
+    restart_in_turn(&fixture, &mut load, &observer, &["--certs", &dir]).await?;
     load.finish().await?;
 
     // From now on a client without TLS is refused, and so is one without a certificate.
@@ -73,21 +73,21 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
         (Arc::new(Tcp) as Arc<dyn Net>, Reason::Unreachable, "speaks TLS"),
         (Arc::new(tls_of(&certs, None)?), Reason::Unauthenticated, "--cert"),
     ] {
-        let address = bed.cluster().node(0).address().to_string();
-        let stranger = Client::builder().seeds([address]).net(net).timeout(PATIENCE).build();
+        let address = fixture.cluster().node(0).address().to_string();
+        let stranger = Client::builder().seeds([address]).net(net).timeout(TIMEOUT).build();
         let error = stranger.keyspace(KEYSPACE).with_level(Level::Strict).get("k").await;
         let error = error.err().context("a stranger was served")?;
         ensure!(error.reason == reason && error.message.contains(why), "{error:?}");
     }
     // A client's certificate does not make it a node.
-    let address = bed.cluster().node(0).address().to_string();
-    let channel = net::channel(Arc::new(tls), &address, PATIENCE)?;
+    let address = fixture.cluster().node(0).address().to_string();
+    let channel = net::channel(Arc::new(tls), &address, TIMEOUT)?;
     let refused = PeerClient::new(channel).identify(IdentifyRequest::default()).await;
     let refused = refused.err().context("a client was served as a node")?;
     ensure!(error_from_status(&refused).reason == Reason::PermissionDenied, "{refused:?}");
     // An unknown method is `Unimplemented`, regardless of permissions.
     for name in [None, Some("root")] {
-        let channel = net::channel(Arc::new(tls_of(&certs, name)?), &address, PATIENCE)?;
+        let channel = net::channel(Arc::new(tls_of(&certs, name)?), &address, TIMEOUT)?;
         let mut grpc = tonic::client::Grpc::new(channel);
         grpc.ready().await?;
         let request = tonic::Request::new(wire::HelloRequest::default());
@@ -106,8 +106,8 @@ async fn a_cluster_goes_over_to_tls_node_by_node_and_no_caller_sees_an_error() -
         let series = format!("latitude_certificate_expiry_timestamp_seconds{{role=\"{role}\"");
         ensure!(served.contains(&series), "{series} is not in {served}");
     }
-    users_may_do_what_their_roles_say(&bed, &certs).await?;
-    bed.passed();
+    users_are_limited_by_their_roles(&fixture, &certs).await?;
+    fixture.passed();
     Ok(())
 }
 
@@ -122,9 +122,9 @@ async fn metrics(tls: &Tls, address: &str) -> Result<String> {
     Ok(response)
 }
 
-async fn users_may_do_what_their_roles_say(bed: &Bed, certs: &Certs) -> Result<()> {
-    let root = client(bed, "eu", tls_of(certs, Some("root"))?).admin();
-    let ada = client(bed, "us", tls_of(certs, Some("ada"))?);
+async fn users_are_limited_by_their_roles(fixture: &Fixture, certs: &Certs) -> Result<()> {
+    let root = client(fixture, "eu", tls_of(certs, Some("root"))?).admin();
+    let ada = client(fixture, "us", tls_of(certs, Some("ada"))?);
     let keyspace = ada.keyspace(KEYSPACE).with_level(Level::Causal);
     let reason = |error: Error| error.reason;
     ensure!(keyspace.get("eu/1").await.map_err(reason).err() == Some(Reason::PermissionDenied));
@@ -176,9 +176,9 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
     let live = Certs::make(&binary()?, dirs[0].path(), &[]).await?;
     let new = Certs::make(&binary()?, dirs[1].path(), &[]).await?;
-    let bed = Bed::start("authority", |builder| builder.certs(&live)).await?;
+    let fixture = Fixture::start("authority", |builder| builder.certs(&live)).await?;
     let tls = tls_of(&live, Some("root"))?;
-    let mut load = Steady::with_clients(|region| client(&bed, region, tls.clone()), "default");
+    let mut load = Steady::with_clients(|region| client(&fixture, region, tls.clone()), "default");
     load.advance(20).await?;
 
     // Clients that probe which authorities the nodes trust.
@@ -191,10 +191,10 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
     let old_root = Tls::client(kept("both.crt"), Some((kept("old.crt"), kept("old.key"))))?;
     let new_root = Tls::client(kept("both.crt"), Some(new.client("root")))?;
     let every_node = async |tls: &Tls, serves: bool| {
-        for node in bed.cluster().nodes() {
+        for node in fixture.cluster().nodes() {
             let address = node.address().to_string();
             eventually("the node has read its files", async || {
-                let status = client(&bed, "eu", tls.clone()).status_of(&address).await;
+                let status = client(&fixture, "eu", tls.clone()).status_of(&address).await;
                 ensure!(status.is_ok() == serves, "{status:?}");
                 Ok(())
             })
@@ -224,7 +224,7 @@ async fn a_cluster_changes_its_authority_without_a_restart_and_no_caller_sees_an
     every_node(&old_root, false).await?;
     load.advance(100).await?;
     load.finish().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use latitude_client::{NodeId, RangeId, wire as v1};
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::raw::{self, Ids, Raw};
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use v1::command::Operation;
 
 const KEYSPACE: &str = "once";
@@ -28,8 +28,8 @@ const LATER: &str = "later";
 
 impl Lost {
     /// Sends the write again to every running node. Each must return the first result, and the later value must stay.
-    async fn again(&mut self, bed: &Bed, when: &str) -> Result<()> {
-        for node in bed.cluster().nodes() {
+    async fn again(&mut self, fixture: &Fixture, when: &str) -> Result<()> {
+        for node in fixture.cluster().nodes() {
             if node.pid().await.is_none() {
                 continue;
             }
@@ -67,16 +67,21 @@ async fn read(raw: &Raw, key: &str) -> Result<Option<String>> {
 
 /// Sends a write through a link that delivers the request but not the reply. Returns after the write has
 /// taken effect and another value was written over it.
-async fn lose(bed: &Bed, ids: &Ids, key: &'static str, operation: Operation) -> Result<Lost> {
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
+async fn lose(
+    fixture: &Fixture,
+    ids: &Ids,
+    key: &'static str,
+    operation: Operation,
+) -> Result<Lost> {
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
     let link = wan.link("eu", 1).context("n2 is not in eu")?;
     // The same node, directly and through the link that will be cut.
-    let (near, far) = (Raw::to(bed.cluster().node(1).address())?, Raw::to(link.address())?);
+    let (near, far) = (Raw::to(fixture.cluster().node(1).address())?, Raw::to(link.address())?);
     // Open the connection before its return direction is cut.
     let id = ids.next(far.clock().await?);
     link.back().cut();
     let command = with_id(operation.clone(), &id);
-    let asked = tokio::spawn(async move { far.execute(command).await });
+    let in_flight = tokio::spawn(async move { far.execute(command).await });
     eventually("the write whose reply is held has taken effect", async || {
         ensure!(read(&near, key).await?.is_some(), "not yet");
         Ok(())
@@ -84,7 +89,7 @@ async fn lose(bed: &Bed, ids: &Ids, key: &'static str, operation: Operation) -> 
     .await?;
     link.reset();
     link.back().heal();
-    let error = asked.await?.err().context("the reply came through a cut")?;
+    let error = in_flight.await?.err().context("the reply came through a cut")?;
     ensure!(error.may_have_applied(), "{error:?}");
     near.execute(raw::command(KEYSPACE, raw::put(key, LATER))).await?;
     Ok(Lost { key, operation, id, version: None })
@@ -92,41 +97,41 @@ async fn lose(bed: &Bed, ids: &Ids, key: &'static str, operation: Operation) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_sent_again_after_its_reply_was_lost_has_one_effect() -> Result<()> {
-    let bed = Bed::three("once", Duration::from_millis(2)).await?;
-    bed.keyspace(KEYSPACE, 1).await?;
+    let fixture = Fixture::three("once", Duration::from_millis(2)).await?;
+    fixture.keyspace(KEYSPACE, 1).await?;
     let ids = Ids::new();
     let mut lost = [
-        lose(&bed, &ids, "put", raw::put("put", "first")).await?,
-        lose(&bed, &ids, "swap", raw::swap("swap", None, "first")).await?,
+        lose(&fixture, &ids, "put", raw::put("put", "first")).await?,
+        lose(&fixture, &ids, "swap", raw::swap("swap", None, "first")).await?,
     ];
     for write in &mut lost {
-        write.again(&bed, "while nothing happened").await?;
+        write.again(&fixture, "while nothing happened").await?;
     }
 
-    let admin = bed.client("eu").admin();
-    let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
+    let admin = fixture.client("eu").admin();
+    let range = fixture.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
     let to = range.leader % 3 + 1;
     admin.transfer_leader(RangeId(range.range_id), NodeId(to)).await?;
     for write in &mut lost {
-        write.again(&bed, "after another leader took over").await?;
+        write.again(&fixture, "after another leader took over").await?;
     }
 
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.kill9())).await?;
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.restart(PATIENCE))).await?;
-    bed.live().await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.restart(TIMEOUT))).await?;
+    fixture.live().await?;
     for write in &mut lost {
-        write.again(&bed, "after all were killed").await?;
+        write.again(&fixture, "after all were killed").await?;
     }
 
     // Kill the leader during a write. Whether or not the write had taken effect, it must do so exactly once.
-    let leader = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?.leader;
+    let leader = fixture.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?.leader;
     let mut dies = 0;
     for node in 0..3 {
-        if bed.number(node).await? == leader {
+        if fixture.number(node).await? == leader {
             dies = node;
         }
     }
-    let (dying, other) = (bed.cluster().node(dies), bed.cluster().node((dies + 1) % 3));
+    let (dying, other) = (fixture.cluster().node(dies), fixture.cluster().node((dies + 1) % 3));
     let (last, other) = (Raw::to(dying.address())?, Raw::to(other.address())?);
     let id = ids.next(last.clock().await?);
     let command = with_id(raw::swap("dies", None, "first"), &id);
@@ -145,8 +150,8 @@ async fn a_write_sent_again_after_its_reply_was_lost_has_one_effect() -> Result<
         ensure!(receipt.duplicate() == v1::Duplicate::Yes, "{receipt:?}");
     }
     for write in &mut lost {
-        write.again(&bed, "after the leader died").await?;
+        write.again(&fixture, "after the leader died").await?;
     }
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::Level;
-use latitude_tests::bed::{Kept, binary};
 use latitude_tests::eventually;
+use latitude_tests::fixture::{Kept, binary};
 use latitude_tests::single::Single;
 
 /// The command line of one node, in a working directory.
@@ -43,7 +43,7 @@ impl Cli<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn files_scripts_and_prefixes_do_what_a_user_expects() -> Result<()> {
+async fn commands_handle_files_scripts_and_prefixes() -> Result<()> {
     let dir = Kept::new("user-files")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
@@ -77,16 +77,19 @@ fn an_export_keeps_formulas_as_text_and_the_file_private(cli: &Cli<'_>) -> Resul
 
 fn a_bad_file_is_refused_with_its_cause(cli: &Cli<'_>) -> Result<()> {
     let stray = b"key,value\nq1,\"Open end\nq2,two\nq3,\"Second one\n";
-    let said = cli.run(2, "import - --format csv", stray)?;
-    ensure!(said.contains("LINE_QUOTE, first in line 2") && said.contains("to line 4"), "{said}");
+    let printed = cli.run(2, "import - --format csv", stray)?;
+    ensure!(
+        printed.contains("LINE_QUOTE, first in line 2") && printed.contains("to line 4"),
+        "{printed}"
+    );
     cli.run(1, "get q1", b"")?;
 
     cli.ok("admin keyspace create sums --type counter")?;
-    let said = cli.run(2, "import - --format csv -k sums", b"key,value\na,\x1b[2J\n")?;
-    ensure!(said.contains("\\x1b[2J") && !said.contains('\x1b'), "{said:?}");
+    let printed = cli.run(2, "import - --format csv -k sums", b"key,value\na,\x1b[2J\n")?;
+    ensure!(printed.contains("\\x1b[2J") && !printed.contains('\x1b'), "{printed:?}");
 
-    let said = cli.run(0, "import - --format csv -k copy", b"key,value\nkey,value\n")?;
-    ensure!(said.contains("line 2 of stdin looks like a header"), "{said}");
+    let printed = cli.run(0, "import - --format csv -k copy", b"key,value\nkey,value\n")?;
+    ensure!(printed.contains("line 2 of stdin looks like a header"), "{printed}");
     Ok(())
 }
 
@@ -100,17 +103,20 @@ fn a_windows_script_stores_no_carriage_return(cli: &Cli<'_>) -> Result<()> {
 
 fn an_unknown_keyspace_or_region_is_named(cli: &Cli<'_>) -> Result<()> {
     for rows in ["", "{\"key\":\"a\",\"type\":\"counter\",\"value\":1}\n"] {
-        let said = cli.run(2, "import - --format jsonl -k typo", rows.as_bytes())?;
-        ensure!(said.contains("there is no keyspace \"typo\""), "{said}");
+        let printed = cli.run(2, "import - --format jsonl -k typo", rows.as_bytes())?;
+        ensure!(printed.contains("there is no keyspace \"typo\""), "{printed}");
     }
-    let said = cli.run(0, "shell", b"use typo\n")?;
-    ensure!(said.starts_with("warning: ") && said.contains("no keyspace \"typo\""), "{said}");
+    let printed = cli.run(0, "shell", b"use typo\n")?;
+    ensure!(
+        printed.starts_with("warning: ") && printed.contains("no keyspace \"typo\""),
+        "{printed}"
+    );
     cli.run(2, "shell", b"use typo\nput stray 1\n")?;
     cli.run(1, "get stray", b"")?;
     ensure!(cli.run(0, "shell", b"use copy\n")?.is_empty());
 
-    let said = cli.run(0, "shell --region mars", b"get w1\nget w1\n")?;
-    ensure!(said.matches("no node is in region mars").count() == 1, "{said}");
+    let printed = cli.run(0, "shell --region mars", b"get w1\nget w1\n")?;
+    ensure!(printed.matches("no node is in region mars").count() == 1, "{printed}");
     ensure!(cli.ok("get w1 --region local")? == "3\n");
     Ok(())
 }
@@ -131,8 +137,8 @@ fn a_prefix_is_deleted_only_with_confirmation(cli: &Cli<'_>) -> Result<()> {
         cli.run(0, &format!("import - --format tsv -k {name}"), rows.concat().as_bytes())?;
         let delete = format!("delete --prefix p/ -k {name}");
         ensure!(cli.run(2, &delete, b"")?.contains("--yes"));
-        let said = cli.ok(&format!("{delete} --yes"))?;
-        ensure!(said == format!("{keys} keys deleted\n"), "{name}: {said}");
+        let printed = cli.ok(&format!("{delete} --yes"))?;
+        ensure!(printed == format!("{keys} keys deleted\n"), "{name}: {printed}");
         let left = cli.ok(&format!("scan --keys-only -k {name}"))?;
         ensure!(left == "p\np0\n", "{name}: {left}");
     }

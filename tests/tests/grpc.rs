@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use latitude_tests::bed::Kept;
+use latitude_tests::fixture::Kept;
 use latitude_tests::single::Single;
 
 const PAGE: &str = include_str!("../../docs/guide/grpc.md");

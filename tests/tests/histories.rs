@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, Error, Result, ensure};
 use futures::future::try_join_all;
 use latitude_client::{Reason, Timestamp, wire as v1};
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::load::{Phase, RANGES};
 use latitude_tests::raw::{self, Raw};
-use latitude_tests::{Bed, Load, Workload, eventually, litmus};
+use latitude_tests::{Fixture, Load, Workload, eventually, litmus};
 use tokio::time::{Instant, sleep};
 
 const KEYSPACE: &str = "register";
@@ -21,52 +21,52 @@ const BEFORE: u64 = 1_500;
 /// How long the fault lasts.
 const FAULT: Duration = Duration::from_secs(3);
 
-async fn loaded(name: &str) -> Result<(Bed, Load)> {
-    let bed = Bed::three(name, Duration::from_millis(2)).await?;
-    bed.keyspace(KEYSPACE, RANGES).await?;
-    bed.leaders_spread(KEYSPACE).await?;
-    let mut load = Load::start(&bed, Workload::Register)?;
+async fn loaded(name: &str) -> Result<(Fixture, Load)> {
+    let fixture = Fixture::three(name, Duration::from_millis(2)).await?;
+    fixture.keyspace(KEYSPACE, RANGES).await?;
+    fixture.leaders_spread(KEYSPACE).await?;
+    let mut load = Load::start(&fixture, Workload::Register)?;
     load.until_ok(Phase::Before, BEFORE).await?;
-    Ok((bed, load))
+    Ok((fixture, load))
 }
 
-async fn a_node_dies_and_comes_back(bed: Bed, mut load: Load, node: usize) -> Result<()> {
-    let node = bed.cluster().node(node);
+async fn a_node_dies_and_comes_back(fixture: Fixture, mut load: Load, node: usize) -> Result<()> {
+    let node = fixture.cluster().node(node);
     load.enter(Phase::During, &format!("kill {}", node.name()))?;
     node.kill9().await?;
     load.until_ok(Phase::During, 200).await?;
     sleep(FAULT).await;
-    node.restart(PATIENCE).await?;
-    bed.live().await?;
+    node.restart(TIMEOUT).await?;
+    fixture.live().await?;
     load.enter(Phase::After, "restarted")?;
-    load.judge(&bed).await?;
-    bed.passed();
+    load.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_the_leader_is_killed() -> Result<()> {
-    let (bed, load) = loaded("leader-killed").await?;
-    a_node_dies_and_comes_back(bed, load, 0).await
+    let (fixture, load) = loaded("leader-killed").await?;
+    a_node_dies_and_comes_back(fixture, load, 0).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_follower_is_killed() -> Result<()> {
-    let (bed, load) = loaded("follower-killed").await?;
-    bed.hand_over(KEYSPACE, bed.number(2).await?, bed.number(1).await?).await?;
-    a_node_dies_and_comes_back(bed, load, 2).await
+    let (fixture, load) = loaded("follower-killed").await?;
+    fixture.hand_over(KEYSPACE, fixture.number(2).await?, fixture.number(1).await?).await?;
+    a_node_dies_and_comes_back(fixture, load, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
-    let (bed, load) = loaded("all-killed").await?;
+    let (fixture, load) = loaded("all-killed").await?;
     load.enter(Phase::During, "kill all")?;
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.kill9())).await?;
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.restart(PATIENCE))).await?;
-    bed.live().await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.restart(TIMEOUT))).await?;
+    fixture.live().await?;
     load.enter(Phase::After, "restarted")?;
-    load.judge(&bed).await?;
-    bed.passed();
+    load.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
@@ -74,8 +74,8 @@ async fn levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
 /// state.
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_the_leader_is_paused_with_reads_queued_on_it() -> Result<()> {
-    let (bed, mut load) = loaded("leader-paused").await?;
-    let leader = bed.cluster().node(0);
+    let (fixture, mut load) = loaded("leader-paused").await?;
+    let leader = fixture.cluster().node(0);
     load.add_readers_of(leader.address(), 6)?;
     load.until_ok(Phase::Before, BEFORE + 500).await?;
     load.enter(Phase::During, "pause n1")?;
@@ -85,26 +85,26 @@ async fn levels_hold_when_the_leader_is_paused_with_reads_queued_on_it() -> Resu
     load.until_ok(Phase::During, 200).await?;
     leader.resume().await?;
     load.enter(Phase::After, "resume n1")?;
-    bed.live().await?;
-    load.judge(&bed).await?;
-    bed.passed();
+    fixture.live().await?;
+    load.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_region_is_cut_off() -> Result<()> {
-    let (bed, mut load) = loaded("region-cut").await?;
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
+    let (fixture, mut load) = loaded("region-cut").await?;
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
     load.enter(Phase::During, "isolate eu")?;
     wan.isolate("eu");
     load.until_ok(Phase::During, 500).await?;
-    strict_operations_name_the_missing_quorum(&bed).await?;
+    strict_operations_name_the_missing_quorum(&fixture).await?;
     sleep(FAULT).await;
     wan.heal_all();
     load.enter(Phase::After, "heal")?;
-    bed.live().await?;
-    load.judge(&bed).await?;
-    bed.passed();
+    fixture.live().await?;
+    load.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
@@ -113,17 +113,17 @@ async fn levels_hold_when_a_region_is_cut_off() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> Result<()> {
     const RUNS_OF_EACH: usize = 30;
-    let bed = Bed::three("litmus", Duration::from_millis(10)).await?;
-    bed.keyspace(KEYSPACE, RANGES).await?;
-    bed.leaders_spread(KEYSPACE).await?;
-    let runs = litmus::Runs::start(&bed, KEYSPACE, RUNS_OF_EACH);
+    let fixture = Fixture::three("litmus", Duration::from_millis(10)).await?;
+    fixture.keyspace(KEYSPACE, RANGES).await?;
+    fixture.leaders_spread(KEYSPACE).await?;
+    let runs = litmus::Runs::start(&fixture, KEYSPACE, RUNS_OF_EACH);
     runs.until_done(80).await?;
-    let node = bed.cluster().node(0);
+    let node = fixture.cluster().node(0);
     node.kill9().await?;
     runs.until_done(160).await?;
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
     runs.finish().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -131,15 +131,15 @@ async fn no_litmus_program_has_a_forbidden_outcome_when_a_leader_is_killed() -> 
 /// continue at the other nodes. At the same time, another node receives nothing from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result<()> {
-    let (bed, mut load) = loaded("clock-ahead").await?;
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
-    let ahead = bed.cluster().node(2);
+    let (fixture, mut load) = loaded("clock-ahead").await?;
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
+    let ahead = fixture.cluster().node(2);
     load.enter(Phase::During, "n3 ahead by 10 s; cut ap to us")?;
-    let number = bed.number(2).await?;
-    let told = bed.cluster().node(0).address().to_string();
-    let clock = async || Ok::<_, Error>(bed.client("eu").status_of(&told).await?.clock);
+    let number = fixture.number(2).await?;
+    let address = fixture.cluster().node(0).address().to_string();
+    let clock = async || Ok::<_, Error>(fixture.client("eu").status_of(&address).await?.clock);
     let (started, before) = (Instant::now(), Timestamp(clock().await?));
-    ahead.restart_with(&["--clock-skew-ms", "10000"], PATIENCE).await?;
+    ahead.restart_with(&["--clock-skew-ms", "10000"], TIMEOUT).await?;
     let there = Raw::to(ahead.address())?;
     eventually("the node knows that its clock is wrong", async || {
         let put = raw::command(KEYSPACE, raw::put("z-fenced", "never"));
@@ -158,23 +158,23 @@ async fn levels_hold_when_a_link_is_cut_one_way_and_a_clock_is_ahead() -> Result
         moved < most,
         "the cluster's clock has moved by {moved:?}: it has adopted the skewed clock"
     );
-    let led = bed.ranges(KEYSPACE).await?.iter().filter(|range| range.leader == number).count();
+    let led = fixture.ranges(KEYSPACE).await?.iter().filter(|range| range.leader == number).count();
     ensure!(led == 0, "the node whose clock is ahead leads {led} ranges");
     wan.heal_all();
-    ahead.restart(PATIENCE).await?;
+    ahead.restart(TIMEOUT).await?;
     load.enter(Phase::After, "heal; n3 in step")?;
-    bed.live().await?;
-    load.judge(&bed).await?;
-    bed.passed();
+    fixture.live().await?;
+    load.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 /// Checks strict operations in the region that is cut off, for ranges that its node leads or led, and for others.
-async fn strict_operations_name_the_missing_quorum(bed: &Bed) -> Result<()> {
-    let node = Raw::to(bed.cluster().node(0).address())?;
-    let here = bed.number(0).await?;
+async fn strict_operations_name_the_missing_quorum(fixture: &Fixture) -> Result<()> {
+    let node = Raw::to(fixture.cluster().node(0).address())?;
+    let here = fixture.number(0).await?;
     let elsewhere: Vec<u32> = (1..=3).filter(|node| *node != here).collect();
-    for start in bed.ranges(KEYSPACE).await?.into_iter().map(|range| range.start) {
+    for start in fixture.ranges(KEYSPACE).await?.into_iter().map(|range| range.start) {
         let key = format!("{}-cut", String::from_utf8(start.to_vec())?);
         for operation in [raw::get(&key), raw::put(&key, "never")] {
             let error = node.execute(raw::command(KEYSPACE, operation)).await.err();
@@ -186,7 +186,7 @@ async fn strict_operations_name_the_missing_quorum(bed: &Bed) -> Result<()> {
         }
     }
     // The SDK retries until its deadline, and then reports the missing quorum.
-    let client = bed.client("eu").keyspace(KEYSPACE).with_timeout(Duration::from_secs(8));
+    let client = fixture.client("eu").keyspace(KEYSPACE).with_timeout(Duration::from_secs(8));
     let error = client.get("a-cut").await.err().context("served without a quorum")?;
     ensure!(error.missing_quorum.is_some(), "{error:?}");
     Ok(())

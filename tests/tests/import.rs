@@ -8,9 +8,9 @@ use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Level, Scan};
-use latitude_tests::bed::{Kept, PATIENCE, binary};
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
@@ -29,8 +29,8 @@ struct Cli {
 }
 
 impl Cli {
-    fn of(bed: &Bed, region: &'static str) -> Self {
-        let addresses = bed.cluster().client_addresses(region);
+    fn of(fixture: &Fixture, region: &'static str) -> Self {
+        let addresses = fixture.cluster().client_addresses(region);
         let to = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         Self { to, region }
     }
@@ -100,47 +100,47 @@ fn files() -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_go_in_through_a_kill_and_come_out_as_they_were() -> Result<()> {
-    let bed = Bed::three("import", std::time::Duration::from_millis(2)).await?;
-    bed.keyspace(KEYSPACE, 4).await?;
-    bed.keyspace("copied", 1).await?;
-    let cli = Cli::of(&bed, "eu");
+async fn an_import_survives_a_kill_and_exports_unchanged() -> Result<()> {
+    let fixture = Fixture::three("import", std::time::Duration::from_millis(2)).await?;
+    fixture.keyspace(KEYSPACE, 4).await?;
+    fixture.keyspace("copied", 1).await?;
+    let cli = Cli::of(&fixture, "eu");
     let (file, expected) = files();
     let (mut buffer, mut second, mut third) = (String::new(), String::new(), String::new());
-    let rows = path(bed.dir(), "rows.tsv", &mut buffer);
+    let rows = path(fixture.dir(), "rows.tsv", &mut buffer);
     std::fs::write(rows, &file)?;
     let import = ["import", rows, "--keyspace", KEYSPACE];
 
     let mut killed = cli.spawn(&[&import[..], &["--concurrency", "2"]].concat())?;
-    let present = present_at_kill(&bed, &mut killed).await?;
+    let present = present_at_kill(&fixture, &mut killed).await?;
     ensure!(present < ROWS, "all {present} rows were there before the kill");
     let report = cli.json(&import)?;
     let lines = file.lines().count();
     ensure!(report["written"] == lines && report["lines"] == lines, "{report}");
 
-    let out = path(bed.dir(), "out.tsv", &mut second);
+    let out = path(fixture.dir(), "out.tsv", &mut second);
     let report = cli.json(&["export", "--keyspace", KEYSPACE, "--out", out])?;
     ensure!(report["rows"] == ROWS && report["bytes"] == expected.len(), "{report}");
     ensure!(std::fs::read_to_string(out)? == expected, "the export differs from the import");
 
     // Use the other format, another keyspace, and stdout.
-    let json = path(bed.dir(), "out.jsonl", &mut third);
+    let json = path(fixture.dir(), "out.jsonl", &mut third);
     cli.json(&["export", "--keyspace", KEYSPACE, "--out", json])?;
     cli.json(&["import", json, "--keyspace", "copied"])?;
     let copied = cli.run(&["export", "--keyspace", "copied"])?;
     ensure!(copied.stdout == expected.as_bytes(), "the copy differs: {:?}", copied.status);
 
-    lines_that_cannot_be_written_are_counted_and_kept(&cli, bed.dir())?;
+    lines_that_cannot_be_written_are_counted_and_kept(&cli, fixture.dir())?;
     a_script_runs_in_a_shell(&cli)?;
-    a_session_goes_on_in_another_shell_elsewhere(&bed)?;
-    bed.passed();
+    a_session_goes_on_in_another_shell_elsewhere(&fixture)?;
+    fixture.passed();
     Ok(())
 }
 
 /// Kills an import before it ends. Returns the number of rows imported so far.
-async fn present_at_kill(bed: &Bed, import: &mut Child) -> Result<usize> {
-    let client = bed.client("eu");
-    let keyspace = client.keyspace(KEYSPACE).with_level(Level::Strict).with_timeout(PATIENCE);
+async fn present_at_kill(fixture: &Fixture, import: &mut Child) -> Result<usize> {
+    let client = fixture.client("eu");
+    let keyspace = client.keyspace(KEYSPACE).with_level(Level::Strict).with_timeout(TIMEOUT);
     let scan = Scan::all().keys_only().limit(2 * ROWS);
     eventually("a part of the rows is imported", async || {
         let present = keyspace.scan(scan.clone()).await?.value.rows.len();
@@ -231,10 +231,10 @@ scan --prefix shell/
     Ok(())
 }
 
-fn a_session_goes_on_in_another_shell_elsewhere(bed: &Bed) -> Result<()> {
-    let (here, there) = (Cli::of(bed, "eu"), Cli::of(bed, "ap"));
+fn a_session_goes_on_in_another_shell_elsewhere(fixture: &Fixture) -> Result<()> {
+    let (here, there) = (Cli::of(fixture, "eu"), Cli::of(fixture, "ap"));
     let mut buffer = String::new();
-    let token = path(bed.dir(), "session", &mut buffer);
+    let token = path(fixture.dir(), "session", &mut buffer);
     let at = ["--keyspace", KEYSPACE, "--level", "sequential"];
     for round in 0..5 {
         let script = format!("put carried {round}\nsession save {token}\n");
@@ -344,16 +344,16 @@ fn files_of_other_programs(cli: &Cli, dir: &Path) -> Result<()> {
     std::fs::write(people, b"id;name;city\r\n1;\"Zo\xeb; \"\"1st\"\"\";Rome\r\n2;Li;Lima")?;
 
     let refused = cli.run(&["import", people, "--key", "id"])?;
-    let said = String::from_utf8(refused.stdout)?;
-    ensure!(refused.status.code() == Some(2) && said.contains("first in line 2: "), "{said}");
-    ensure!(said.contains("People.CSV:2") && said.contains("--encoding"), "{said}");
+    let printed = String::from_utf8(refused.stdout)?;
+    ensure!(refused.status.code() == Some(2) && printed.contains("first in line 2: "), "{printed}");
+    ensure!(printed.contains("People.CSV:2") && printed.contains("--encoding"), "{printed}");
 
     let read = ["import", people, "--encoding", "windows-1252"];
     let refused = cli.run(&read)?;
-    let said = String::from_utf8(refused.stderr)?;
-    ensure!(refused.status.code() == Some(2), "{said}");
-    ensure!(said.contains("People.CSV: line 1: no column is named \"key\""), "{said}");
-    ensure!(said.contains(r#""id", "name", "city""#), "{said}");
+    let printed = String::from_utf8(refused.stderr)?;
+    ensure!(refused.status.code() == Some(2), "{printed}");
+    ensure!(printed.contains("People.CSV: line 1: no column is named \"key\""), "{printed}");
+    ensure!(printed.contains(r#""id", "name", "city""#), "{printed}");
 
     cli.json(&[&read[..], &["--key", "id"]].concat())?;
     let row = cli.ok("get 1")?;

@@ -8,27 +8,27 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use latitude_client::{Level, ReceiptDetail};
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::load::{Phase, RANGES};
-use latitude_tests::{Bed, Load, Workload, eventually};
+use latitude_tests::{Fixture, Load, Workload, eventually};
 use tokio::time::sleep;
 
 /// How long the fault lasts.
 const FAULT: Duration = Duration::from_secs(3);
 /// The minimum number of local writes of registers that a region must accept during the fault.
-const TAKEN_MIN: u64 = 100;
+const ACCEPTED_MIN: u64 = 100;
 
 /// Registers, counters and sets.
 struct Loads([Load; 3]);
 
 impl Loads {
-    async fn start(bed: &Bed) -> Result<Self> {
+    async fn start(fixture: &Fixture) -> Result<Self> {
         let workloads = [Workload::Mixed, Workload::Counter, Workload::Set];
         for workload in workloads {
-            bed.keyspace_of(workload.name(), RANGES, workload.value_type()).await?;
-            bed.leaders_spread(workload.name()).await?;
+            fixture.keyspace_of(workload.name(), RANGES, workload.value_type()).await?;
+            fixture.leaders_spread(workload.name()).await?;
         }
-        let [registers, counters, sets] = workloads.map(|workload| Load::start(bed, workload));
+        let [registers, counters, sets] = workloads.map(|workload| Load::start(fixture, workload));
         let mut loads = Self([registers?, counters?, sets?]);
         loads.until_ok(Phase::Before, [1_000, 200, 200]).await?;
         Ok(loads)
@@ -52,75 +52,75 @@ impl Loads {
         eventually("the regions accept local writes", async || {
             for region in regions {
                 let taken = registers.taken_during(region);
-                ensure!(taken >= TAKEN_MIN, "{region} has accepted {taken}");
+                ensure!(taken >= ACCEPTED_MIN, "{region} has accepted {taken}");
             }
             Ok(())
         })
         .await
     }
 
-    async fn judge(self, bed: &Bed) -> Result<()> {
-        bed.live().await?;
+    async fn judge(self, fixture: &Fixture) -> Result<()> {
+        fixture.live().await?;
         for load in self.0 {
-            load.judge(bed).await?;
+            load.judge(fixture).await?;
         }
         Ok(())
     }
 }
 
-async fn loaded(name: &str) -> Result<(Bed, Loads)> {
-    let bed = Bed::three(name, Duration::from_millis(2)).await?;
-    let loads = Loads::start(&bed).await?;
-    Ok((bed, loads))
+async fn loaded(name: &str) -> Result<(Fixture, Loads)> {
+    let fixture = Fixture::three(name, Duration::from_millis(2)).await?;
+    let loads = Loads::start(&fixture).await?;
+    Ok((fixture, loads))
 }
 
 /// Writes that were acknowledged by a single disk are on that disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_all_nodes_are_killed_at_once() -> Result<()> {
-    let (bed, loads) = loaded("levels-all-killed").await?;
+    let (fixture, loads) = loaded("levels-all-killed").await?;
     loads.enter(Phase::During, "kill all")?;
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.kill9())).await?;
-    try_join_all(bed.cluster().nodes().iter().map(|node| node.restart(PATIENCE))).await?;
-    bed.live().await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.kill9())).await?;
+    try_join_all(fixture.cluster().nodes().iter().map(|node| node.restart(TIMEOUT))).await?;
+    fixture.live().await?;
     loads.enter(Phase::After, "restarted")?;
-    loads.judge(&bed).await?;
-    bed.passed();
+    loads.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 /// A node is killed while it has local writes that no other node has received, and restarts later.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_a_node_is_cut_off_killed_and_restarted() -> Result<()> {
-    let (bed, mut loads) = loaded("levels-killed").await?;
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
+    let (fixture, mut loads) = loaded("levels-killed").await?;
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "isolate ap")?;
     wan.isolate("ap");
     loads.while_it_lasts(&["eu", "us", "ap"]).await?;
-    let node = bed.cluster().node(2);
+    let node = fixture.cluster().node(2);
     node.kill9().await?;
     wan.heal_all();
     sleep(FAULT).await;
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
     loads.enter(Phase::After, "heal; n3 killed and restarted")?;
-    loads.judge(&bed).await?;
-    bed.passed();
+    loads.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 /// Two regions receive each other's local writes only through the third.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_two_regions_have_only_a_relay_between_them() -> Result<()> {
-    let (bed, mut loads) = loaded("levels-relay").await?;
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
+    let (fixture, mut loads) = loaded("levels-relay").await?;
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "cut eu from ap")?;
     wan.partition(&["eu"], &["ap"]);
     loads.while_it_lasts(&["eu", "us", "ap"]).await?;
-    what_is_written_in_one_is_read_in_the_other(&bed, ("eu", 0), ("ap", 2)).await?;
-    what_is_written_in_one_is_read_in_the_other(&bed, ("ap", 2), ("eu", 0)).await?;
+    a_write_is_relayed_between_regions(&fixture, ("eu", 0), ("ap", 2)).await?;
+    a_write_is_relayed_between_regions(&fixture, ("ap", 2), ("eu", 0)).await?;
     wan.heal_all();
     loads.enter(Phase::After, "heal")?;
-    loads.judge(&bed).await?;
-    bed.passed();
+    loads.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
@@ -128,41 +128,41 @@ async fn all_levels_hold_when_two_regions_have_only_a_relay_between_them() -> Re
 /// the same time, messages from another node do not reach a third.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_levels_hold_when_a_clock_is_ahead_and_a_link_is_cut_one_way() -> Result<()> {
-    let (bed, mut loads) = loaded("levels-clock").await?;
-    let wan = bed.cluster().wan().context("the cluster has no WAN links")?;
+    let (fixture, mut loads) = loaded("levels-clock").await?;
+    let wan = fixture.cluster().wan().context("the cluster has no WAN links")?;
     loads.enter(Phase::During, "n3 ahead by 10 s; cut us to eu")?;
-    let ahead = bed.cluster().node(2);
-    ahead.restart_with(&["--clock-skew-ms", "10000"], PATIENCE).await?;
+    let ahead = fixture.cluster().node(2);
+    ahead.restart_with(&["--clock-skew-ms", "10000"], TIMEOUT).await?;
     wan.cut_one_way("us", "eu");
     loads.while_it_lasts(&["eu", "us"]).await?;
     wan.heal_all();
-    ahead.restart(PATIENCE).await?;
+    ahead.restart(TIMEOUT).await?;
     loads.enter(Phase::After, "heal; n3 in step")?;
-    loads.judge(&bed).await?;
-    bed.passed();
+    loads.judge(&fixture).await?;
+    fixture.passed();
     Ok(())
 }
 
 /// Checks that the other region reads a write before it is folded there: only the stream can have delivered it.
-async fn what_is_written_in_one_is_read_in_the_other(
-    bed: &Bed,
+async fn a_write_is_relayed_between_regions(
+    fixture: &Fixture,
     (from, writes): (&str, usize),
     (to, reads): (&str, usize),
 ) -> Result<()> {
     let keyspace = |region, level| {
-        let client = bed.client(region).keyspace(Workload::Mixed.name());
+        let client = fixture.client(region).keyspace(Workload::Mixed.name());
         client.with_level(level).with_receipt(ReceiptDetail::Full)
     };
     // A causal read would not see the write: earlier writes of other sessions depend on log entries of ranges
     // that the writer's node leads.
     let (writer, reader) = (keyspace(from, Level::Causal), keyspace(to, Level::Eventual));
-    let (writes, reads) = (bed.number(writes).await?, bed.number(reads).await?);
+    let (writes, reads) = (fixture.number(writes).await?, fixture.number(reads).await?);
     let mut written = 0;
     eventually(&format!("{to} reads an unfolded write of {from}"), async || {
         written += 1;
         let value = format!("from {from}, {written}");
         // Use a range that the writer's node leads: the reader's node does not receive its log.
-        let ranges = bed.ranges(Workload::Mixed.name()).await?;
+        let ranges = fixture.ranges(Workload::Mixed.name()).await?;
         let range = ranges.iter().find(|range| range.leader == writes).context("it leads none")?;
         let key = [&range.start[..], b"relayed"].concat();
         writer.put(&key, value.clone()).await?;

@@ -9,9 +9,9 @@ use futures::future::try_join_all;
 use latitude_client::Level;
 use latitude_client::wire::{Heat, RangeStatus};
 use latitude_testbed::{AP, EU, RoundTrips, US};
-use latitude_tests::bed::binary;
+use latitude_tests::fixture::binary;
 use latitude_tests::raw::http;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
@@ -25,66 +25,70 @@ const IN_AP: usize = 3;
 async fn size_and_load_decide_where_ranges_split_and_live() -> Result<()> {
     let far = Duration::from_millis(20);
     let wan = RoundTrips::default().with(EU, US, far).with(US, AP, far).with(EU, AP, far);
-    let bed = Bed::start("load", |builder| {
+    let fixture = Fixture::start("load", |builder| {
         builder.nodes_in(&[EU, EU, US, AP]).wan(wan).flags(FLAGS.split(' '))
     })
     .await?;
-    readers_get_a_learner(&bed).await?;
-    the_leader_follows_a_hot_key_that_is_named_and_not_split(&bed).await?;
-    a_hot_spot_is_split_and_led_by_several_nodes(&bed).await?;
-    a_large_range_splits_and_spreads(&bed).await?;
-    until(&bed, "read", "the learner has left", |ranges| ranges[0].replicas.len() == 1).await?;
-    bed.passed();
+    readers_get_a_learner(&fixture).await?;
+    the_leader_follows_a_hot_key_that_is_named_and_not_split(&fixture).await?;
+    a_hot_spot_is_split_and_led_by_several_nodes(&fixture).await?;
+    a_large_range_splits_and_spreads(&fixture).await?;
+    until(&fixture, "read", "the learner has left", |ranges| ranges[0].replicas.len() == 1).await?;
+    fixture.passed();
     Ok(())
 }
 
-async fn readers_get_a_learner(bed: &Bed) -> Result<()> {
-    run(bed, "admin keyspace create read --place eu=1 --follow-readers")?;
-    let (read, ap) =
-        (bed.client(AP).keyspace("read").with_level(Level::Eventual), bed.number(IN_AP).await?);
+async fn readers_get_a_learner(fixture: &Fixture) -> Result<()> {
+    run(fixture, "admin keyspace create read --place eu=1 --follow-readers")?;
+    let (read, ap) = (
+        fixture.client(AP).keyspace("read").with_level(Level::Eventual),
+        fixture.number(IN_AP).await?,
+    );
     let is_near =
         |ranges: &[RangeStatus]| ranges[0].replicas.iter().any(|one| one.node == ap && one.learner);
     let check = async {
-        let range = until(bed, "read", "ap has a learner", is_near).await?[0].range_id;
-        says(bed, &format!("admin explain-range r{range}"), "while ap has a high read rate").await
+        let range = until(fixture, "read", "ap has a learner", is_near).await?[0].range_id;
+        prints(fixture, &format!("admin explain-range r{range}"), "while ap has a high read rate")
+            .await
     };
     under_load(1, async |_| Ok(read.get("k").await.map(drop)?), check).await
 }
 
-async fn the_leader_follows_a_hot_key_that_is_named_and_not_split(bed: &Bed) -> Result<()> {
+async fn the_leader_follows_a_hot_key_that_is_named_and_not_split(fixture: &Fixture) -> Result<()> {
     const KEY: &str = "the \"star\"";
-    run(bed, "admin keyspace create one --place eu=1,us=1,ap=1 --prefer follow-load")?;
-    let refused = run(bed, "admin keyspace set one --prefer mars")
+    run(fixture, "admin keyspace create one --place eu=1,us=1,ap=1 --prefer follow-load")?;
+    let refused = run(fixture, "admin keyspace set one --prefer mars")
         .err()
         .context("an unknown region was accepted")?;
     ensure!(refused.to_string().contains("prefer ap, eu, us"), "{refused}");
-    let (client, us) = (bed.client(US), bed.number(IN_US).await?);
+    let (client, us) = (fixture.client(US), fixture.number(IN_US).await?);
     let one = client.keyspace("one");
     let check = async {
-        until(bed, "one", "us leads", |ranges| ranges[0].leader == us).await?;
+        until(fixture, "one", "us leads", |ranges| ranges[0].leader == us).await?;
         eventually("the key has been hot for a whole window", async || {
             let load = client.admin().load("one", 0).await?;
             ensure!(load.range_count == 1 && load.ranges[0].heat() == Heat::OneKey, "{load:?}");
-            let (_, metrics) = http(bed.cluster().node(IN_US).address(), "/metrics").await?;
+            let (_, metrics) = http(fixture.cluster().node(IN_US).address(), "/metrics").await?;
             ensure!(metrics.contains("key=\"the %22star%22\"}"), "{metrics}");
             Ok(())
         })
         .await?;
-        says(bed, "admin hot", KEY).await?;
-        says(bed, "top", KEY).await?;
-        ensure!(!run(bed, "top")?.contains('\x1b'), "a pipe gets plain text");
-        run(bed, "admin keyspace set one --prefer ap")?;
-        let ap = bed.number(IN_AP).await?;
-        until(bed, "one", "ap leads", |ranges| ranges.len() == 1 && ranges[0].leader == ap).await
+        prints(fixture, "admin hot", KEY).await?;
+        prints(fixture, "top", KEY).await?;
+        ensure!(!run(fixture, "top")?.contains('\x1b'), "a pipe gets plain text");
+        run(fixture, "admin keyspace set one --prefer ap")?;
+        let ap = fixture.number(IN_AP).await?;
+        until(fixture, "one", "ap leads", |ranges| ranges.len() == 1 && ranges[0].leader == ap)
+            .await
     };
     let key = |n: u64| if n.is_multiple_of(4) { (n % 1000).to_string() } else { KEY.into() };
     under_load(17, async |n| Ok(one.put(key(n), "v").await.map(drop)?), check).await.map(drop)
 }
 
-async fn a_hot_spot_is_split_and_led_by_several_nodes(bed: &Bed) -> Result<()> {
-    ensure!(bed.keyspace("spot", 1).await?.ranges == 1);
-    let spot = bed.client(EU).keyspace("spot");
-    let check = until(bed, "spot", "two nodes lead the hot spot", |ranges| {
+async fn a_hot_spot_is_split_and_led_by_several_nodes(fixture: &Fixture) -> Result<()> {
+    ensure!(fixture.keyspace("spot", 1).await?.ranges == 1);
+    let spot = fixture.client(EU).keyspace("spot");
+    let check = until(fixture, "spot", "two nodes lead the hot spot", |ranges| {
         ranges
             .iter()
             .map(|range| range.leader)
@@ -100,9 +104,9 @@ async fn a_hot_spot_is_split_and_led_by_several_nodes(bed: &Bed) -> Result<()> {
     Ok(())
 }
 
-async fn a_large_range_splits_and_spreads(bed: &Bed) -> Result<()> {
-    run(bed, "admin keyspace create large --place eu=1")?;
-    let large = bed.client(EU).keyspace("large");
+async fn a_large_range_splits_and_spreads(fixture: &Fixture) -> Result<()> {
+    run(fixture, "admin keyspace create large --place eu=1")?;
+    let large = fixture.client(EU).keyspace("large");
     // Sizes are measured on disk, so write more than a write buffer of incompressible bytes.
     let value = |n| {
         let mut value = vec![0; 512 << 10];
@@ -112,7 +116,7 @@ async fn a_large_range_splits_and_spreads(bed: &Bed) -> Result<()> {
     for n in 0..70 {
         large.put(format!("row/{n:02}"), value(n)).await?;
     }
-    until(bed, "large", "both nodes in eu have some of its ranges", |ranges| {
+    until(fixture, "large", "both nodes in eu have some of its ranges", |ranges| {
         let nodes: BTreeSet<_> = ranges.iter().map(|range| range.replicas[0].node).collect();
         (4..=6).contains(&ranges.len()) && nodes.len() == 2
     })
@@ -144,12 +148,12 @@ async fn under_load<T>(
 }
 
 async fn until(
-    bed: &Bed,
+    fixture: &Fixture,
     keyspace: &str,
     what: &str,
     holds: impl Fn(&[RangeStatus]) -> bool,
 ) -> Result<Vec<RangeStatus>> {
-    let admin = bed.client(EU).admin();
+    let admin = fixture.client(EU).admin();
     eventually(what, async || {
         let ranges = admin.ranges(keyspace).await?;
         ensure!(holds(&ranges), "{ranges:?}");
@@ -158,9 +162,9 @@ async fn until(
     .await
 }
 
-async fn says(bed: &Bed, line: &str, words: &str) -> Result<()> {
+async fn prints(fixture: &Fixture, line: &str, words: &str) -> Result<()> {
     eventually(&format!("`{line}` prints {words}"), async || {
-        let printed = run(bed, line)?;
+        let printed = run(fixture, line)?;
         ensure!(printed.contains(words), "{printed}");
         Ok(())
     })
@@ -168,9 +172,11 @@ async fn says(bed: &Bed, line: &str, words: &str) -> Result<()> {
 }
 
 /// Runs a command line that must succeed. Returns its stdout.
-fn run(bed: &Bed, line: &str) -> Result<String> {
+fn run(fixture: &Fixture, line: &str) -> Result<String> {
     let mut command = Command::new(binary()?);
-    command.args(line.split(' ')).env("LATITUDE_TO", bed.cluster().node(0).address().to_string());
+    command
+        .args(line.split(' '))
+        .env("LATITUDE_TO", fixture.cluster().node(0).address().to_string());
     let ended = tokio::task::block_in_place(|| command.output())?;
     ensure!(ended.status.success(), "{line}: {}", String::from_utf8_lossy(&ended.stderr));
     Ok(String::from_utf8(ended.stdout)?)

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use latitude_client::{Client, Error, Keyspace, Level, Reason, wire};
 use latitude_testbed::Node;
-use latitude_tests::bed::PATIENCE;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::fixture::TIMEOUT;
+use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -38,10 +38,11 @@ struct Outcome {
 }
 
 impl Load {
-    async fn start(&self) -> Result<Bed> {
+    async fn start(&self) -> Result<Fixture> {
         let memory = format!("{}MiB", self.memory_mib);
         let flags = ["--memory", &memory, "--auto-split", "false"];
-        let bed = Bed::start("memory", |builder| builder.without_wan().flags(flags)).await?;
+        let fixture =
+            Fixture::start("memory", |builder| builder.without_wan().flags(flags)).await?;
         for first in (0..self.ranges).step_by(KEYSPACE_RANGES) {
             let others = first + 1..self.ranges.min(first + KEYSPACE_RANGES);
             let request = wire::CreateKeyspaceRequest {
@@ -49,9 +50,9 @@ impl Load {
                 split_at: others.map(|range| format!("{range:05}").into()).collect(),
                 ..Default::default()
             };
-            bed.client("eu").admin().create_keyspace(request).await?;
+            fixture.client("eu").admin().create_keyspace(request).await?;
         }
-        Ok(bed)
+        Ok(fixture)
     }
 
     /// Makes the write with this number. Writes go to the ranges in turn, and have random values.
@@ -70,9 +71,9 @@ impl Load {
     }
 
     /// Writes every range, kills two nodes, and sends causal writes to the third until it refuses one.
-    async fn run(&self, bed: &Bed) -> Result<Outcome> {
-        let client = bed.client("eu");
-        let strict = self.keyspaces(&client, Level::Strict, PATIENCE);
+    async fn run(&self, fixture: &Fixture) -> Result<Outcome> {
+        let client = fixture.client("eu");
+        let strict = self.keyspaces(&client, Level::Strict, TIMEOUT);
         let writes = stream::iter(0..self.ranges * self.strict_writes);
         writes
             .map(|write| self.put(&strict, write))
@@ -80,8 +81,8 @@ impl Load {
             .try_collect::<()>()
             .await?;
 
-        bed.cluster().node(1).kill9().await?;
-        bed.cluster().node(2).kill9().await?;
+        fixture.cluster().node(1).kill9().await?;
+        fixture.cluster().node(2).kill9().await?;
         let causal = self.keyspaces(&client, Level::Causal, Duration::from_secs(self.timeout_s));
         let writes = stream::iter(0..(self.memory_mib << 20) / self.value_len);
         let mut results = writes.map(|write| self.put(&causal, write)).buffer_unordered(CLIENTS);
@@ -96,7 +97,7 @@ impl Load {
                 Err(refusal) => {
                     ensure!(refusal.message.contains("its limit for all ranges"), "{refusal}");
                     ensure!(refusal.retry_after.is_some(), "{refusal:?}");
-                    let peak_mib = peak_mib(bed.cluster().node(0)).await?;
+                    let peak_mib = peak_mib(fixture.cluster().node(0)).await?;
                     return Ok(Outcome { accepted, refusal, peak_mib });
                 }
             }
@@ -116,16 +117,16 @@ async fn peak_mib(node: &Node) -> Result<usize> {
 async fn unfolded_writes_of_all_ranges_share_one_limit_until_the_quorum_is_back() -> Result<()> {
     let load =
         Load { memory_mib: 128, ranges: 8, strict_writes: 1, value_len: 64 << 10, timeout_s: 4 };
-    let bed = load.start().await?;
-    let Outcome { accepted, .. } = load.run(&bed).await?;
+    let fixture = load.start().await?;
+    let Outcome { accepted, .. } = load.run(&fixture).await?;
     ensure!((15 << 20..=16 << 20).contains(&accepted), "{accepted} bytes, not an eighth");
 
-    bed.cluster().node(1).restart(PATIENCE).await?;
+    fixture.cluster().node(1).restart(TIMEOUT).await?;
     let client =
-        Client::builder().seeds([bed.cluster().node(0).address().to_string()]).region("eu");
-    let causal = load.keyspaces(&client.build(), Level::Causal, PATIENCE);
+        Client::builder().seeds([fixture.cluster().node(0).address().to_string()]).region("eu");
+    let causal = load.keyspaces(&client.build(), Level::Causal, TIMEOUT);
     eventually("writes are accepted again", async || Ok(load.put(&causal, 0).await?)).await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -139,10 +140,10 @@ async fn a_node_with_1000_written_ranges_and_no_quorum_stays_below_512_mib() -> 
         value_len: 64 << 10,
         timeout_s: 30,
     };
-    let bed = load.start().await?;
-    let Outcome { accepted, refusal, peak_mib } = load.run(&bed).await?;
+    let fixture = load.start().await?;
+    let Outcome { accepted, refusal, peak_mib } = load.run(&fixture).await?;
     println!("peak memory: {peak_mib} MiB\naccepted: {} MiB\nthen: {refusal}", accepted >> 20);
     ensure!(peak_mib < load.memory_mib, "the node exceeded its budget");
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

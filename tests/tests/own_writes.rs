@@ -9,7 +9,7 @@ use std::process::{Command, Output};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use latitude_client::{Client, Level, Session, wire};
-use latitude_tests::bed::binary;
+use latitude_tests::fixture::binary;
 use latitude_tests::raw::{Raw, command, get, put};
 use latitude_tests::single::Single;
 use wire::reply::Result as Reply;
@@ -49,7 +49,7 @@ async fn never_missed(client: &Client) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_reads_strictly_what_it_has_just_written_without_a_level() -> Result<()> {
+async fn a_strict_read_sees_the_clients_last_write_at_the_default_level() -> Result<()> {
     let (node, _store) = node().await?;
     never_missed(&node.client()).await?;
     never_missed(&node.client().without_session()).await?;
@@ -86,7 +86,7 @@ async fn tasks_that_share_a_client_mix_levels_and_miss_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_reads_strictly_what_the_one_before_has_written_without_a_level() -> Result<()> {
+async fn a_strict_get_sees_the_previous_commands_write_at_the_default_level() -> Result<()> {
     let (node, _store) = node().await?;
     let run = |arguments: &[&str]| -> Result<Output> {
         let mut command = Command::new(binary()?);
@@ -110,8 +110,7 @@ async fn a_command_reads_strictly_what_the_one_before_has_written_without_a_leve
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grpc_client_without_a_session_reads_what_it_has_just_written_without_a_level()
--> Result<()> {
+async fn a_grpc_client_without_a_session_reads_its_last_default_level_write() -> Result<()> {
     let (node, _store) = node().await?;
     let raw = Raw::to(node.address())?;
     for (name, default) in KEYSPACES {
@@ -140,7 +139,7 @@ async fn a_grpc_client_without_a_session_reads_what_it_has_just_written_without_
 
 /// The state that a condition is checked against must include the local write just before it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_condition_without_a_session_is_judged_with_what_was_just_written() -> Result<()> {
+async fn a_condition_without_a_session_sees_the_last_local_write() -> Result<()> {
     let (node, _store) = node().await?;
     let raw = Raw::to(node.address())?;
     for turn in 0..TIMES {

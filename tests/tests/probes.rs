@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use latitude_client::{RangeId, wire as v1};
-use latitude_tests::bed::Kept;
 use latitude_tests::eventually;
+use latitude_tests::fixture::Kept;
 use latitude_tests::raw::{self, Raw, http};
 use latitude_tests::single::Single;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -37,8 +37,7 @@ async fn health(node: &Raw, service: &str) -> Result<ServingStatus, Code> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_says_whether_it_lives_and_is_ready_and_counts_what_dashboards_ask_for() -> Result<()>
-{
+async fn a_node_reports_liveness_readiness_and_documented_metrics() -> Result<()> {
     let dir = Kept::new("probes")?;
     let start = |name: &str, flags: &[&str]| {
         Single::start(&dir.path().join(name), Single::free_address()?, flags)
@@ -48,11 +47,11 @@ async fn a_node_says_whether_it_lives_and_is_ready_and_counts_what_dashboards_as
     let mut node = start("store", &[])?;
     node.serves().await?;
     it_is_ready(&node).await?;
-    nothing_else_is_there(&node).await?;
+    unknown_paths_are_refused(&node).await?;
     a_node_in_no_cluster_lives_and_is_not_ready(&outside).await?;
     outside.stop().await?;
     let peer = start("peer", &["--join", &node.address().to_string()])?;
-    what_is_named_is_counted(&node).await?;
+    documented_metrics_are_exported(&node).await?;
     metrics_come_in_the_accepted_format(&node).await?;
     peer.stop().await?;
     it_is_ready_in_a_cluster_that_is_not_healthy(&node).await?;
@@ -123,7 +122,7 @@ async fn it_is_ready(node: &Single) -> Result<()> {
     Ok(())
 }
 
-async fn nothing_else_is_there(node: &Single) -> Result<()> {
+async fn unknown_paths_are_refused(node: &Single) -> Result<()> {
     for path in ["/", "/health", "/metrics/", "/latitude.v1.Latitude/Execute"] {
         let (status, body) = http(node.address(), path).await?;
         ensure!(status == 404 && body.contains("/readyz"), "{path}: {status}, {body}");
@@ -152,7 +151,7 @@ async fn a_node_in_no_cluster_lives_and_is_not_ready(node: &Single) -> Result<()
     Ok(())
 }
 
-async fn what_is_named_is_counted(node: &Single) -> Result<()> {
+async fn documented_metrics_are_exported(node: &Single) -> Result<()> {
     let raw = Raw::to(node.address())?;
     raw.execute(raw::command("default", raw::put("k", "v"))).await?;
     let local = v1::Command {

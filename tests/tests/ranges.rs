@@ -3,19 +3,19 @@
 use anyhow::{Context, Result, ensure};
 use latitude_client::wire::AuditVerdict;
 use latitude_client::{Client, Keyspace, Level, RangeId};
-use latitude_tests::bed::PATIENCE;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::fixture::TIMEOUT;
+use latitude_tests::{Fixture, eventually};
 
 const RANGES: u32 = 64;
 
 /// A key in every range: the first of each.
-async fn keys(bed: &Bed, keyspace: &str) -> Result<Vec<Vec<u8>>> {
-    let ranges = bed.ranges(keyspace).await?;
+async fn keys(fixture: &Fixture, keyspace: &str) -> Result<Vec<Vec<u8>>> {
+    let ranges = fixture.ranges(keyspace).await?;
     Ok(ranges.iter().map(|range| [&range.start[..], b"!"].concat()).collect())
 }
 
 fn open(client: &Client, keyspace: &str) -> Keyspace {
-    client.keyspace(keyspace).with_level(Level::Strict).with_timeout(PATIENCE)
+    client.keyspace(keyspace).with_level(Level::Strict).with_timeout(TIMEOUT)
 }
 
 async fn serves(keyspace: &Keyspace, keys: &[Vec<u8>], round: &str) -> Result<()> {
@@ -31,22 +31,22 @@ async fn serves(keyspace: &Keyspace, keys: &[Vec<u8>], round: &str) -> Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn sixty_four_ranges_are_led_by_all_nodes_survive_one_and_vanish_when_dropped() -> Result<()>
 {
-    let bed = Bed::three("ranges", std::time::Duration::from_millis(2)).await?;
-    let first = bed.keyspace("many", RANGES).await?;
-    ensure!(bed.ranges("many").await?.len() == RANGES as usize, "not every range is there");
-    bed.leaders_spread("many").await?;
-    let (client, keys) = (bed.client("eu"), keys(&bed, "many").await?);
+    let fixture = Fixture::three("ranges", std::time::Duration::from_millis(2)).await?;
+    let first = fixture.keyspace("many", RANGES).await?;
+    ensure!(fixture.ranges("many").await?.len() == RANGES as usize, "not every range is there");
+    fixture.leaders_spread("many").await?;
+    let (client, keys) = (fixture.client("eu"), keys(&fixture, "many").await?);
     let keyspace = open(&client, "many");
     serves(&keyspace, &keys, "peace").await?;
 
     // A third of the ranges lose their leader at once.
-    bed.cluster().node(2).kill9().await?;
+    fixture.cluster().node(2).kill9().await?;
     serves(&keyspace, &keys, "one node dead").await?;
-    bed.cluster().node(2).restart(PATIENCE).await?;
-    bed.live().await?;
+    fixture.cluster().node(2).restart(TIMEOUT).await?;
+    fixture.live().await?;
 
-    for range in bed.ranges("many").await? {
-        let found = client.admin().audit(RangeId(range.range_id), Some(PATIENCE)).await?;
+    for range in fixture.ranges("many").await? {
+        let found = client.admin().audit(RangeId(range.range_id), Some(TIMEOUT)).await?;
         ensure!(found.verdict() == AuditVerdict::Equal, "{found:?}");
         ensure!(
             found.replicas.len() == 3 && found.replicas.iter().all(|of| of.keys == 1),
@@ -57,7 +57,7 @@ async fn sixty_four_ranges_are_led_by_all_nodes_survive_one_and_vanish_when_drop
     let dropped = client.admin().drop_keyspace("many").await?;
     ensure!(dropped.0 == first.keyspace_id, "{dropped:?} was dropped");
     eventually("every node has deleted the dropped ranges", async || {
-        for node in bed.cluster().nodes() {
+        for node in fixture.cluster().nodes() {
             let status = client.status_of(&node.address().to_string()).await?;
             // The meta range and the range of `default` remain.
             ensure!(status.replicas == 2, "{} holds {} replicas", node.name(), status.replicas);
@@ -65,11 +65,11 @@ async fn sixty_four_ranges_are_led_by_all_nodes_survive_one_and_vanish_when_drop
         Ok(())
     })
     .await?;
-    ensure!(bed.ranges("").await?.iter().all(|range| range.keyspace != "many"), "still listed");
+    ensure!(fixture.ranges("").await?.iter().all(|range| range.keyspace != "many"), "still listed");
 
-    let second = bed.keyspace("many", RANGES).await?;
+    let second = fixture.keyspace("many", RANGES).await?;
     ensure!(second.keyspace_id != first.keyspace_id, "the number was used again");
-    let keyspace = open(&bed.client("us"), "many");
+    let keyspace = open(&fixture.client("us"), "many");
     for key in &keys {
         let found = keyspace.get(key).await?.value;
         ensure!(found.is_none(), "{} still holds {found:?}", key.escape_ascii());
@@ -78,6 +78,6 @@ async fn sixty_four_ranges_are_led_by_all_nodes_survive_one_and_vanish_when_drop
     ensure!(page.rows.is_empty(), "{:?}", page.rows);
     // A client that knew the dropped keyspace finds the new one by its name.
     serves(&open(&client, "many"), &keys, "anew").await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::bed::{Kept, binary};
+use latitude_tests::fixture::{Kept, binary};
 use latitude_tests::single::Single;
 
 /// Rows of the keyspace `logonly` in `store-1`.
@@ -46,7 +46,7 @@ async fn start(dir: &Kept, name: &str) -> Result<Single> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_store_of_format_1_opens_and_holds_what_it_held() -> Result<()> {
+async fn the_store_of_format_1_opens_with_the_same_content() -> Result<()> {
     let dir = Kept::new("released-store")?;
     let node = start(&dir, "store-1").await?;
 
@@ -66,8 +66,8 @@ async fn the_store_of_format_1_opens_and_holds_what_it_held() -> Result<()> {
             let found = latitude(dir.path(), &node, &line)?;
             let text = String::from_utf8_lossy(&found.stdout);
             if text != expected {
-                let said = String::from_utf8_lossy(&found.stderr);
-                wrong.push(format!("{line}: {text:?} instead of {expected:?} {said}"));
+                let stderr = String::from_utf8_lossy(&found.stderr);
+                wrong.push(format!("{line}: {text:?} instead of {expected:?} {stderr}"));
             }
         }
     }
@@ -110,13 +110,13 @@ async fn a_store_with_split_ranges_opens_and_splits_further() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_store_of_format_2_opens_and_holds_what_it_held() -> Result<()> {
+async fn the_store_of_format_2_opens_with_the_same_content() -> Result<()> {
     check_journal("store-2", |key| key.repeat(400)).await
 }
 
 /// Both of its segments have packed values.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_store_of_format_3_opens_and_holds_what_it_held() -> Result<()> {
+async fn the_store_of_format_3_opens_with_the_same_content() -> Result<()> {
     check_journal("store-3", |key| (0..300).map(|at| format!("{key}{}", at * at)).collect()).await
 }
 
@@ -193,8 +193,8 @@ async fn command_lines_of_the_first_release_work() -> Result<()> {
     for (code, line) in LINES.lines().filter_map(|line| line.split_once(' ')) {
         let done = latitude(dir.path(), &node, line)?;
         if done.status.code().map(|code| code.to_string()).as_deref() != Some(code) {
-            let said = String::from_utf8_lossy(&done.stderr);
-            wrong.push(format!("{} instead of {code}: latitude {line}: {said}", done.status));
+            let stderr = String::from_utf8_lossy(&done.stderr);
+            wrong.push(format!("{} instead of {code}: latitude {line}: {stderr}", done.status));
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -209,8 +209,8 @@ async fn a_drop_of_the_default_keyspace_is_refused_without_a_question() -> Resul
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
     let done = latitude(dir.path(), &node, "admin keyspace drop default")?;
-    let said = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.code() == Some(2) && said.contains("always exists"), "{done:?}");
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.code() == Some(2) && stderr.contains("always exists"), "{done:?}");
     node.stop().await?;
     dir.discard();
     Ok(())

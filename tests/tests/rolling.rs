@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{NodeId, RangeId};
 use latitude_testbed::Node;
-use latitude_tests::bed::{Kept, PATIENCE, binary};
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::steady::Steady;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -26,24 +26,24 @@ const SECONDS: u64 = 10;
 /// The variable with the path of an earlier release's program.
 const RELEASED_VAR: &str = "LATITUDE_RELEASED_BIN";
 
-async fn loaded(name: &str) -> Result<(Bed, Steady)> {
-    under_load(Bed::three(name, Duration::from_millis(2)).await?).await
+async fn loaded(name: &str) -> Result<(Fixture, Steady)> {
+    under_load(Fixture::three(name, Duration::from_millis(2)).await?).await
 }
 
-async fn under_load(bed: Bed) -> Result<(Bed, Steady)> {
-    bed.keyspace(KEYSPACE, RANGES).await?;
-    bed.leaders_spread(KEYSPACE).await?;
-    let mut load = Steady::start(&bed, KEYSPACE);
+async fn under_load(fixture: Fixture) -> Result<(Fixture, Steady)> {
+    fixture.keyspace(KEYSPACE, RANGES).await?;
+    fixture.leaders_spread(KEYSPACE).await?;
+    let mut load = Steady::start(&fixture, KEYSPACE);
     load.advance(300).await?;
-    Ok((bed, load))
+    Ok((fixture, load))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_lets_no_error_reach_a_caller() -> Result<()> {
-    let (bed, mut load) = loaded("rolling").await?;
-    restart_in_turn(&bed, &mut load, true).await?;
+    let (fixture, mut load) = loaded("rolling").await?;
+    restart_in_turn(&fixture, &mut load, true).await?;
     load.finish().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
@@ -55,18 +55,18 @@ async fn an_upgrade_node_by_node_lets_no_error_reach_a_caller() -> Result<()> {
     // Nodes are started by this link. It changes to the new program while they run.
     let program = dir.path().join("latitude");
     symlink(&released, &program)?;
-    let bed = Bed::start("upgrade", |cluster| {
+    let fixture = Fixture::start("upgrade", |cluster| {
         cluster.binary(&program).without_wan().flags(["--round-trip-max", "20ms"])
     });
-    let (bed, mut load) = under_load(bed.await?).await?;
+    let (fixture, mut load) = under_load(fixture.await?).await?;
     fs::remove_file(&program)?;
     symlink(binary()?, &program)?;
-    restart_in_turn(&bed, &mut load, false).await?;
+    restart_in_turn(&fixture, &mut load, false).await?;
     // Restart again, now that every node is new, with stores that the new version has written.
-    restart_in_turn(&bed, &mut load, true).await?;
+    restart_in_turn(&fixture, &mut load, true).await?;
     load.finish().await?;
-    bed.target().replicas_equal(KEYSPACE, PATIENCE).await?;
-    bed.passed();
+    fixture.target().replicas_equal(KEYSPACE, TIMEOUT).await?;
+    fixture.passed();
     dir.discard();
     Ok(())
 }
@@ -82,15 +82,15 @@ fn admin(at: &Node, line: &str, code: i32) -> Result<String> {
 }
 
 /// `is_upgraded`: whether the first node supports `can-stop` before its restart.
-async fn restart_in_turn(bed: &Bed, load: &mut Steady, is_upgraded: bool) -> Result<()> {
-    let nodes = bed.cluster().nodes();
+async fn restart_in_turn(fixture: &Fixture, load: &mut Steady, is_upgraded: bool) -> Result<()> {
+    let nodes = fixture.cluster().nodes();
     for (index, node) in nodes.iter().enumerate() {
         if is_upgraded || index > 0 {
-            admin(node, &format!("node can-stop {} --wait 2m", bed.number(index).await?), 0)?;
+            admin(node, &format!("node can-stop {} --wait 2m", fixture.number(index).await?), 0)?;
         }
         let next = (index + 1) % nodes.len();
-        let can_stop_next = format!("node can-stop {}", bed.number(next).await?);
-        let status = node.terminate(PATIENCE).await?;
+        let can_stop_next = format!("node can-stop {}", fixture.number(next).await?);
+        let status = node.terminate(TIMEOUT).await?;
         ensure!(status.success(), "{} ended with {status}", node.name());
         if is_upgraded {
             admin(&nodes[next], &can_stop_next, 1)?;
@@ -107,19 +107,20 @@ async fn restart_in_turn(bed: &Bed, load: &mut Steady, is_upgraded: bool) -> Res
 /// Two of three disks are replaced. A status that is healthy too early would cost every range its quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_replaced_one_by_one_let_no_error_reach_a_caller() -> Result<()> {
-    let bed =
-        Bed::start("disks", |cluster| cluster.without_wan().flags(["--round-trip-max", "20ms"]));
-    let bed = bed.await?;
-    bed.keyspace(KEYSPACE, 2).await?;
-    let mut load = Steady::start(&bed, KEYSPACE);
+    let fixture = Fixture::start("disks", |cluster| {
+        cluster.without_wan().flags(["--round-trip-max", "20ms"])
+    });
+    let fixture = fixture.await?;
+    fixture.keyspace(KEYSPACE, 2).await?;
+    let mut load = Steady::start(&fixture, KEYSPACE);
     load.advance(100).await?;
     for index in [2, 1] {
-        let (node, other) = (bed.cluster().node(index), bed.cluster().node(0));
-        let number = bed.number(index).await?;
+        let (node, other) = (fixture.cluster().node(index), fixture.cluster().node(0));
+        let number = fixture.number(index).await?;
         admin(other, &format!("node can-stop {number} --wait 2m"), 0)?;
-        node.terminate(PATIENCE).await?;
+        node.terminate(TIMEOUT).await?;
         fs::remove_dir_all(node.store())?;
-        node.restart(PATIENCE).await?;
+        node.restart(TIMEOUT).await?;
         let status = admin(node, "status", 1)?;
         ensure!(status.starts_with("NOT HEALTHY"), "{status}");
         let forget = format!("node forget {number} --yes");
@@ -128,23 +129,23 @@ async fn disks_replaced_one_by_one_let_no_error_reach_a_caller() -> Result<()> {
         load.advance(100).await?;
     }
     load.finish().await?;
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_moved_twice_a_second_let_no_error_reach_a_caller() -> Result<()> {
-    let (bed, mut load) = loaded("transfers").await?;
+    let (fixture, mut load) = loaded("transfers").await?;
     let seconds = match std::env::var(SECONDS_VAR) {
         Ok(seconds) => seconds.parse().context(SECONDS_VAR)?,
         Err(_) => SECONDS,
     };
-    let admin = bed.client("eu").admin();
+    let admin = fixture.client("eu").admin();
     let mut random = SmallRng::seed_from_u64(1);
     let ends = Instant::now() + Duration::from_secs(seconds);
     let (mut moved, mut refused) = (0, 0);
     while Instant::now() < ends {
-        let ranges = bed.ranges(KEYSPACE).await?;
+        let ranges = fixture.ranges(KEYSPACE).await?;
         let range = ranges.choose(&mut random).context("the keyspace has no range")?;
         let to = (range.leader + random.random_range(0..2)) % 3 + 1;
         // A transfer during another one may be refused: it is not a client's request.
@@ -152,12 +153,12 @@ async fn leaders_moved_twice_a_second_let_no_error_reach_a_caller() -> Result<()
             Ok(()) => moved += 1,
             Err(_) => refused += 1,
         }
-        load.ensure_untroubled()?;
+        load.ensure_no_errors()?;
         sleep(Duration::from_millis(500)).await;
     }
     load.advance(100).await?;
     load.finish().await?;
     ensure!(moved > refused, "{refused} of {} transfers were refused", moved + refused);
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use latitude_client::{Client, Level};
 use latitude_testbed::{Binary, Certs, Process};
-use latitude_tests::bed::{Kept, PATIENCE, binary};
 use latitude_tests::eventually;
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::single::Single;
 use tokio::time::timeout;
 
@@ -49,7 +49,7 @@ impl Place {
 
     /// A client, once the node serves.
     async fn client(&self) -> Result<Client> {
-        let client = Client::builder().seeds([self.address.to_string()]).timeout(PATIENCE).build();
+        let client = Client::builder().seeds([self.address.to_string()]).timeout(TIMEOUT).build();
         client.keyspace("default").with_level(Level::Strict).put("k", "v").await?;
         Ok(client)
     }
@@ -57,7 +57,7 @@ impl Place {
 
 async fn stop(mut node: Process) -> Result<()> {
     node.terminate()?;
-    ensure!(timeout(PATIENCE, node.wait()).await??.success(), "the node failed");
+    ensure!(timeout(TIMEOUT, node.wait()).await??.success(), "the node failed");
     Ok(())
 }
 
@@ -165,7 +165,7 @@ async fn a_node_checks_its_certificate_at_the_start_and_reloads_it_on_sighup() -
     let variables = [("LATITUDE_CERTS", dir.as_str()), ("LATITUDE_JOIN", own.as_str())];
 
     let mut node = place.start(&["--advertise", "127.0.0.9:7400"], &variables)?;
-    ensure!(!timeout(PATIENCE, node.wait()).await??.success(), "it ended without an error");
+    ensure!(!timeout(TIMEOUT, node.wait()).await??.success(), "it ended without an error");
     place.logs("127.0.0.9").await?;
     ensure!(!place.dir.path().join("store").exists(), "the refused start created a store");
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::bed::PATIENCE;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::fixture::TIMEOUT;
+use latitude_tests::{Fixture, eventually};
 
 const KEYSPACE: &str = "large";
 const KEYS: usize = 64;
@@ -18,32 +18,32 @@ fn value(key: usize) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_behind_a_purge_is_caught_up_though_it_is_killed_while_it_installs() -> Result<()> {
-    let bed = Bed::start("snapshots", |builder| {
+    let fixture = Fixture::start("snapshots", |builder| {
         builder.without_wan().flags(["--snapshot-log-bytes", "1MiB", "--round-trip-max", "20ms"])
     })
     .await?;
-    bed.keyspace(KEYSPACE, 1).await?;
-    let client = bed.client("eu");
-    let keyspace = client.keyspace(KEYSPACE).with_timeout(PATIENCE);
+    fixture.keyspace(KEYSPACE, 1).await?;
+    let client = fixture.client("eu");
+    let keyspace = client.keyspace(KEYSPACE).with_timeout(TIMEOUT);
     keyspace.put("before", "1").await?;
 
-    let away = bed.cluster().node(2);
+    let away = fixture.cluster().node(2);
     away.kill9().await?;
     for key in 0..KEYS {
         keyspace.put(format!("k{key}"), value(key)).await.with_context(|| format!("key {key}"))?;
     }
     for step in ["receive", "replace", "replace"] {
         away.start_with("LATITUDE_ABORT_AT", step).await?;
-        let status = away.ended(PATIENCE).await.with_context(|| format!("at {step}"))?;
+        let status = away.ended(TIMEOUT).await.with_context(|| format!("at {step}"))?;
         ensure!(!status.success(), "at {step}: {status}");
         keyspace.put(format!("after {step}"), "1").await?;
     }
-    away.restart(PATIENCE).await?;
+    away.restart(TIMEOUT).await?;
     // With another node down, a quorum needs this node.
-    bed.cluster().node(0).kill9().await?;
+    fixture.cluster().node(0).kill9().await?;
     eventually("it is part of a quorum", async || {
-        let hasty = client.keyspace(KEYSPACE).with_timeout(Duration::from_secs(5));
-        Ok(hasty.put("quorum", "1").await.map(drop)?)
+        let short_timeout = client.keyspace(KEYSPACE).with_timeout(Duration::from_secs(5));
+        Ok(short_timeout.put("quorum", "1").await.map(drop)?)
     })
     .await?;
     let log = std::fs::read_to_string(away.log())?;
@@ -59,6 +59,6 @@ async fn a_node_behind_a_purge_is_caught_up_though_it_is_killed_while_it_install
     for key in ["before", "after receive", "after replace"] {
         ensure!(keyspace.get(key).await?.value.is_some(), "{key:?} is lost");
     }
-    bed.passed();
+    fixture.passed();
     Ok(())
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::Level;
 use latitude_testbed::{Binary, Process};
-use latitude_tests::bed::{Kept, PATIENCE, binary};
+use latitude_tests::fixture::{Kept, TIMEOUT, binary};
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tokio::time::sleep;
 
 const AN_HOUR_AHEAD: [&str; 2] = ["--clock-skew-ms", "3600000"];
@@ -30,7 +30,7 @@ async fn the_command_after_the_first_start_is_served() -> Result<()> {
         let to = ["--to".to_owned(), address.to_string()];
         let run = Binary::new(binary()?).args(command.iter().copied()).args(to);
         let mut run = Process::spawn(&run, &log)?;
-        let ended = tokio::time::timeout(PATIENCE, run.wait()).await??;
+        let ended = tokio::time::timeout(TIMEOUT, run.wait()).await??;
         ensure!(ended.success(), "{command:?}: {ended}, {}", std::fs::read_to_string(&log)?);
         node.stop().await?;
     }
@@ -81,20 +81,19 @@ async fn one_node_and_two_that_join_at_once_are_three() -> Result<()> {
 
 /// The node must stay responsive, and not wait an hour for its clock.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_wrong_at_its_start_says_so_ends_when_told_and_comes_back()
--> Result<()> {
-    let bed = Bed::start("start-clock", |builder| builder).await?;
-    let node = bed.cluster().node(2);
+async fn a_node_started_with_a_wrong_clock_reports_it_stops_and_recovers() -> Result<()> {
+    let fixture = Fixture::start("start-clock", |builder| builder).await?;
+    let node = fixture.cluster().node(2);
     let address = node.address().to_string();
-    node.restart_with(&AN_HOUR_AHEAD, PATIENCE).await?;
-    let client = bed.client(node.region());
+    node.restart_with(&AN_HOUR_AHEAD, TIMEOUT).await?;
+    let client = fixture.client(node.region());
     eventually("the node reports its clock error", async || {
         let why = client.status_of(&address).await?.not_serving;
         ensure!(why.contains("ahead of those of most nodes"), "{why:?}");
         Ok(())
     })
     .await?;
-    let ended = node.terminate(PATIENCE).await?;
+    let ended = node.terminate(TIMEOUT).await?;
     ensure!(ended.success(), "{ended}");
     node.start().await?;
     eventually("it serves", async || {
@@ -103,13 +102,13 @@ async fn a_node_whose_clock_is_wrong_at_its_start_says_so_ends_when_told_and_com
         Ok(())
     })
     .await?;
-    bed.cluster().live_within(PATIENCE).await?;
-    bed.passed();
+    fixture.cluster().live_within(TIMEOUT).await?;
+    fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_alone_serves_after_a_life_with_a_clock_an_hour_ahead() -> Result<()> {
+async fn a_single_node_serves_after_a_run_with_a_clock_an_hour_ahead() -> Result<()> {
     let dir = Kept::new("ahead-alone")?;
     let (store, address) = (dir.path().join("store"), Single::free_address()?);
     let ahead = Single::start(&store, address, &AN_HOUR_AHEAD)?;

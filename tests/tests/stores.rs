@@ -7,18 +7,18 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Keyspace, Level, Reason, wire as v1};
 use latitude_testbed::Node;
-use latitude_tests::bed::{Kept, PATIENCE};
+use latitude_tests::fixture::{Kept, TIMEOUT};
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
 /// The store records once a second how far it is synced. After this time it has done so.
-const SYNC_NOTED: Duration = Duration::from_millis(2_500);
+const SYNC_RECORDED: Duration = Duration::from_millis(2_500);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_of_a_newer_format_is_refused_and_the_reason_is_told() -> Result<()> {
+async fn a_store_of_a_newer_format_is_refused_with_the_reason() -> Result<()> {
     let dir = Kept::new("format")?;
     let store = dir.path().join("store");
     let address = Single::free_address()?;
@@ -26,16 +26,16 @@ async fn a_store_of_a_newer_format_is_refused_and_the_reason_is_told() -> Result
     node.serves().await?;
 
     let second = Single::start(&store, Single::free_address()?, &[])?;
-    let said = second.refused().await?;
-    ensure!(said.contains("another process has the store"), "{said}");
+    let printed = second.refused().await?;
+    ensure!(printed.contains("another process has the store"), "{printed}");
     node.stop().await?;
 
     let identity = store.join("LATITUDE");
     let text = fs::read_to_string(&identity)?;
     ensure!(text.contains("format 3\n"), "{text}");
     fs::write(&identity, text.replace("format 3\n", "format 4\n"))?;
-    let said = Single::start(&store, address, &[])?.refused().await?;
-    ensure!(said.contains("newer Latitude") && said.contains("format 4"), "{said}");
+    let printed = Single::start(&store, address, &[])?.refused().await?;
+    ensure!(printed.contains("newer Latitude") && printed.contains("format 4"), "{printed}");
 
     fs::write(&identity, text)?;
     let node = Single::start(&store, address, &[])?;
@@ -46,8 +46,7 @@ async fn a_store_of_a_newer_format_is_refused_and_the_reason_is_told() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn below_the_free_space_floor_only_what_makes_room_is_written_and_reads_go_on() -> Result<()>
-{
+async fn below_the_free_space_floor_only_deletes_and_reads_are_served() -> Result<()> {
     let dir = Kept::new("floor")?;
     let store = dir.path().join("store");
     let address = Single::free_address()?;
@@ -71,12 +70,12 @@ async fn below_the_free_space_floor_only_what_makes_room_is_written_and_reads_go
         Ok(status)
     });
     status.await?;
-    let hasty = keyspace.clone().with_timeout(Duration::from_secs(3));
+    let short_timeout = keyspace.clone().with_timeout(Duration::from_secs(3));
     for level in [Level::Strict, Level::Causal] {
-        let hasty = hasty.clone().with_level(level);
-        let error = hasty.put("k", "w").await.err().context("written to a full disk")?;
+        let short_timeout = short_timeout.clone().with_level(level);
+        let error = short_timeout.put("k", "w").await.err().context("written to a full disk")?;
         ensure!(error.reason == Reason::DiskFull && !error.may_have_applied(), "{error:?}");
-        hasty.delete(if level == Level::Strict { "l" } else { "m" }).await?;
+        short_timeout.delete(if level == Level::Strict { "l" } else { "m" }).await?;
     }
     client.admin().drop_keyspace("old").await?;
     let found = keyspace.get("k").await?.value.context("the value is lost")?;
@@ -127,62 +126,62 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn status(bed: &Bed, node: &Node) -> Result<v1::StatusReply> {
-    Ok(bed.client("eu").status_of(&node.address().to_string()).await?)
+async fn status(fixture: &Fixture, node: &Node) -> Result<v1::StatusReply> {
+    Ok(fixture.client("eu").status_of(&node.address().to_string()).await?)
 }
 
 /// Whether the first node sees the node with this number as live.
-async fn is_live(bed: &Bed, number: u32) -> Result<bool> {
-    let seen = status(bed, bed.cluster().node(0)).await?;
+async fn is_live(fixture: &Fixture, number: u32) -> Result<bool> {
+    let seen = status(fixture, fixture.cluster().node(0)).await?;
     Ok(seen.nodes.iter().any(|node| node.node == number && node.live))
 }
 
 /// Waits until the node with this number is not live, and checks again a little later: another node at its
 /// address must not be mistaken for it.
-async fn not_live(bed: &Bed, number: u32) -> Result<()> {
+async fn not_live(fixture: &Fixture, number: u32) -> Result<()> {
     let missed = async || {
-        ensure!(!is_live(bed, number).await?, "n{number} is still reported as live");
+        ensure!(!is_live(fixture, number).await?, "n{number} is still reported as live");
         Ok(())
     };
     eventually("the node is reported as down", missed).await?;
-    sleep(SYNC_NOTED).await;
+    sleep(SYNC_RECORDED).await;
     missed().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_store_is_not_its_own_or_is_damaged_is_not_the_node_it_was() -> Result<()> {
-    let bed = Bed::three("stores", Duration::from_millis(2)).await?;
-    bed.keyspace("kept", 4).await?;
-    let keyspace = bed.client("eu").keyspace("kept").with_timeout(PATIENCE);
+    let fixture = Fixture::three("stores", Duration::from_millis(2)).await?;
+    fixture.keyspace("kept", 4).await?;
+    let keyspace = fixture.client("eu").keyspace("kept").with_timeout(TIMEOUT);
     keyspace.put("k", "v").await?;
-    let (node, number) = (bed.cluster().node(2), bed.number(2).await?);
+    let (node, number) = (fixture.cluster().node(2), fixture.number(2).await?);
 
-    let foreign = foreign_store(&bed).await?;
+    let foreign = foreign_store(&fixture).await?;
     let swapped = Swapped::take_away(node).await?;
     copy(&foreign, node.store())?;
-    a_foreign_store_is_kept_out(&bed, node, number, &keyspace).await?;
+    a_foreign_store_is_kept_out(&fixture, node, number, &keyspace).await?;
     swapped.put_back().await?;
 
     let swapped = Swapped::take_away(node).await?;
     fs::create_dir(node.store())?;
-    an_empty_store_is_a_new_node(&bed, node, number, &keyspace).await?;
+    an_empty_store_is_a_new_node(&fixture, node, number, &keyspace).await?;
     swapped.put_back().await?;
 
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
     eventually("the node is back with its own store", async || {
-        ensure!(is_live(&bed, number).await?, "not yet");
-        ensure!(status(&bed, node).await?.node == number, "it is another");
+        ensure!(is_live(&fixture, number).await?, "not yet");
+        ensure!(status(&fixture, node).await?.node == number, "it is another");
         Ok(())
     })
     .await?;
-    a_shortened_log_is_quarantined(&bed, node, number, &keyspace).await?;
-    bed.passed();
+    a_shortened_log_is_quarantined(&fixture, node, number, &keyspace).await?;
+    fixture.passed();
     Ok(())
 }
 
 /// Creates the store of a node in another cluster.
-async fn foreign_store(bed: &Bed) -> Result<PathBuf> {
-    let store = bed.dir().join("foreign");
+async fn foreign_store(fixture: &Fixture) -> Result<PathBuf> {
+    let store = fixture.dir().join("foreign");
     let node = Single::start(&store, Single::free_address()?, &[])?;
     node.serves().await?;
     node.client().keyspace("default").with_level(Level::Strict).put("k", "foreign").await?;
@@ -191,50 +190,51 @@ async fn foreign_store(bed: &Bed) -> Result<PathBuf> {
 }
 
 async fn a_foreign_store_is_kept_out(
-    bed: &Bed,
+    fixture: &Fixture,
     node: &Node,
     number: u32,
     keyspace: &Keyspace,
 ) -> Result<()> {
-    let cluster = status(bed, bed.cluster().node(0)).await?.cluster_id;
+    let cluster = status(fixture, fixture.cluster().node(0)).await?.cluster_id;
     node.start().await?;
     // Either side may report it. At least one must, with the names of both clusters.
     eventually("a node reports that the store is of another cluster", async || {
-        let logs: String = bed.cluster().nodes().iter().map(|node| node.log_tail(500)).collect();
+        let logs: String =
+            fixture.cluster().nodes().iter().map(|node| node.log_tail(500)).collect();
         ensure!(logs.contains("this is cluster"), "{logs}");
         Ok(())
     })
     .await?;
     if node.pid().await.is_some() {
-        ensure!(status(bed, node).await?.cluster_id != cluster, "it was let in");
+        ensure!(status(fixture, node).await?.cluster_id != cluster, "it was let in");
     }
-    not_live(bed, number).await?;
+    not_live(fixture, number).await?;
     keyspace.put("k", "v").await?;
     Ok(())
 }
 
 async fn an_empty_store_is_a_new_node(
-    bed: &Bed,
+    fixture: &Fixture,
     node: &Node,
     number: u32,
     keyspace: &Keyspace,
 ) -> Result<()> {
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
     let new = eventually("the node with the empty store is in the cluster", async || {
-        let status = status(bed, node).await?;
+        let status = status(fixture, node).await?;
         ensure!(status.node != 0, "not yet");
         Ok(status)
     })
     .await?;
     ensure!(new.node != number, "it came back as the node whose store is gone");
     ensure!(new.replicas == 0, "it holds {} replicas of the node it replaced", new.replicas);
-    not_live(bed, number).await?;
+    not_live(fixture, number).await?;
     keyspace.put("k", "v").await?;
     Ok(())
 }
 
 async fn a_shortened_log_is_quarantined(
-    bed: &Bed,
+    fixture: &Fixture,
     node: &Node,
     number: u32,
     keyspace: &Keyspace,
@@ -242,12 +242,12 @@ async fn a_shortened_log_is_quarantined(
     for round in 0..50 {
         keyspace.put(format!("k{round}"), vec![b'x'; 1_000]).await?;
     }
-    sleep(SYNC_NOTED).await;
+    sleep(SYNC_RECORDED).await;
     node.kill9().await?;
     shorten_log(&node.store().join("journal"))?;
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
     let status =
-        eventually("the node reports its status", async || status(bed, node).await).await?;
+        eventually("the node reports its status", async || status(fixture, node).await).await?;
     ensure!(!status.quarantine.is_empty(), "the damage was not noticed: {status:?}");
     ensure!(status.quarantine.contains("neither vote nor serve"), "{}", status.quarantine);
     ensure!(status.leaders == 0, "it leads {} ranges", status.leaders);
@@ -255,16 +255,16 @@ async fn a_shortened_log_is_quarantined(
     // The two other nodes are a quorum, and the third does not count: without one of the two, nothing commits.
     keyspace.put("k", "by two").await?;
     eventually("others lead every range", async || {
-        let ranges = bed.ranges("kept").await?;
+        let ranges = fixture.ranges("kept").await?;
         ensure!(ranges.iter().all(|range| range.leader != number), "it still leads one");
         Ok(())
     })
     .await?;
-    bed.cluster().node(1).kill9().await?;
-    let hasty = keyspace.clone().with_timeout(Duration::from_secs(5));
-    let written = hasty.put("k", "by one").await;
+    fixture.cluster().node(1).kill9().await?;
+    let short_timeout = keyspace.clone().with_timeout(Duration::from_secs(5));
+    let written = short_timeout.put("k", "by one").await;
     ensure!(written.is_err(), "a quarantined replica voted or acknowledged: {written:?}");
-    bed.cluster().node(1).restart(PATIENCE).await?;
+    fixture.cluster().node(1).restart(TIMEOUT).await?;
     keyspace.put("k", "by two again").await?;
     Ok(())
 }
@@ -305,20 +305,20 @@ async fn a_background_error_of_the_store_stops_the_node_with_the_reason() -> Res
 /// applies the entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Result<()> {
-    let bed = Bed::three("table", Duration::from_millis(2)).await?;
-    let keyspace = bed.client("eu").keyspace("default").with_level(Level::Strict);
+    let fixture = Fixture::three("table", Duration::from_millis(2)).await?;
+    let keyspace = fixture.client("eu").keyspace("default").with_level(Level::Strict);
     let keys = || (0..100).map(|key| format!("k{key:03}"));
     let mut random = SmallRng::seed_from_u64(1);
     for key in keys() {
         keyspace.put(key, random.random::<[u8; 1024]>().to_vec()).await?;
     }
-    bed.target().replicas_equal("default", PATIENCE).await?;
-    let (node, number) = (bed.cluster().node(2), bed.number(2).await?);
+    fixture.target().replicas_equal("default", TIMEOUT).await?;
+    let (node, number) = (fixture.cluster().node(2), fixture.number(2).await?);
     // RocksDB compacts the first tables at the next start, and a compaction that meets the damage stops the node.
-    node.terminate(PATIENCE).await?;
-    node.restart(PATIENCE).await?;
-    bed.live().await?;
-    node.terminate(PATIENCE).await?;
+    node.terminate(TIMEOUT).await?;
+    node.restart(TIMEOUT).await?;
+    fixture.live().await?;
+    node.terminate(TIMEOUT).await?;
     let files = fs::read_dir(node.store().join("db"))?.flatten().map(|file| file.path());
     let tables = files.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
     let table = tables.max_by_key(|path| fs::metadata(path).map_or(0, |file| file.len()));
@@ -327,21 +327,22 @@ async fn a_replica_that_applies_an_entry_to_a_damaged_table_is_rebuilt() -> Resu
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&table, bytes)?;
-    node.restart(PATIENCE).await?;
+    node.restart(TIMEOUT).await?;
 
     for key in keys() {
         keyspace.put_if_absent(key, "new").await?;
     }
     eventually("the replica is rebuilt", async || {
-        let ranges = bed.ranges("default").await?;
+        let ranges = fixture.ranges("default").await?;
         let own = ranges[0].replicas.iter().filter(|replica| replica.node == number);
         ensure!(own.map(|replica| replica.generation).eq([2]), "{ranges:?}");
-        let health = status(&bed, node).await?.health.context("the node is not in the cluster")?;
+        let health =
+            status(&fixture, node).await?.health.context("the node is not in the cluster")?;
         ensure!(health.healthy(), "{health:?}");
         Ok(())
     })
     .await?;
-    bed.target().replicas_equal("default", PATIENCE).await?;
-    bed.passed();
+    fixture.target().replicas_equal("default", TIMEOUT).await?;
+    fixture.passed();
     Ok(())
 }

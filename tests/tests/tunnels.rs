@@ -9,9 +9,9 @@ use anyhow::{Context, Result, ensure};
 use futures::future::BoxFuture;
 use latitude_client::{Client, Error, Keyspace, Level, Rate, Reason, Scan, wire};
 use latitude_rpc::net::{Connection, Incoming, Net, Tcp};
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::single::Single;
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use tempfile::TempDir;
 
 /// The address that clients are given.
@@ -41,7 +41,7 @@ impl View {
     }
 
     fn client(self: &Arc<Self>) -> Client {
-        Client::builder().seeds([TUNNEL]).net(self.clone()).timeout(PATIENCE).build()
+        Client::builder().seeds([TUNNEL]).net(self.clone()).timeout(TIMEOUT).build()
     }
 }
 
@@ -119,10 +119,10 @@ async fn a_client_never_uses_another_cluster_at_an_address_of_its_own() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_tunnel_is_enough_when_every_advertised_address_fails() -> Result<()> {
-    let bed = Bed::start("tunnel", |builder| builder).await?;
-    bed.keyspace("spread", 3).await?;
-    let nodes = bed.client("eu").admin().nodes().await?;
-    let entry = bed.cluster().node(0).address().to_string();
+    let fixture = Fixture::start("tunnel", |builder| builder).await?;
+    fixture.keyspace("spread", 3).await?;
+    let nodes = fixture.client("eu").admin().nodes().await?;
+    let entry = fixture.cluster().node(0).address().to_string();
     // The last path is a load balancer that every node advertises, and that picks the same node each time.
     for (round, path) in [Path::Refused, Path::Dropped, Path::To(entry.clone())].iter().enumerate()
     {
@@ -147,7 +147,7 @@ async fn one_tunnel_is_enough_when_every_advertised_address_fails() -> Result<()
         })
         .await?;
     }
-    bed.passed();
+    fixture.passed();
     Ok(())
 }
 

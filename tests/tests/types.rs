@@ -4,7 +4,7 @@
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use latitude_tests::bed::{Kept, binary};
+use latitude_tests::fixture::{Kept, binary};
 use latitude_tests::single::Single;
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ impl Cli {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_type_is_written_and_read_as_what_it_is_and_as_nothing_else() -> Result<()> {
+async fn every_type_supports_its_own_operations_and_rejects_others() -> Result<()> {
     let dir = Kept::new("types")?;
     let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
     node.serves().await?;
@@ -159,8 +159,8 @@ fn siblings(cli: &Cli) -> Result<()> {
     let mut left = values(&cli.json(&format!("get note {keyspace}"))?);
     left.sort();
     ensure!(left == ["both", "three"], "unread siblings stay: {left:?}");
-    let (_, _, said) = cli.run(&format!("get note {keyspace}"))?;
-    let context = said.trim_end().strip_prefix("context: ").context("stderr has no context")?;
+    let (_, _, stderr) = cli.run(&format!("get note {keyspace}"))?;
+    let context = stderr.trim_end().strip_prefix("context: ").context("stderr has no context")?;
     cli.ok(&format!("put note late {keyspace}"))?;
     cli.ok(&format!("delete note {keyspace} --context {context}"))?;
     ensure!(cli.ok(&format!("get note {keyspace}"))? == "late", "unread siblings stay");

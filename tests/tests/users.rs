@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use latitude_client::{Builder, Client, Credentials, Error, Keyspace, Level, Reason, Tls};
 use latitude_testbed::{Certs, RoundTrips};
-use latitude_tests::Bed;
-use latitude_tests::bed::{PATIENCE, binary};
+use latitude_tests::Fixture;
+use latitude_tests::fixture::{TIMEOUT, binary};
 use tempfile::TempDir;
 
 /// Three nodes with TLS, and the role `app`, which reads and writes the keys that begin with `k`.
 struct Secured {
-    bed: Bed,
+    fixture: Fixture,
     certs: Certs,
     _dir: TempDir,
 }
@@ -26,17 +26,17 @@ impl Secured {
     async fn start(name: &str, flags: &[&str]) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let certs = Certs::make(&binary()?, dir.path(), &["ada", "shop.example.com"]).await?;
-        let bed = Bed::start(name, |builder| {
+        let fixture = Fixture::start(name, |builder| {
             builder.wan(RoundTrips::default()).certs(&certs).flags(flags)
         })
         .await?;
-        let secured = Self { bed, certs, _dir: dir };
+        let secured = Self { fixture, certs, _dir: dir };
         secured.root("admin role create app --allow read,write --prefix k", "")?;
         Ok(secured)
     }
 
     fn address(&self, node: usize) -> String {
-        self.bed.cluster().node(node).address().to_string()
+        self.fixture.cluster().node(node).address().to_string()
     }
 
     /// Runs a command line; returns its exit code, stdout and stderr.
@@ -67,11 +67,11 @@ impl Secured {
 
     /// A client beside a node.
     fn at(&self, node: usize, cert: Option<&str>) -> Result<Builder> {
-        let region = self.bed.cluster().node(node).region();
+        let region = self.fixture.cluster().node(node).region();
         Ok(Client::builder()
             .seeds([self.address(node)])
             .region(region)
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
             .tls(self.tls(cert)?))
     }
 

@@ -45,30 +45,30 @@ impl PhysicalClock for SimClock {
 pub(crate) struct NodeClock {
     sim: SimClock,
     /// The time at which the clocks were stopped; [`RUNNING`] while they run.
-    stands_at_us: Arc<AtomicU64>,
+    stopped_at_us: Arc<AtomicU64>,
 }
 
-const RUNS: u64 = u64::MAX;
+const RUNNING: u64 = u64::MAX;
 
 impl NodeClock {
     pub(crate) fn new(sim: SimClock) -> Self {
-        Self { sim, stands_at_us: Arc::new(AtomicU64::new(RUNS)) }
+        Self { sim, stopped_at_us: Arc::new(AtomicU64::new(RUNNING)) }
     }
 
     /// Stops both clocks.
     pub(crate) fn stop(&self) {
-        self.stands_at_us.store(self.sim.elapsed_us(), Ordering::Relaxed);
+        self.stopped_at_us.store(self.sim.elapsed_us(), Ordering::Relaxed);
     }
 
     /// Restarts both clocks, at the present time.
     pub(crate) fn resume(&self) {
-        self.stands_at_us.store(RUNS, Ordering::Relaxed);
+        self.stopped_at_us.store(RUNNING, Ordering::Relaxed);
     }
 
     fn elapsed_us(&self) -> u64 {
-        match self.stands_at_us.load(Ordering::Relaxed) {
-            RUNS => self.sim.elapsed_us(),
-            stands_at => stands_at,
+        match self.stopped_at_us.load(Ordering::Relaxed) {
+            RUNNING => self.sim.elapsed_us(),
+            stopped_at => stopped_at,
         }
     }
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_stood_leaps_to_the_present() {
+    fn a_stopped_clock_jumps_to_the_present_when_resumed() {
         let sim = SimClock::default();
         let clock = NodeClock::new(sim.clone());
         sim.stepped(5);

@@ -33,7 +33,7 @@ use rand::{RngExt, SeedableRng};
 use turmoil::Sim;
 
 use crate::clock::{NodeClock, SimClock};
-use crate::disk::Pace;
+use crate::disk::SyncDelay;
 use crate::invariants::{self, Invariants};
 use crate::links::Links;
 use crate::net::SimNet;
@@ -145,7 +145,7 @@ pub struct Cluster {
     trace: Trace,
     invariants: Invariants,
     links: Links,
-    nodes: BTreeMap<u32, Site>,
+    nodes: BTreeMap<u32, SimNode>,
     random: SmallRng,
     clients: u32,
     /// Hosts and their regions, in the order in which they were added.
@@ -155,12 +155,12 @@ pub struct Cluster {
 }
 
 /// The parts of a node that survive its crashes.
-struct Site {
+struct SimNode {
     host: Arc<str>,
     disk: MemoryDisk,
     ports_clock: NodeClock,
     clock: Arc<SkewedClock<NodeClock>>,
-    pace: Pace,
+    sync_delay: SyncDelay,
     /// The number of faults that currently pause the node.
     paused: u32,
     up: bool,
@@ -213,8 +213,8 @@ pub struct ClientHost {
 impl ClientHost {
     /// Records the claim of a read receipt: every entry of the range with a commit timestamp below `time` is
     /// at or before `index`.
-    pub fn told(&self, range: RangeId, index: u64, time: Timestamp) {
-        self.invariants.told(&self.host, range, index, time);
+    pub fn on_receipt(&self, range: RangeId, index: u64, time: Timestamp) {
+        self.invariants.on_receipt(&self.host, range, index, time);
     }
 
     /// Records that a write was acknowledged.
@@ -246,8 +246,8 @@ impl ClientHost {
     }
 
     /// Adds a line about the client to the trace.
-    pub fn say(&self, what: &str) {
-        self.trace.say(Kind::Client, &self.host, &"cluster".into(), what);
+    pub fn log(&self, text: &str) {
+        self.trace.log(Kind::Client, &self.host, &"cluster".into(), text);
     }
 
     /// Time since the simulation began.
@@ -307,7 +307,7 @@ impl Cluster {
         let disk = MemoryDisk::new();
         let ports_clock = NodeClock::new(self.clock.clone());
         let clock = Arc::new(SkewedClock::new(ports_clock.clone()));
-        let pace = Pace::default();
+        let sync_delay = SyncDelay::default();
         let failure = Failure::default();
         let engine: OpenEngine = Arc::new(Mutex::new(Weak::new()));
         let running: RunningNode = Arc::new(Mutex::new(Weak::new()));
@@ -335,7 +335,7 @@ impl Cluster {
             host: Arc::clone(&host),
             disk: disk.clone(),
             clock: Arc::clone(&clock),
-            pace: pace.clone(),
+            sync_delay: sync_delay.clone(),
             net: SimNet::new(Arc::clone(&host), self.links.clone(), self.trace.clone())
                 .of_node(self.invariants.clone()),
             trace: self.trace.clone(),
@@ -358,12 +358,12 @@ impl Cluster {
         });
         let region = self.layout.region_of(node - 1);
         self.place(&host, region);
-        let site = Site {
+        let sim_node = SimNode {
             host,
             disk,
             ports_clock,
             clock,
-            pace,
+            sync_delay,
             paused: 0,
             up: true,
             failure,
@@ -372,7 +372,7 @@ impl Cluster {
             crash_point,
             read_mode,
         };
-        self.nodes.insert(node, site);
+        self.nodes.insert(node, sim_node);
     }
 
     /// Sets the latency between a new host and the others, and holds its links to paused nodes.
@@ -382,9 +382,9 @@ impl Cluster {
         for (other, _) in &others {
             self.reset_latency(host, other);
         }
-        let paused = self.nodes.values().filter(|site| site.paused > 0);
+        let paused = self.nodes.values().filter(|sim_node| sim_node.paused > 0);
         for (node, times) in
-            paused.map(|site| (Arc::clone(&site.host), site.paused)).collect::<Vec<_>>()
+            paused.map(|sim_node| (Arc::clone(&sim_node.host), sim_node.paused)).collect::<Vec<_>>()
         {
             (0..times).for_each(|_| self.hold_hosts(host, &node));
         }
@@ -415,8 +415,8 @@ impl Cluster {
     }
 
     /// How often the invariants were checked. A run with no checks proves nothing.
-    pub fn invariants_looked_at(&self) -> u64 {
-        self.invariants.looked_at()
+    pub fn invariant_checks(&self) -> u64 {
+        self.invariants.batches_checked()
     }
 
     /// The number of elections seen, and of receipts checked against later entries.
@@ -513,17 +513,17 @@ impl Cluster {
         self.sim.step().map_err(|error| anyhow!("the simulation stopped: {error}"))?;
         self.clock.stepped(self.sim.elapsed().as_micros() as u64);
         for node in self.nodes() {
-            let site = self.site(node);
-            if site.crash_point.take_reached() {
+            let sim_node = self.sim_node(node);
+            if sim_node.crash_point.take_reached() {
                 // The power loss caused any error that the node reported, so that error is not a failure.
-                site.failure.lock().expect(NO_PANIC).take();
+                sim_node.failure.lock().expect(NO_PANIC).take();
                 self.crash(node, Crash::PowerLost);
             }
         }
-        for site in self.nodes.values() {
-            let node = site.node.lock().expect(NO_PANIC).upgrade();
+        for sim_node in self.nodes.values() {
+            let node = sim_node.node.lock().expect(NO_PANIC).upgrade();
             if let Some(marks) = node.and_then(|node| node.local_marks()) {
-                self.invariants.marks(&site.host, &marks);
+                self.invariants.check_watermarks(&sim_node.host, &marks);
             }
         }
         match self.invariants.violation() {
@@ -557,9 +557,9 @@ impl Cluster {
         let engines: Vec<_> = self
             .nodes
             .values()
-            .filter_map(|site| {
-                let engine = site.engine.lock().expect(NO_PANIC).upgrade()?;
-                Some((Arc::clone(&site.host), engine))
+            .filter_map(|sim_node| {
+                let engine = sim_node.engine.lock().expect(NO_PANIC).upgrade()?;
+                Some((Arc::clone(&sim_node.host), engine))
             })
             .collect();
         let stores: Vec<_> = engines
@@ -569,11 +569,11 @@ impl Cluster {
         self.invariants.lost_replica(&stores).or_else(|| invariants::difference(&stores))
     }
 
-    fn site(&self, node: u32) -> &Site {
+    fn sim_node(&self, node: u32) -> &SimNode {
         self.nodes.get(&node).expect("the node exists")
     }
 
     pub(crate) fn host(&self, node: u32) -> Arc<str> {
-        Arc::clone(&self.site(node).host)
+        Arc::clone(&self.sim_node(node).host)
     }
 }

@@ -55,14 +55,14 @@ impl Engine for SimEngine {
         let digest = digest(&batch);
         self.invariants.writes(&self.host, &self.engine, &batch);
         self.engine.write(batch)?;
-        self.trace.note(Kind::Wrote, &self.host, &self.host, &digest.to_le_bytes());
+        self.trace.record(Kind::Wrote, &self.host, &self.host, &digest.to_le_bytes());
         Ok(())
     }
 
     fn sync(&self) -> Result<()> {
         self.engine.sync()?;
         self.invariants.synced(&self.host);
-        self.trace.note(Kind::Synced, &self.host, &self.host, b"");
+        self.trace.record(Kind::Synced, &self.host, &self.host, b"");
         Ok(())
     }
 
@@ -83,7 +83,7 @@ impl Engine for SimEngine {
         // The in-memory engine replaces the rows synchronously.
         self.engine.replace(set, done);
         self.invariants.replaced(&self.host, &*before, &self.engine);
-        self.trace.note(Kind::Wrote, &self.host, &self.host, &set.0.to_le_bytes());
+        self.trace.record(Kind::Wrote, &self.host, &self.host, &set.0.to_le_bytes());
     }
 
     fn discard(&self, set: SetName) -> Result<()> {
@@ -144,9 +144,9 @@ fn digest(batch: &Batch) -> u64 {
 
 /// Added to the duration of each sync of a disk. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pace(Arc<AtomicU64>);
+pub(crate) struct SyncDelay(Arc<AtomicU64>);
 
-impl Pace {
+impl SyncDelay {
     pub(crate) fn set(&self, more: Duration) {
         self.0.store(more.as_micros() as u64, Ordering::Relaxed);
     }
@@ -160,18 +160,18 @@ impl Pace {
 pub(crate) struct SlowFlush {
     engine: Arc<dyn Engine>,
     random: SmallRng,
-    pace: Pace,
+    sync_delay: SyncDelay,
 }
 
 impl SlowFlush {
-    pub(crate) fn new(engine: Arc<dyn Engine>, seed: u64, pace: Pace) -> Self {
-        Self { engine, random: SmallRng::seed_from_u64(seed), pace }
+    pub(crate) fn new(engine: Arc<dyn Engine>, seed: u64, sync_delay: SyncDelay) -> Self {
+        Self { engine, random: SmallRng::seed_from_u64(seed), sync_delay }
     }
 }
 
 impl Flush for SlowFlush {
     fn flush(&mut self) -> BoxFuture<'_, Result<()>> {
-        let more = self.pace.get();
+        let more = self.sync_delay.get();
         let before = Duration::from_millis(self.random.random_range(0..=2))
             + more.mul_f64(self.random.random());
         let after = Duration::from_millis(1) + more / 2;

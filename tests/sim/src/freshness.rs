@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_that_misses_what_was_acknowledged_before_its_bound_is_a_violation() {
+    fn a_read_that_misses_a_write_older_than_its_bound_is_a_violation() {
         let ms = Duration::from_millis;
         let version = |ms| {
             let stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };

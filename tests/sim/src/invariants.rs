@@ -26,28 +26,28 @@
 
 mod applied;
 mod bound;
+mod clock_merge;
 mod closed;
+mod commit_ts;
 mod committed;
 mod deltas;
 mod fenced;
 mod folds;
 mod frontier;
-mod held;
 mod ids;
 mod logs;
-mod merged;
 mod replay;
 mod replicas;
-mod shown;
-mod stamps;
 mod stretches;
 mod values;
+mod visibility;
+mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use applied::{First, What};
+use applied::{EntryKind, FirstApplied};
 use deltas::Event;
 use latitude_consensus::inspect::{self, EntryId};
 use latitude_node::LocalMarks;
@@ -56,11 +56,11 @@ use latitude_storage::{Batch, Column, View, Write, key};
 use latitude_types::{CommitTimestamp, Key, NodeId, RangeId, Timestamp, WriteTime};
 
 pub(crate) use replicas::{difference, ranges};
-use stretches::Wanted;
+use stretches::Subscription;
 
 use crate::clock::SimClock;
-use crate::net::Wire;
-use crate::tap::{Said, Told};
+use crate::net::ConnectionId;
+use crate::tap::{Payload, Tapped};
 use crate::violation::{Check, Violation};
 
 /// The invariants of one cluster. Clones share them.
@@ -82,10 +82,10 @@ struct Inner {
     closed: closed::Closed,
     deltas: deltas::Deltas,
     frontiers: frontier::Frontiers,
-    marks: held::Held,
+    watermarks: watermarks::Watermarks,
     stretches: stretches::Stretches,
-    merged: merged::Merged,
-    shown: shown::Shown,
+    merged: clock_merge::Merged,
+    visibility: visibility::Visibility,
     folds: folds::Folds,
     /// The hosts with a replica of each range.
     held: BTreeSet<(Arc<str>, RangeId)>,
@@ -95,7 +95,7 @@ struct Inner {
     members: BTreeMap<RangeId, (u64, BTreeSet<NodeId>)>,
     violations: Vec<Violation>,
     /// The number of batches with applied entries that were checked.
-    looked_at: u64,
+    batches_checked: u64,
     /// The number of snapshots installed.
     replacements: u64,
 }
@@ -113,10 +113,10 @@ impl Inner {
             Err(found) => return vec![found],
         };
         let mut found = Vec::new();
-        for First { range, index, what } in first {
-            let entry = match what {
-                What::Command(entry) => entry,
-                What::Members(members) => {
+        for FirstApplied { range, index, kind } in first {
+            let entry = match kind {
+                EntryKind::Command(entry) => entry,
+                EntryKind::Members(members) => {
                     self.replays.members(range, index, &members);
                     continue;
                 }
@@ -145,7 +145,7 @@ impl Inner {
 
     /// INV-11: the ranges whose replicas a host may delete, because they were dropped or the committed
     /// configuration excludes it. [`folds`] checks that its local writes are in the log.
-    fn may_go(&self, host: &str) -> BTreeSet<RangeId> {
+    fn deletable(&self, host: &str) -> BTreeSet<RangeId> {
         let node = logs::node_of(host);
         let is_member =
             |members: &BTreeSet<NodeId>| node.is_some_and(|node| members.contains(&node));
@@ -153,7 +153,7 @@ impl Inner {
         self.dropped.iter().copied().chain(left.map(|(range, _)| *range)).collect()
     }
 
-    fn note(&mut self, host: &str, found: Vec<Violation>) {
+    fn add_violations(&mut self, host: &str, found: Vec<Violation>) {
         let found = found.into_iter();
         self.violations.extend(
             found.map(|Violation { check, message }| check.found(format!("{host}: {message}"))),
@@ -174,8 +174,8 @@ impl Invariants {
         inner.logs.opened(host, store);
         let metas = ranges(store);
         inner.deltas.opened(host, store, &metas);
-        inner.marks.opened(host);
-        inner.shown.opened(host);
+        inner.watermarks.opened(host);
+        inner.visibility.opened(host);
         let applied = metas.into_iter().filter_map(|meta| {
             let row = store.get(Column::Base, &key::local::applied(meta.id)).ok()??;
             Some((meta.id, inspect::applied(&row).ok()?.last?.index))
@@ -189,21 +189,21 @@ impl Invariants {
         let inner = &mut *inner;
         inner.bounds.writes(host, batch);
         inner.committed.writes(host, batch);
-        let mut may_go = inner.may_go(host);
+        let mut deletable = inner.deletable(host);
         // The batch that creates a replica deletes the damaged one that it replaces.
-        may_go.extend(batch.iter().filter_map(|write| match write {
+        deletable.extend(batch.iter().filter_map(|write| match write {
             Write::Put { column: Column::Node, key: row, .. } => key::node::decode_replica(row),
             _ => None,
         }));
-        let mut found = inner.logs.writes(host, batch, &inner.entries, &may_go);
+        let mut found = inner.logs.writes(host, batch, &inner.entries, &deletable);
         for event in inner.deltas.writes(host, batch) {
             found.extend(match event {
-                Event::Takes(delta) => inner.frontiers.takes(&delta),
-                Event::Drops(row) => held::Held::drops(host, row, &inner.deltas),
+                Event::Accepts(delta) => inner.frontiers.accepts(&delta),
+                Event::Drops(row) => watermarks::Watermarks::drops(host, row, &inner.deltas),
             });
         }
         for (range, row) in applied_rows(batch) {
-            inner.looked_at += 1;
+            inner.batches_checked += 1;
             let from = inner.entries.by(host, range);
             inner.follow(range, from, store);
             if let Ok(applied) = inspect::applied(row) {
@@ -221,7 +221,7 @@ impl Invariants {
             let Some(after) = meta_in_batch(batch, range).or_else(|| before.clone()) else {
                 continue;
             };
-            found.extend(stamps::violation(before.as_ref(), &after));
+            found.extend(commit_ts::violation(before.as_ref(), &after));
             found.extend(inner.bounds.violation(host, &after));
             found.extend(inner.committed.violation(host, store, row, &after));
             found.extend(fenced::violation(&self.clock, &after));
@@ -236,7 +236,7 @@ impl Invariants {
         }
         found.extend(inner.ids.writes(batch));
         found.extend(inner.folds.writes(batch));
-        inner.note(host, found);
+        inner.add_violations(host, found);
     }
 
     /// A host has installed a snapshot: it must have the same rows as if it had applied the log.
@@ -249,30 +249,30 @@ impl Invariants {
             let (before, Some(row)) = (meta_in_store(before, meta.id), row) else { continue };
             inner.committed.replaced(host, meta.id, &row);
             inner.deltas.applies(host, &meta);
-            inner.looked_at += 1;
+            inner.batches_checked += 1;
             if let Ok(Some(upto)) = inspect::applied(&row).map(|applied| applied.last) {
                 found.extend(inner.entries.installed(host, meta.id, upto));
                 found.extend(inner.replays.installed(meta.id, upto.index, after));
             }
-            found.extend(stamps::violation(before.as_ref(), &meta));
+            found.extend(commit_ts::violation(before.as_ref(), &meta));
             found.extend(inner.bounds.violation(host, &meta));
             found.extend(inner.states.violation(host, &row, &meta));
             found.extend(inner.overlap(host, &meta));
         }
-        inner.note(host, found);
+        inner.add_violations(host, found);
     }
 
     /// A read receipt claims that every entry with a commit timestamp below `time` is at or before `index`.
-    pub(crate) fn told(&self, client: &str, range: RangeId, index: u64, time: Timestamp) {
+    pub(crate) fn on_receipt(&self, client: &str, range: RangeId, index: u64, time: Timestamp) {
         let mut inner = self.lock();
-        let found = inner.closed.told(range, index, time);
-        inner.note(client, found.into_iter().collect());
+        let found = inner.closed.on_receipt(range, index, time);
+        inner.add_violations(client, found.into_iter().collect());
     }
 
     /// A write with this version was acknowledged to a session that had observed no timestamp above `seen`.
     pub(crate) fn wrote(&self, client: &str, seen: Timestamp, version: &WriteTime) {
-        let found = merged::wrote(seen, version.time);
-        self.lock().note(client, found.into_iter().collect());
+        let found = clock_merge::wrote(seen, version.time);
+        self.lock().add_violations(client, found.into_iter().collect());
     }
 
     /// A write with this version was acknowledged to a client.
@@ -280,11 +280,11 @@ impl Invariants {
         let mut inner = self.lock();
         let found = inner.ids.acknowledged(version);
         let found = found.or_else(|| frontier::Frontiers::acknowledged(version, &inner.deltas));
-        inner.note(client, found.into_iter().collect());
+        inner.add_violations(client, found.into_iter().collect());
     }
 
     /// Checks a host's watermarks at the end of a step.
-    pub(crate) fn marks(&self, host: &Arc<str>, marks: &LocalMarks) {
+    pub(crate) fn check_watermarks(&self, host: &Arc<str>, marks: &LocalMarks) {
         let mut inner = self.lock();
         let inner = &mut *inner;
         if inner.deltas.is_empty() {
@@ -293,47 +293,63 @@ impl Invariants {
         let deltas = &inner.deltas;
         let node = logs::node_of(host);
         let mut found = Vec::new();
-        found.extend(node.and_then(|node| inner.frontiers.says(node, marks.durable, deltas)));
-        found.extend(inner.marks.marks(host, &marks.held, deltas));
-        let stamps = |range, up_to| inner.entries.last_stamp(range, up_to);
-        found.extend(inner.shown.marks(host, marks, deltas, stamps));
-        inner.note(host, found);
+        found.extend(node.and_then(|node| inner.frontiers.on_report(node, marks.durable, deltas)));
+        found.extend(inner.watermarks.check_watermarks(host, &marks.held, deltas));
+        let last_commit_ts = |range, up_to| inner.entries.last_commit_ts(range, up_to);
+        found.extend(inner.visibility.check_watermarks(host, marks, deltas, last_commit_ts));
+        inner.add_violations(host, found);
     }
 
     /// A host sends a message to another one on that connection.
-    pub(crate) fn said(&self, host: &Arc<str>, to: &str, wire: &Wire, told: &Told) {
+    pub(crate) fn on_message(
+        &self,
+        host: &Arc<str>,
+        to: &str,
+        wire: &ConnectionId,
+        message: &Tapped,
+    ) {
         let mut inner = self.lock();
         let inner = &mut *inner;
         let mut found = Vec::new();
-        let call = (wire, told.call);
-        match &told.said {
-            Said::Pull(pull) => {
-                inner.merged.asked(call, told.clock);
-                if let Some(wanted) = inner.stretches.asked(host, to, call, pull) {
-                    let Wanted { origin, ranges } = &wanted;
-                    let told = pull.ranges.iter().map(|of| (RangeId(of.range_id), of.after));
+        let call = (wire, message.call);
+        match &message.payload {
+            Payload::Pull(pull) => {
+                inner.merged.on_request(call, message.clock);
+                if let Some(subscription) = inner.stretches.on_request(host, to, call, pull) {
+                    let Subscription { origin, ranges } = &subscription;
+                    let per_range = pull.ranges.iter().map(|of| (RangeId(of.range_id), of.after));
                     let all = ranges.iter().map(|of| (RangeId(of.range_id), pull.held));
-                    for (range, up_to) in all.chain(told) {
+                    for (range, up_to) in all.chain(per_range) {
                         let up_to = Timestamp(up_to);
-                        found.extend(held::Held::tells(host, *origin, range, up_to, &inner.deltas));
+                        found.extend(watermarks::Watermarks::check_report(
+                            host,
+                            *origin,
+                            range,
+                            up_to,
+                            &inner.deltas,
+                        ));
                     }
                 }
             }
-            Said::Stretch(stretch) => {
-                found.extend(inner.merged.answered(call, told.clock, Timestamp(stretch.to)));
-                if let Some(wanted) = inner.stretches.answered(call)
+            Payload::Stretch(stretch) => {
+                found.extend(inner.merged.on_reply(call, message.clock, Timestamp(stretch.to)));
+                if let Some(subscription) = inner.stretches.on_reply(call)
                     && stretch.refused.is_empty()
                     && !stretch.unknown
                 {
-                    if logs::node_of(host) == Some(wanted.origin) {
+                    if logs::node_of(host) == Some(subscription.origin) {
                         let up_to = Timestamp(stretch.to);
-                        found.extend(inner.frontiers.says(wanted.origin, up_to, &inner.deltas));
+                        found.extend(inner.frontiers.on_report(
+                            subscription.origin,
+                            up_to,
+                            &inner.deltas,
+                        ));
                     }
-                    found.extend(stretches::violation(&wanted, stretch, &inner.deltas));
+                    found.extend(stretches::violation(&subscription, stretch, &inner.deltas));
                 }
             }
         }
-        inner.note(host, found);
+        inner.add_violations(host, found);
     }
 
     /// The number of elections seen, and of receipts checked for INV-4.
@@ -380,11 +396,11 @@ impl Invariants {
     pub(crate) fn lost_replica(&self, stores: &[(Arc<str>, &dyn View)]) -> Option<Violation> {
         let inner = self.lock();
         stores.iter().find_map(|(host, store)| {
-            let may_go = inner.may_go(host);
+            let deletable = inner.deletable(host);
             let of_host = inner.held.iter().filter(|(holder, _)| holder == host);
             let lost = of_host
                 .map(|(_, range)| *range)
-                .filter(|range| !may_go.contains(range))
+                .filter(|range| !deletable.contains(range))
                 .find(|range| meta_in_store(*store, *range).is_none())?;
             Some(Check::ReplicasEqual.found(format!("{host} has lost its replica of {lost}")))
         })
@@ -396,8 +412,8 @@ impl Invariants {
     }
 
     /// The number of batches with applied entries that were checked.
-    pub(crate) fn looked_at(&self) -> u64 {
-        self.lock().looked_at
+    pub(crate) fn batches_checked(&self) -> u64 {
+        self.lock().batches_checked
     }
 
     /// The number of snapshots installed.
@@ -424,9 +440,9 @@ fn applied_rows(batch: &Batch) -> impl Iterator<Item = (RangeId, &[u8])> {
 }
 
 fn meta_in_batch(batch: &Batch, range: RangeId) -> Option<RangeMeta> {
-    let wanted = key::local::meta(range);
+    let meta_key = key::local::meta(range);
     batch.iter().rev().find_map(|write| match write {
-        Write::Put { column: Column::Base, key, value } if **key == wanted[..] => {
+        Write::Put { column: Column::Base, key, value } if **key == meta_key[..] => {
             RangeMeta::decode(value).ok()
         }
         _ => None,

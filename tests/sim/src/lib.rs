@@ -22,10 +22,10 @@
 
 mod clock;
 pub mod cluster;
+mod delay;
 mod disk;
 mod freshness;
 pub mod invariants;
-mod late;
 mod links;
 mod net;
 pub mod scenario;

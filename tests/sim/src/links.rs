@@ -21,7 +21,7 @@ use std::time::Duration;
 /// A host's name.
 pub(crate) type Host = Arc<str>;
 /// One direction of a link: sender and receiver.
-pub(crate) type Way = (Host, Host);
+pub(crate) type Direction = (Host, Host);
 
 /// The links between all hosts of a cluster. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -30,13 +30,13 @@ pub(crate) struct Links(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// The number of cuts of each direction.
-    cuts: BTreeMap<Way, u32>,
+    cuts: BTreeMap<Direction, u32>,
     /// The number of holds of each link, by its ends in order.
-    holds: BTreeMap<Way, u32>,
+    holds: BTreeMap<Direction, u32>,
     /// The total additional latency of each direction.
-    delays: BTreeMap<Way, Duration>,
+    delays: BTreeMap<Direction, Duration>,
     /// Open connections, by local host and remote host.
-    connections: BTreeMap<Way, Vec<Weak<Breaker>>>,
+    connections: BTreeMap<Direction, Vec<Weak<Breaker>>>,
 }
 
 impl Links {
@@ -46,12 +46,12 @@ impl Links {
     }
 
     /// Removes a cut. Returns whether it was the last.
-    pub(crate) fn mend(&self, from: &Host, to: &Host) -> bool {
+    pub(crate) fn heal(&self, from: &Host, to: &Host) -> bool {
         discount(&mut self.lock().cuts, &(Arc::clone(from), Arc::clone(to)))
     }
 
     /// Removes every cut. Returns the directions that had one.
-    pub(crate) fn mend_all(&self) -> Vec<Way> {
+    pub(crate) fn heal_all(&self) -> Vec<Direction> {
         std::mem::take(&mut self.lock().cuts).into_keys().collect()
     }
 
@@ -66,7 +66,7 @@ impl Links {
     }
 
     /// Removes every hold. Returns the links that had one.
-    pub(crate) fn release_all(&self) -> Vec<Way> {
+    pub(crate) fn release_all(&self) -> Vec<Direction> {
         std::mem::take(&mut self.lock().holds).into_keys().collect()
     }
 
@@ -76,24 +76,24 @@ impl Links {
     }
 
     /// Reduces the delay by `less`.
-    pub(crate) fn hasten(&self, from: &Host, to: &Host, less: Duration) {
-        let (mut state, way) = (self.lock(), (Arc::clone(from), Arc::clone(to)));
-        if let Some(delay) = state.delays.get_mut(&way) {
+    pub(crate) fn remove_delay(&self, from: &Host, to: &Host, less: Duration) {
+        let (mut state, direction) = (self.lock(), (Arc::clone(from), Arc::clone(to)));
+        if let Some(delay) = state.delays.get_mut(&direction) {
             *delay = delay.saturating_sub(less);
             if delay.is_zero() {
-                state.delays.remove(&way);
+                state.delays.remove(&direction);
             }
         }
     }
 
     /// Removes every delay. Returns whether there was one.
-    pub(crate) fn hasten_all(&self) -> bool {
+    pub(crate) fn remove_all_delays(&self) -> bool {
         !std::mem::take(&mut self.lock().delays).is_empty()
     }
 
     /// The additional latency of a direction.
-    pub(crate) fn delay_of(&self, way: &Way) -> Duration {
-        self.lock().delays.get(way).copied().unwrap_or_default()
+    pub(crate) fn delay_of(&self, direction: &Direction) -> Duration {
+        self.lock().delays.get(direction).copied().unwrap_or_default()
     }
 
     /// Whether the direction from `from` to `to` is cut.
@@ -108,9 +108,9 @@ impl Links {
     /// Registers `host`'s end of a new connection.
     pub(crate) fn connected(&self, host: &Host, peer: &Host) -> Arc<Breaker> {
         let breaker = Arc::new(Breaker::default());
-        let way = (Arc::clone(host), Arc::clone(peer));
+        let direction = (Arc::clone(host), Arc::clone(peer));
         let mut state = self.lock();
-        let open = state.connections.entry(way).or_default();
+        let open = state.connections.entry(direction).or_default();
         open.retain(|breaker| breaker.strong_count() > 0);
         open.push(Arc::downgrade(&breaker));
         breaker
@@ -128,26 +128,26 @@ impl Links {
     }
 }
 
-fn link(a: &Host, b: &Host) -> Way {
+fn link(a: &Host, b: &Host) -> Direction {
     let (a, b) = if a <= b { (a, b) } else { (b, a) };
     (Arc::clone(a), Arc::clone(b))
 }
 
 /// Adds one. Returns whether it is the first.
-fn count(counts: &mut BTreeMap<Way, u32>, way: Way) -> bool {
-    let count = counts.entry(way).or_default();
+fn count(counts: &mut BTreeMap<Direction, u32>, direction: Direction) -> bool {
+    let count = counts.entry(direction).or_default();
     *count += 1;
     *count == 1
 }
 
 /// Removes one. Returns whether it was the last.
-fn discount(counts: &mut BTreeMap<Way, u32>, way: &Way) -> bool {
-    match counts.get_mut(way) {
+fn discount(counts: &mut BTreeMap<Direction, u32>, direction: &Direction) -> bool {
+    match counts.get_mut(direction) {
         Some(count) if *count > 1 => {
             *count -= 1;
             false
         }
-        Some(_) => counts.remove(way).is_some(),
+        Some(_) => counts.remove(direction).is_some(),
         None => false,
     }
 }
@@ -200,20 +200,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_is_whole_again_when_the_last_cut_is_mended() {
+    fn a_direction_works_again_when_its_last_cut_is_healed() {
         let (links, a, b): (_, Host, Host) = (Links::default(), "a".into(), "b".into());
         assert!(links.cut(&a, &b));
         assert!(!links.cut(&a, &b));
         assert!(links.is_cut("a", "b") && !links.is_cut("b", "a"));
-        assert!(!links.mend(&a, &b));
+        assert!(!links.heal(&a, &b));
         assert!(links.is_cut("a", "b"));
-        assert!(links.mend(&a, &b));
+        assert!(links.heal(&a, &b));
         assert!(!links.is_cut("a", "b"));
-        assert!(!links.mend(&a, &b), "it was not cut");
+        assert!(!links.heal(&a, &b), "it was not cut");
     }
 
     #[test]
-    fn a_hold_is_of_the_link_whichever_end_is_named_first() {
+    fn a_hold_applies_to_both_directions() {
         let (links, a, b): (_, Host, Host) = (Links::default(), "a".into(), "b".into());
         assert!(links.hold(&a, &b));
         assert!(!links.hold(&b, &a));
@@ -223,18 +223,18 @@ mod tests {
     }
 
     #[test]
-    fn delays_of_one_way_add_up_and_are_taken_back_one_by_one() {
+    fn delays_of_one_direction_add_up_and_are_removed_one_by_one() {
         let (links, a, b): (_, Host, Host) = (Links::default(), "a".into(), "b".into());
-        let (ms, way) = (Duration::from_millis, (Arc::clone(&a), Arc::clone(&b)));
+        let (ms, direction) = (Duration::from_millis, (Arc::clone(&a), Arc::clone(&b)));
         links.delay(&a, &b, ms(30));
         links.delay(&a, &b, ms(500));
-        assert_eq!(links.delay_of(&way), ms(530));
+        assert_eq!(links.delay_of(&direction), ms(530));
         assert_eq!(links.delay_of(&(Arc::clone(&b), Arc::clone(&a))), ms(0));
-        links.hasten(&a, &b, ms(30));
-        assert_eq!(links.delay_of(&way), ms(500));
-        assert!(links.hasten_all() && !links.hasten_all());
-        links.hasten(&a, &b, ms(500));
-        assert_eq!(links.delay_of(&way), ms(0), "the delay was already removed");
+        links.remove_delay(&a, &b, ms(30));
+        assert_eq!(links.delay_of(&direction), ms(500));
+        assert!(links.remove_all_delays() && !links.remove_all_delays());
+        links.remove_delay(&a, &b, ms(500));
+        assert_eq!(links.delay_of(&direction), ms(0), "the delay was already removed");
     }
 
     #[test]

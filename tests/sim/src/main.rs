@@ -28,7 +28,7 @@ use std::{env, thread};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use latitude_probe::{InjectedBug, PLANTED};
-use latitude_sim::scenario::{self, Length, Ran, STANDARD};
+use latitude_sim::scenario::{self, Length, RunResult, STANDARD};
 use latitude_sim::{Check, Trace};
 use tally::{Report, Tally};
 use tracing_subscriber::EnvFilter;
@@ -146,7 +146,7 @@ fn one(seed: u64, arguments: &Arguments) -> Result<bool> {
     } else {
         println!("{report}");
     }
-    Ok(report.is_right())
+    Ok(report.passed())
 }
 
 fn write_trace(trace: Option<&Trace>, file: Option<&PathBuf>) -> Result<()> {
@@ -192,7 +192,7 @@ fn many(arguments: &Arguments) -> Result<bool> {
                 }
                 seeds.next().context("no seeds are left")?
             };
-            let report = run_apart(&program, seed, arguments)?;
+            let report = run_in_process(&program, seed, arguments)?;
             let (_, tally) = &mut *lock();
             tally.count(&report, if arguments.twice { 2 } else { 1 });
             println!("{report}");
@@ -206,10 +206,10 @@ fn many(arguments: &Arguments) -> Result<bool> {
     let (_, tally) = state.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!("{}", tally.summary(begun.elapsed()));
     // Only the standard seeds must hit every mark, and an injected bug may prevent some hits.
-    let owes_marks = !arguments.long
+    let needs_all_marks = !arguments.long
         && from == STANDARD.start
         && until.is_none_or(|until| until >= STANDARD.end);
-    let misses = owes_marks && !PLANTED && tally.wrong() == 0 && !tally.missed().is_empty();
+    let misses = needs_all_marks && !PLANTED && tally.wrong() == 0 && !tally.missed().is_empty();
     Ok(tally.wrong() == 0 && !misses)
 }
 
@@ -223,7 +223,7 @@ fn nightly() -> Seeds {
 }
 
 /// Runs a seed in its own process.
-fn run_apart(program: &Path, seed: u64, arguments: &Arguments) -> Result<Report> {
+fn run_in_process(program: &Path, seed: u64, arguments: &Arguments) -> Result<Report> {
     let mut command = Command::new(program);
     command
         .args(["--json", "--seed", &seed.to_string()])
@@ -234,14 +234,14 @@ fn run_apart(program: &Path, seed: u64, arguments: &Arguments) -> Result<Report>
     Ok(report.unwrap_or_else(|_| {
         let last = String::from_utf8_lossy(&output.stderr);
         let last = last.trim_end().rsplit('\n').next().unwrap_or_default();
-        let what = format!("the process of the run died ({}): {last}", output.status);
-        let result = Err(Check::Panic.found(what));
-        Report::new(seed, arguments.length(), &Ran { result, trace: None, marks: Vec::new() })
+        let message = format!("the process of the run died ({}): {last}", output.status);
+        let result = Err(Check::Panic.found(message));
+        Report::new(seed, arguments.length(), &RunResult { result, trace: None, marks: Vec::new() })
     }))
 }
 
 /// Runs a seed, and with `twice` runs it again and compares the traces.
-fn run(seed: u64, length: Length, twice: bool) -> Ran {
+fn run(seed: u64, length: Length, twice: bool) -> RunResult {
     let mut ran = scenario::run_traced(seed, length);
     if twice {
         let again = scenario::run_traced(seed, length);

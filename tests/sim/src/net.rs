@@ -13,17 +13,17 @@ use latitude_rpc::net::{Connection, Incoming, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::delay::DelayBuffer;
 use crate::invariants::Invariants;
-use crate::late::Late;
-use crate::links::{Breaker, Half, Links, Way};
+use crate::links::{Breaker, Direction, Half, Links};
 use crate::tap::Tap;
 use crate::trace::{Kind, Trace};
 
 /// The interval at which a connection attempt into a partition is repeated, as TCP retransmits its first packet.
-const DIAL_AGAIN: Duration = Duration::from_millis(200);
+const DIAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Identifies a connection at both its ends: the host that dialled, and its port.
-pub(crate) type Wire = (Arc<str>, u16);
+pub(crate) type ConnectionId = (Arc<str>, u16);
 
 /// The network as one host sees it.
 #[derive(Clone, Debug)]
@@ -51,14 +51,14 @@ impl SimNet {
         let peer: Arc<str> = address.as_str().into();
         let name = host_of(&address);
         loop {
-            self.trace.note(Kind::Dialled, &self.host, &peer, b"");
+            self.trace.record(Kind::Dialled, &self.host, &peer, b"");
             match TcpStream::connect(address.clone()).await {
                 Ok(stream) => {
                     let port = stream.local_addr()?.port();
                     let wire = (Arc::clone(&self.host), port);
                     return Ok(self.connection(stream, peer, wire));
                 }
-                Err(_) if self.is_cut_off(name) => tokio::time::sleep(DIAL_AGAIN).await,
+                Err(_) if self.is_cut_off(name) => tokio::time::sleep(DIAL_RETRY_INTERVAL).await,
                 Err(error) => return Err(error),
             }
         }
@@ -68,19 +68,19 @@ impl SimNet {
         self.links.is_cut(&self.host, name) || self.links.is_cut(name, &self.host)
     }
 
-    fn connection(&self, stream: TcpStream, peer: Arc<str>, wire: Wire) -> Connection {
+    fn connection(&self, stream: TcpStream, peer: Arc<str>, wire: ConnectionId) -> Connection {
         let (host, from): (_, Arc<str>) = (Arc::clone(&self.host), host_of(&peer).into());
         let breaker = self.links.connected(&host, &from);
         let watch = self.watch.clone().filter(|_| from.starts_with("node-"));
         let tap = watch.map(|watch| (Tap::default(), watch));
-        let way = (from, Arc::clone(&host));
+        let direction = (from, Arc::clone(&host));
         let (links, trace) = (self.links.clone(), self.trace.clone());
         Connection::new(Stream {
             stream,
             breaker,
             links,
-            way,
-            late: Late::default(),
+            direction,
+            delayed: DelayBuffer::default(),
             host,
             peer,
             trace,
@@ -114,7 +114,7 @@ impl SimNet {
     fn accept(&self, stream: TcpStream, from: SocketAddr) -> Connection {
         let name = turmoil::reverse_lookup(from.ip()).unwrap_or_else(|| from.ip().to_string());
         let peer: Arc<str> = format!("{name}:{}", from.port()).into();
-        self.trace.note(Kind::Accepted, &self.host, &peer, b"");
+        self.trace.record(Kind::Accepted, &self.host, &peer, b"");
         self.connection(stream, peer, (name.into(), from.port()))
     }
 }
@@ -130,13 +130,13 @@ struct Stream {
     breaker: Arc<Breaker>,
     links: Links,
     /// The incoming direction.
-    way: Way,
+    direction: Direction,
     /// Received bytes that are still delayed.
-    late: Late,
+    delayed: DelayBuffer,
     host: Arc<str>,
     peer: Arc<str>,
     trace: Trace,
-    wire: Wire,
+    wire: ConnectionId,
     /// Decodes the messages of one node to another for the invariants.
     tap: Option<(Tap, Invariants)>,
 }
@@ -147,13 +147,13 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { stream, breaker, links, way, late, .. } = self.get_mut();
+        let Self { stream, breaker, links, direction, delayed, .. } = self.get_mut();
         breaker.guard(Half::Read, cx, |cx| {
-            let delay = links.delay_of(way);
-            if delay.is_zero() && late.is_empty() {
+            let delay = links.delay_of(direction);
+            if delay.is_zero() && delayed.is_empty() {
                 return Pin::new(stream).poll_read(cx, buf);
             }
-            late.poll_read(cx, buf, delay, || links.is_held(&way.0, &way.1), stream)
+            delayed.poll_read(cx, buf, delay, || links.is_held(&direction.0, &direction.1), stream)
         })
     }
 }
@@ -164,13 +164,13 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Self { stream, breaker, host, peer, trace, way, wire, tap, .. } = self.get_mut();
+        let Self { stream, breaker, host, peer, trace, direction, wire, tap, .. } = self.get_mut();
         let sent =
             ready!(breaker.guard(Half::Write, cx, |cx| Pin::new(stream).poll_write(cx, buf)))?;
-        trace.note(Kind::Sent, host, peer, &buf[..sent]);
+        trace.record(Kind::Sent, host, peer, &buf[..sent]);
         if let Some((tap, watch)) = tap {
-            for told in tap.sent(&buf[..sent]) {
-                watch.said(host, &way.0, wire, &told);
+            for message in tap.sent(&buf[..sent]) {
+                watch.on_message(host, &direction.0, wire, &message);
             }
         }
         Poll::Ready(Ok(sent))

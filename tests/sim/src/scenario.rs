@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 use latitude_client::Error;
 use latitude_probe::{Mark, Marks};
 use nemesis::Nemesis;
-use plan::{Away, Plan};
+use plan::{Plan, Unavailable};
 
 use crate::cluster::{Cluster, Crash};
 use crate::trace::{Kind, Trace};
@@ -35,7 +35,7 @@ const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// A clock that was 10 s ahead is slewed back over 10 s, and its node is fenced until then.
 const SLEWED_WITHIN: Duration = Duration::from_secs(20);
 /// The time limit for the replicas to converge after that.
-const SAME_WITHIN: Duration = Duration::from_secs(30);
+const CONVERGED_WITHIN: Duration = Duration::from_secs(30);
 
 /// The length of the fault phase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,7 @@ pub struct Outcome {
     /// How long it lasted, in simulated time.
     pub lasted: Duration,
     /// How often the invariants were checked.
-    pub invariants_looked_at: u64,
+    pub invariant_checks: u64,
     /// The number of snapshots installed.
     pub snapshots_installed: u64,
     /// The number of elections seen.
@@ -70,7 +70,7 @@ pub struct Outcome {
 
 /// A run that passed or failed.
 #[derive(Debug)]
-pub struct Ran {
+pub struct RunResult {
     /// The results, or the first violation.
     pub result: Result<Outcome, Violation>,
     /// The events up to the end or the violation. `None` if the run did not start.
@@ -88,12 +88,12 @@ pub fn run(seed: u64) -> Result<Outcome, Violation> {
 }
 
 /// Runs the scenario of a seed, and keeps the trace even after a violation.
-pub fn run_traced(seed: u64, length: Length) -> Ran {
+pub fn run_traced(seed: u64, length: Length) -> RunResult {
     let mut trace = None;
     let before = Marks::now();
     let result = catch(|| play(seed, length, &mut trace).map_err(|error| Violation::of(&error)));
     let marks = Marks::now().since(&before).collect();
-    Ran { result, trace, marks }
+    RunResult { result, trace, marks }
 }
 
 fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<Outcome> {
@@ -101,26 +101,27 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
     let mut cluster = Cluster::new(plan.layout.clone());
     *trace = Some(cluster.trace().clone());
     let drawn = format!("{:?}; {:?}; {:?}", plan.layout, plan.workload, plan.faults);
-    cluster.trace().say(Kind::Fault, &"plan".into(), &"cluster".into(), &drawn);
+    cluster.trace().log(Kind::Fault, &"plan".into(), &"cluster".into(), &drawn);
     cluster.init()?;
     plan.workload.prepare(&mut cluster)?;
     let running = plan.workload.start(&mut cluster);
     let mut nemesis = Nemesis::new(&mut cluster, running.hosts(), plan.workload.split_keys());
-    make_faults(&mut cluster, &mut nemesis, &plan)?;
+    inject_faults(&mut cluster, &mut nemesis, &plan)?;
     let open = quorum_serves(&mut cluster, &mut nemesis, &plan)
         .context("while only a quorum of the nodes is healthy")?;
     nemesis.end(&mut cluster);
-    served(&mut cluster, &mut nemesis, &plan.workload, "all", open)
+    check_served(&mut cluster, &mut nemesis, &plan.workload, "all", open)
         .context("after all faults have ended")?;
     let is_far = plan.faults.contains(&fault::Kind::FarSkew);
     let history =
         running.finish(&mut cluster, if is_far { SLEWED_WITHIN } else { Duration::ZERO })?;
-    become_the_same(&mut cluster)?;
-    nemesis.look(&mut cluster)?;
+    converge(&mut cluster)?;
+    nemesis.check_failures(&mut cluster)?;
     let summary = history.judge()?;
     if summary.by_lease > 0 && !plan.leases {
-        let what = format!("{} reads were served by a lease, but leases are off", summary.by_lease);
-        bail!(Check::Proofs.found(what));
+        let message =
+            format!("{} reads were served by a lease, but leases are off", summary.by_lease);
+        bail!(Check::Proofs.found(message));
     }
     let (elections, receipts) = cluster.elections_and_receipts();
     Ok(Outcome {
@@ -130,12 +131,12 @@ fn play(seed: u64, length: Length, trace: &mut Option<Trace>) -> anyhow::Result<
         faults: plan.faults.iter().map(|fault| fault.name()).collect(),
         trace: cluster.trace().clone(),
         lasted: cluster.now(),
-        invariants_looked_at: cluster.invariants_looked_at(),
+        invariant_checks: cluster.invariant_checks(),
         snapshots_installed: cluster.snapshots_installed(),
     })
 }
 
-fn make_faults(cluster: &mut Cluster, nemesis: &mut Nemesis, plan: &Plan) -> anyhow::Result<()> {
+fn inject_faults(cluster: &mut Cluster, nemesis: &mut Nemesis, plan: &Plan) -> anyhow::Result<()> {
     let begun = cluster.now();
     for (at, action) in &plan.steps {
         nemesis.run_until(cluster, begun + *at)?;
@@ -151,33 +152,33 @@ fn quorum_serves(
     nemesis: &mut Nemesis,
     plan: &Plan,
 ) -> anyhow::Result<Option<&'static str>> {
-    for Away { node, down } in &plan.away {
+    for Unavailable { node, down } in &plan.unavailable {
         if *down {
             cluster.crash(*node, Crash::Killed);
         }
     }
-    let away = plan.away.iter().map(|away| away.node).collect();
-    nemesis.spare(cluster, &away);
+    let unavailable = plan.unavailable.iter().map(|unavailable| unavailable.node).collect();
+    nemesis.heal_except(cluster, &unavailable);
     for node in cluster.nodes() {
-        if away.contains(&node) {
+        if unavailable.contains(&node) {
             cluster.isolate(node);
         }
     }
-    served(cluster, nemesis, &plan.workload, "quorum", None)
+    check_served(cluster, nemesis, &plan.workload, "quorum", None)
 }
 
 /// Checks that every range serves a write and a strict read from a new client.
 ///
 /// No other client writes these keys, so a read must return `value` or `open`, an earlier value whose write
 /// has an unknown outcome. Returns `value` if one of its writes has an unknown outcome.
-fn served(
+fn check_served(
     cluster: &mut Cluster,
     nemesis: &mut Nemesis,
     workload: &Workload,
     value: &'static str,
     open: Option<&'static str>,
 ) -> anyhow::Result<Option<&'static str>> {
-    let keys: Vec<_> = (0..workload.ranges).map(|range| workload.key_beside(range)).collect();
+    let keys: Vec<_> = (0..workload.ranges).map(|range| workload.probe_key(range)).collect();
     let deadline = cluster.now() + SERVED_WITHIN;
     let client = cluster.start_client(SERVED_WITHIN, move |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_timeout(Duration::from_secs(5));
@@ -195,10 +196,10 @@ fn served(
                 let found = match read {
                     Ok(read) => read.value.map(|value| value.bytes),
                     Err(error) if host.now() > deadline => {
-                        let what = format!(
+                        let message = format!(
                             "the range of {key} is not served within {SERVED_WITHIN:?}: {error}"
                         );
-                        return Err(Check::Served.found(what));
+                        return Err(Check::Served.found(message));
                     }
                     Err(_) => {
                         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -211,8 +212,8 @@ fn served(
                     .flatten()
                     .any(|may_be| found.as_deref() == Some(may_be.as_bytes()))
                 {
-                    let what = format!("{key} is {found:?} after {value:?} was put");
-                    return Err(Check::Linearizable.found(what));
+                    let message = format!("{key} is {found:?} after {value:?} was put");
+                    return Err(Check::Linearizable.found(message));
                 }
                 break;
             }
@@ -224,13 +225,13 @@ fn served(
             bail!(Check::Deadline.found("a put or a read did not finish by its deadline"));
         }
         cluster.step()?;
-        nemesis.look(cluster)?;
+        nemesis.check_failures(cluster)?;
     }
     Ok(client.take().context("the client has no result")??)
 }
 
-fn become_the_same(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let deadline = cluster.now() + SAME_WITHIN;
+fn converge(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let deadline = cluster.now() + CONVERGED_WITHIN;
     while let Some(difference) = cluster.replicas_differ() {
         if cluster.now() > deadline {
             bail!(difference);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use latitude_probe::Mark;
 use latitude_sim::Trace;
-use latitude_sim::scenario::{Length, Ran};
+use latitude_sim::scenario::{Length, RunResult};
 use serde::{Deserialize, Serialize};
 
 /// The report of a run.
@@ -48,8 +48,8 @@ struct Run {
 }
 
 impl Report {
-    pub(crate) fn new(seed: u64, length: Length, ran: &Ran) -> Self {
-        let Ran { result, trace, marks } = ran;
+    pub(crate) fn new(seed: u64, length: Length, ran: &RunResult) -> Self {
+        let RunResult { result, trace, marks } = ran;
         let lasted = trace.as_ref().map(Trace::lasted).unwrap_or_default();
         let wrong = result.as_ref().err().map(|found| Wrong {
             check: found.check.name().into(),
@@ -66,7 +66,7 @@ impl Report {
                 failed,
                 simulated_ms: outcome.lasted.as_millis() as u64,
                 faults: outcome.faults.iter().map(|fault| fault.to_string()).collect(),
-                looked_at: outcome.invariants_looked_at,
+                looked_at: outcome.invariant_checks,
                 snapshots: outcome.snapshots_installed,
                 elections: outcome.elections,
                 receipts: outcome.receipts,
@@ -77,7 +77,7 @@ impl Report {
         Self { seed, long: length == Length::Long, wrong, run, marks }
     }
 
-    pub(crate) fn is_right(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.wrong.is_none()
     }
 }
@@ -203,19 +203,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_seed_is_told_with_its_check_and_the_command_that_replays_it() {
+    fn a_failed_seed_is_reported_with_its_check_and_a_replay_command() {
         let result = Err(Check::Stamps.found("r4 applies 3 after 5"));
         let marks = vec![(Mark::SessionClosesTime, 3), (Mark::ReadWaitsForApply, 0)];
-        let ran = Ran { result, trace: None, marks };
+        let ran = RunResult { result, trace: None, marks };
         let long = Report::new(17, Length::Long, &ran).to_string();
         assert!(long.contains("cargo xtask sim --long --seed 17 --trace"), "{long}");
         let report = Report::new(17, Length::Short, &ran);
         let json = serde_json::to_string(&report).unwrap();
         let report: Report = serde_json::from_str(&json).unwrap();
-        assert!(!report.is_right());
-        let told = report.to_string();
-        assert!(told.contains("found by: INV-3"), "{told}");
-        assert!(told.contains("cargo xtask sim --seed 17 --trace"), "{told}");
+        assert!(!report.passed());
+        let text = report.to_string();
+        assert!(text.contains("found by: INV-3"), "{text}");
+        assert!(text.contains("cargo xtask sim --seed 17 --trace"), "{text}");
         let mut tally = Tally::default();
         tally.count(&report, 1);
         assert_eq!(tally.wrong(), 1);

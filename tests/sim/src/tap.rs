@@ -43,22 +43,22 @@ enum Stream {
 
 /// A message from one node to another, and its frame's clock.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Told {
+pub(crate) struct Tapped {
     pub(crate) call: u64,
     pub(crate) clock: Timestamp,
-    pub(crate) said: Said,
+    pub(crate) payload: Payload,
 }
 
 /// The content of a message.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Said {
+pub(crate) enum Payload {
     Pull(Pull),
     Stretch(Stretch),
 }
 
 impl Tap {
     /// Consumes sent bytes. Returns the messages that they complete.
-    pub(crate) fn sent(&mut self, bytes: &[u8]) -> Vec<Told> {
+    pub(crate) fn sent(&mut self, bytes: &[u8]) -> Vec<Tapped> {
         self.rest.extend_from_slice(bytes);
         let mut at = 0;
         let dialled = match self.dialled {
@@ -73,7 +73,7 @@ impl Tap {
                 *self.dialled.insert(is_preface)
             }
         };
-        let mut said = Vec::new();
+        let mut tapped = Vec::new();
         while let Some(header) = self.rest.get(at..at + HEADER_LEN) {
             let len = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let (kind, flags) = (header[3], header[4]);
@@ -86,12 +86,15 @@ impl Tap {
                 let state = self.streams.entry(stream).or_insert(Stream::Read(Vec::new(), false));
                 let messages = state.data(unpadded(payload, flags));
                 let messages = messages.iter();
-                said.extend(messages.filter_map(|(clock, message)| told(*clock, message, dialled)));
+                tapped.extend(
+                    messages
+                        .filter_map(|(clock, message)| decode_message(*clock, message, dialled)),
+                );
             }
             at += HEADER_LEN + len;
         }
         self.rest.drain(..at);
-        said
+        tapped
     }
 }
 
@@ -133,16 +136,16 @@ impl Stream {
     }
 }
 
-fn told(clock: Timestamp, message: &Message, dialled: bool) -> Option<Told> {
+fn decode_message(clock: Timestamp, message: &Message, dialled: bool) -> Option<Tapped> {
     if message.kind() != MessageKind::Pull || !message.failure.is_empty() {
         return None;
     }
     let body = &message.body[..];
-    let said = match dialled {
-        true => Said::Pull(Pull::decode(body).ok()?),
-        false => Said::Stretch(Stretch::decode(body).ok()?),
+    let payload = match dialled {
+        true => Payload::Pull(Pull::decode(body).ok()?),
+        false => Payload::Stretch(Stretch::decode(body).ok()?),
     };
-    Some(Told { call: message.call, clock, said })
+    Some(Tapped { call: message.call, clock, payload })
 }
 
 #[cfg(test)]
@@ -189,31 +192,31 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_read_however_it_is_cut() {
+    fn messages_are_decoded_however_they_are_fragmented() {
         let ranges = vec![SubscribedRange { range_id: 4, after: 9, ..Default::default() }];
         let pull = Pull { subscription: 3, ranges, ..Pull::default() };
         let stretch = Stretch { from: 1, to: 8, ..Stretch::default() };
-        let (asked, told) = (pull.encode_to_vec(), stretch.encode_to_vec());
+        let (request, reply) = (pull.encode_to_vec(), stretch.encode_to_vec());
         for (most, step) in [(3, 1), (1_000, 7), (1_000, 100_000)] {
-            let asks = frame(Class::Stream, std::slice::from_ref(&asked));
-            let more = Frame { greeting: None, ..asks.clone() };
+            let first = frame(Class::Stream, std::slice::from_ref(&request));
+            let more = Frame { greeting: None, ..first.clone() };
             let mut sent = PREFACE.to_vec();
             // A frame of another kind: SETTINGS, without a body.
             sent.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
-            sent.extend_from_slice(&bytes(1, &[asks, more], most));
+            sent.extend_from_slice(&bytes(1, &[first, more], most));
             let mut tap = Tap::default();
-            let said: Vec<_> = sent.chunks(step).flat_map(|bytes| tap.sent(bytes)).collect();
-            let is = |said| Told { call: 6, clock: Timestamp(12), said };
-            assert_eq!(said, [is(Said::Pull(pull.clone())), is(Said::Pull(pull.clone()))]);
-            let answers = bytes(1, &[frame(Class::Stream, std::slice::from_ref(&told))], most);
+            let tapped: Vec<_> = sent.chunks(step).flat_map(|bytes| tap.sent(bytes)).collect();
+            let is = |payload| Tapped { call: 6, clock: Timestamp(12), payload };
+            assert_eq!(tapped, [is(Payload::Pull(pull.clone())), is(Payload::Pull(pull.clone()))]);
+            let replies = bytes(1, &[frame(Class::Stream, std::slice::from_ref(&reply))], most);
             let mut tap = Tap::default();
-            let said: Vec<_> = answers.chunks(step).flat_map(|bytes| tap.sent(bytes)).collect();
-            assert_eq!(said, [is(Said::Stretch(stretch.clone()))]);
+            let tapped: Vec<_> = replies.chunks(step).flat_map(|bytes| tap.sent(bytes)).collect();
+            assert_eq!(tapped, [is(Payload::Stretch(stretch.clone()))]);
         }
     }
 
     #[test]
-    fn streams_about_something_else_are_not_read() {
+    fn streams_of_other_classes_are_ignored() {
         let pull = Pull { subscription: 3, ..Pull::default() }.encode_to_vec();
         let mut sent = PREFACE.to_vec();
         sent.extend_from_slice(&bytes(1, &[frame(Class::Raft, std::slice::from_ref(&pull))], 50));

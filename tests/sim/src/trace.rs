@@ -57,13 +57,13 @@ impl Trace {
         Self { clock, inner: Arc::default() }
     }
 
-    pub(crate) fn note(&self, kind: Kind, from: &Arc<str>, to: &Arc<str>, what: &[u8]) {
-        self.push(kind, from, to, what, None);
+    pub(crate) fn record(&self, kind: Kind, from: &Arc<str>, to: &Arc<str>, bytes: &[u8]) {
+        self.push(kind, from, to, bytes, None);
     }
 
     /// Records an event with a readable description.
-    pub(crate) fn say(&self, kind: Kind, from: &Arc<str>, to: &Arc<str>, what: &str) {
-        self.push(kind, from, to, what.as_bytes(), Some(what.into()));
+    pub(crate) fn log(&self, kind: Kind, from: &Arc<str>, to: &Arc<str>, bytes: &str) {
+        self.push(kind, from, to, bytes.as_bytes(), Some(bytes.into()));
     }
 
     fn push(
@@ -71,7 +71,7 @@ impl Trace {
         kind: Kind,
         from: &Arc<str>,
         to: &Arc<str>,
-        what: &[u8],
+        bytes: &[u8],
         text: Option<Arc<str>>,
     ) {
         let (from, to) = (Arc::clone(from), Arc::clone(to));
@@ -80,8 +80,8 @@ impl Trace {
             kind,
             from,
             to,
-            len: what.len(),
-            hash: xxh3_64(what),
+            len: bytes.len(),
+            hash: xxh3_64(bytes),
             text,
         };
         let mut inner = self.lock();
@@ -169,7 +169,7 @@ mod tests {
     fn trace(events: &[(&str, &str, &[u8])]) -> Trace {
         let trace = Trace::new(SimClock::default());
         for (from, to, bytes) in events {
-            trace.note(Kind::Sent, &(*from).into(), &(*to).into(), bytes);
+            trace.record(Kind::Sent, &(*from).into(), &(*to).into(), bytes);
         }
         trace
     }
@@ -184,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_is_written_out_and_counts_as_its_bytes_do() {
-        let said = Trace::new(SimClock::default());
-        said.say(Kind::Sent, &"a".into(), &"b".into(), "hello");
-        assert_eq!(said.hash(), trace(&[("a", "b", b"hello")]).hash());
+    fn a_text_event_is_printed_and_hashes_like_its_bytes() {
+        let logged = Trace::new(SimClock::default());
+        logged.log(Kind::Sent, &"a".into(), &"b".into(), "hello");
+        assert_eq!(logged.hash(), trace(&[("a", "b", b"hello")]).hash());
         let mut text = Vec::new();
-        said.write(&mut text).unwrap();
+        logged.write(&mut text).unwrap();
         assert_eq!(String::from_utf8_lossy(&text), "         0 us Sent a -> b: hello\n");
     }
 

@@ -151,14 +151,14 @@ impl Violation {
     /// [`Check::Simulation`].
     pub fn of(error: &anyhow::Error) -> Self {
         let mut check = Check::Simulation;
-        let told = error.chain().map(|part| match part.downcast_ref::<Self>() {
+        let described = error.chain().map(|part| match part.downcast_ref::<Self>() {
             Some(found) => {
                 check = found.check;
                 found.message.clone()
             }
             None => part.to_string(),
         });
-        let message = told.collect::<Vec<_>>().join(": ");
+        let message = described.collect::<Vec<_>>().join(": ");
         check.found(message)
     }
 }
@@ -206,17 +206,17 @@ mod tests {
         let plain = anyhow::Error::new(found.clone());
         assert_eq!(Violation::of(&plain), found);
         let more = Err::<(), _>(plain).context("after 3 s").unwrap_err();
-        let told = Violation::of(&more);
+        let described = Violation::of(&more);
         assert_eq!(
-            (told.check, &*told.message),
+            (described.check, &*described.message),
             (Check::Stamps, "after 3 s: r4 applies 3 after 5")
         );
-        assert_eq!(told.to_string(), "INV-3: after 3 s: r4 applies 3 after 5");
+        assert_eq!(described.to_string(), "INV-3: after 3 s: r4 applies 3 after 5");
         assert_eq!(Violation::of(&anyhow!("no host")).check, Check::Simulation);
     }
 
     #[test]
-    fn a_panic_is_a_violation_that_says_what_panicked_first() {
+    fn a_panic_is_a_violation_with_the_first_panic_message() {
         let caught = catch::<()>(|| {
             let _ = panic::catch_unwind(|| panic!("the cause"));
             panic!("the consequence");

@@ -11,7 +11,7 @@
 //!
 //! The operations themselves are in `workload/operations.rs`.
 
-mod everywhere;
+mod convergence;
 mod operations;
 mod others;
 mod types;
@@ -180,7 +180,7 @@ impl Client {
 }
 
 /// A client's variation of the workload.
-struct Character {
+struct Profile {
     workload: Workload,
     /// How many of ten pauses between operations are long enough to make the client's routes stale.
     idles: u32,
@@ -188,7 +188,7 @@ struct Character {
     home: Option<u32>,
 }
 
-impl Character {
+impl Profile {
     /// The first client uses the workload unchanged, so that at least one client writes.
     fn draw(workload: Workload, client: u32, random: &mut SmallRng) -> Self {
         if !workload.unlike || client == 0 {
@@ -205,7 +205,7 @@ impl Character {
 }
 
 /// The outcome of an operation.
-enum Went {
+enum OpOutcome {
     Ok,
     /// It certainly had no effect.
     Failed,
@@ -219,7 +219,7 @@ impl Workload {
         let split_at =
             (1..self.ranges).map(|range| self.start_of(range).into_bytes().into()).collect();
         let place = if self.on_all_nodes { everywhere(cluster.layout()) } else { Vec::new() };
-        let learners = if self.learners { beside_voters(cluster.layout()) } else { Vec::new() };
+        let learners = if self.learners { learner_placement(cluster.layout()) } else { Vec::new() };
         let request = wire::CreateKeyspaceRequest {
             name: KEYSPACE.into(),
             split_at,
@@ -264,7 +264,7 @@ impl Workload {
     }
 
     /// A key of a range that no client of the workload touches.
-    pub fn key_beside(&self, range: u32) -> String {
+    pub fn probe_key(&self, range: u32) -> String {
         format!("{}-beside", self.start_of(range))
     }
 
@@ -310,7 +310,7 @@ fn everywhere(layout: &Layout) -> Vec<wire::RegionReplicas> {
 
 /// As many learners in each region as it has nodes without a voter. The three voters are spread over the
 /// regions.
-fn beside_voters(layout: &Layout) -> Vec<wire::RegionReplicas> {
+fn learner_placement(layout: &Layout) -> Vec<wire::RegionReplicas> {
     let mut regions = everywhere(layout);
     let voters = 3 / regions.len().max(1) as u32;
     regions.iter_mut().for_each(|region| region.replicas = region.replicas.saturating_sub(voters));
@@ -328,7 +328,7 @@ impl Running {
     ///
     /// - `clocks_agree_within`: extra time for a node whose clock is far ahead. It and its local writes are
     ///   fenced until true time has caught up.
-    pub fn finish(self, cluster: &mut Cluster, clocks_agree_within: Duration) -> Result<Seen> {
+    pub fn finish(self, cluster: &mut Cluster, clocks_agree_within: Duration) -> Result<Histories> {
         let Self { shared, clients } = self;
         shared.stop.store(true, Ordering::Relaxed);
         // A client may still read and change a set, then use a register, and then pause.
@@ -364,12 +364,12 @@ impl Running {
         let by_lease = shared.by_lease.load(Ordering::Relaxed);
         let folded = operations::folded(cluster.folded());
         let (history, typed) = (shared.recorder.history(), shared.typed.history());
-        Ok(Seen { history, typed, by_lease, folded })
+        Ok(Histories { history, typed, by_lease, folded })
     }
 }
 
 /// The histories that the clients of a workload recorded.
-pub struct Seen {
+pub struct Histories {
     /// Operations on registers.
     pub history: History,
     /// Operations on counters and sets.
@@ -391,7 +391,7 @@ pub struct Summary {
     pub causality_open: bool,
 }
 
-impl Seen {
+impl Histories {
     /// Runs the checkers.
     ///
     /// # Errors
@@ -443,18 +443,17 @@ impl Seen {
 
 impl Shared {
     async fn run(&self, at: u32, mut host: ClientHost) -> Result<()> {
-        let Character { workload, idles, home } =
-            Character::draw(self.workload, at, &mut host.random);
+        let Profile { workload, idles, home } = Profile::draw(self.workload, at, &mut host.random);
         if home.is_some() {
             host.restart_client(home);
         }
         // Every second client uses only the contended element, so that nothing else delays it.
-        let is_after_one = workload.one_element && at % 2 == 1;
+        let only_contended = workload.one_element && at % 2 == 1;
         let mut client = self.new_client();
         let mut seen: BTreeMap<u32, Option<i64>> = BTreeMap::new();
         // Keys to read next: one that was just written, then those that its writer had used before.
         let mut chased: VecDeque<u32> = VecDeque::new();
-        let mut beside = self.typed.asker();
+        let mut beside = self.typed.typed_session();
         while !self.stop.load(Ordering::Relaxed) {
             let drawn = host.random.random_range(0..workload.keys);
             let next = chased.pop_front();
@@ -471,9 +470,9 @@ impl Shared {
             }
             // These use a separate session. In the client's session they would be dependencies that no
             // checker knows.
-            if is_after_one || host.random.random_range(0..10) < workload.typed {
-                if is_after_one {
-                    beside = self.typed.asker();
+            if only_contended || host.random.random_range(0..10) < workload.typed {
+                if only_contended {
+                    beside = self.typed.typed_session();
                 }
                 if host.random.random_range(0..10) < workload.others {
                     self.others.operate(&mut host, &beside.session, level).await?;
@@ -487,7 +486,7 @@ impl Shared {
                     self.typed.operate(&mut host, &mut beside, level, one_element).await?;
                 }
             }
-            if is_after_one {
+            if only_contended {
                 let (least, most) = workload.pause_ms;
                 let pause = host.random.random_range(least..=most);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -501,22 +500,22 @@ impl Shared {
                 .with_level(level)
                 .with_session(client.session.clone());
             let Workload { reads, compares, deletes, scans, .. } = workload;
-            let went = match host.random.random_range(0..10) {
+            let result = match host.random.random_range(0..10) {
                 draw if draw < reads && host.random.random_range(0..10) < scans => {
                     self.scan(&host, &keyspace, &mut client, at, level).await?;
-                    Went::Ok
+                    OpOutcome::Ok
                 }
                 draw if draw < reads || next.is_some() => {
                     let read = self.read(&host, &keyspace, &mut client, at, level, false).await?;
                     if let Some(value) = read {
                         seen.insert(at, value);
                     }
-                    Went::Ok
+                    OpOutcome::Ok
                 }
                 draw if draw < reads + compares => {
                     // Often expect a value that the client has not read: then the condition acts as the read.
-                    let heard = host.random.random_ratio(1, 3).then(|| self.latest(at)).flatten();
-                    let from = heard.or_else(|| seen.get(&at).copied().flatten());
+                    let unread = host.random.random_ratio(1, 3).then(|| self.latest(at)).flatten();
+                    let from = unread.or_else(|| seen.get(&at).copied().flatten());
                     let keyspace = keyspace.with_level(log_level);
                     self.compare(&host, &keyspace, &mut client, at, from, log_level).await?
                 }
@@ -527,7 +526,7 @@ impl Shared {
             };
             client.trail.insert(0, at);
             client.trail.truncate(TRAIL);
-            if matches!(went, Went::Failed) && host.random.random_ratio(1, 4) {
+            if matches!(result, OpOutcome::Failed) && host.random.random_ratio(1, 4) {
                 // Start over with a new session, as a user might after a failure.
                 client = self.new_client();
             }
@@ -571,11 +570,11 @@ impl Shared {
         self.latest.lock().expect(NO_PANIC).get(&key).copied()
     }
 
-    fn note_sent(&self, key: u32, value: i64) {
+    fn record_sent(&self, key: u32, value: i64) {
         self.latest.lock().expect(NO_PANIC).insert(key, value);
     }
 
-    fn note_written(&self, key: u32, client: &Client) {
+    fn record_written(&self, key: u32, client: &Client) {
         let (count, last) = &mut *self.written.lock().expect(NO_PANIC);
         *count += 1;
         *last = Written { key, trail: client.trail.clone() };

@@ -1,5 +1,6 @@
 //! Directed runs of whole clusters. Each provokes a specific case that random seeds rarely hit.
 
+mod admin;
 mod adversary;
 mod audits;
 mod catalog;
@@ -15,5 +16,4 @@ mod repair;
 mod restarts;
 mod sequential;
 mod splits;
-mod steering;
 mod sweeps;

@@ -2,25 +2,25 @@
 //! region is cut off, and each write is folded into the log once. Also tests sessions across all levels.
 
 mod clocks;
-mod fair;
+mod fairness;
+mod forwarding;
 mod healing;
 mod held_back;
+mod helpers;
 mod laggards;
+mod latency;
 mod limits;
 mod no_quorum;
+mod observed_removes;
 mod origins;
-mod plain;
-mod prompt;
 mod ranges;
+mod replies;
 mod retries;
-mod room;
-mod session_ends;
 mod sessions;
-mod shown;
-mod standing;
 mod streams;
-mod told;
-mod world;
+mod token_pruning;
+mod value_size;
+mod visibility;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,10 +32,10 @@ use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::{WITHIN, run_near};
-use world::{KEYS, ONE_WAY, cluster};
+use helpers::{KEYS, ONE_WAY, cluster};
 
 #[test]
-fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
+fn a_causal_write_is_visible_nearby_immediately_and_everywhere_soon() {
     let mut cluster = cluster(31);
     for node in 1..=3 {
         run_near(&mut cluster, node, move |host| async move {
@@ -47,10 +47,10 @@ fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
             near.get("k000").await?;
             for key in KEYS {
                 let value = format!("{node}");
-                let asked = host.now();
+                let sent = host.now();
                 let put = near.put(key, value.clone()).await?;
                 let got = near.get(key).await?;
-                let took = host.now() - asked;
+                let took = host.now() - sent;
                 ensure!(took < ONE_WAY, "a nearby put and get took {took:?}");
                 let receipt = put.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(node), "{receipt}");
@@ -82,7 +82,7 @@ fn a_causal_write_is_taken_near_read_there_at_once_and_everywhere_soon() {
 
 /// Pitfall 18: no nearby read or write waits for an unreachable node.
 #[test]
-fn a_region_that_is_cut_off_goes_on_and_what_it_wrote_is_folded_once_it_is_back() {
+fn an_isolated_region_keeps_serving_and_its_writes_are_folded_after_healing() {
     let mut cluster = cluster(32);
     for other in [1, 2] {
         cluster.cut(3, other);
@@ -95,10 +95,10 @@ fn a_region_that_is_cut_off_goes_on_and_what_it_wrote_is_folded_once_it_is_back(
         near.clone().with_level(Level::Eventual).get(KEYS[0]).await?;
         for level in [Level::Causal, Level::Eventual] {
             for key in KEYS {
-                let asked = host.now();
+                let sent = host.now();
                 near.clone().with_level(level).put(key, level.name()).await?;
                 let got = near.clone().with_level(Level::Causal).get(key).await?;
-                ensure!(host.now() - asked < ONE_WAY, "it took {:?}", host.now() - asked);
+                ensure!(host.now() - sent < ONE_WAY, "it took {:?}", host.now() - sent);
                 ensure!(got.value.is_some_and(|value| &value.bytes[..] == level.name().as_bytes()));
             }
         }
@@ -159,7 +159,7 @@ fn a_session_sees_its_own_writes_at_every_level() {
 /// Rule 3 of the contract: an acknowledged write may lose to a later one. The receipt reports that, so the
 /// client need not read it back.
 #[test]
-fn a_put_that_a_larger_time_outweighs_is_told_so() {
+fn a_put_that_loses_to_a_later_one_is_reported_as_superseded() {
     let mut cluster = cluster(36);
     let late = cluster.start_client(WITHIN, |host| async move {
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
@@ -184,7 +184,7 @@ fn a_put_that_a_larger_time_outweighs_is_told_so() {
         Ok(())
     });
     cluster.run_for(Duration::from_secs(1)).unwrap();
-    hosts.iter().for_each(|node| cluster.mend_hosts(&client, node));
+    hosts.iter().for_each(|node| cluster.heal_hosts(&client, node));
     cluster.run_for(Duration::from_secs(30)).unwrap();
     assert_eq!(late.take().unwrap().unwrap(), [true, false], "only it wrote the second key");
     run_near(&mut cluster, 2, |host| async move {
@@ -241,7 +241,7 @@ fn a_stream_goes_on_after_a_restart_in_ranges_of_which_nothing_was_dropped() {
 /// An eventual read may return writes that causal reads hide because their dependencies are missing. An
 /// eventual remove removes every add that eventual reads return.
 #[test]
-fn an_eventual_remove_ends_what_an_eventual_read_has_shown() {
+fn an_eventual_remove_removes_the_adds_that_an_eventual_read_returned() {
     let mut cluster = cluster(35);
     run_near(&mut cluster, 1, |host| async move {
         let sets = wire::ValueType::Set as i32;

@@ -5,5 +5,5 @@
 mod common;
 mod directed;
 mod local;
-mod naming;
 mod seeds;
+mod thin_entries;

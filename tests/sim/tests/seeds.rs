@@ -61,7 +61,7 @@ fn run_all(seeds: &[u64]) -> Vec<(u64, Result<Value, String>)> {
 }
 
 #[test]
-fn with_any_seed_nothing_wrong_is_answered_and_everything_is_served_again() {
+fn every_seed_passes_all_checks_and_recovers() {
     let seeds = seeds();
     let (mut failed, mut hit, mut snapshots) = (0, BTreeSet::new(), 0);
     for (seed, report) in run_all(&seeds) {

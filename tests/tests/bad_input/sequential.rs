@@ -8,7 +8,7 @@ use bytes::Bytes;
 use latitude_client::{Level, Reason, Session, Timestamp, wire as v1};
 use latitude_consistency::{TOKEN_LEN_MAX, Token};
 use latitude_tests::raw::{self, Raw};
-use latitude_tests::{Bed, eventually};
+use latitude_tests::{Fixture, eventually};
 use latitude_types::{ClusterId, ClusterIdentity, Dependencies, NodeId};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -85,7 +85,7 @@ async fn bad_tokens(node: &Raw) -> Result<Vec<(String, Vec<u8>, Reason)>> {
     Ok(bad)
 }
 
-pub(super) async fn tokens_are_refused_for_what_is_wrong_with_them(node: &Raw) -> Result<()> {
+pub(super) async fn bad_tokens_are_refused_with_their_reason(node: &Raw) -> Result<()> {
     for (what, token, reason) in bad_tokens(node).await? {
         for command in [
             sequential(get("kept")),
@@ -148,9 +148,9 @@ pub(super) async fn made_up_tokens_do_no_harm(node: &Raw) -> Result<()> {
 
 /// A follower that cannot prove a staleness bound forwards the read to the leader, or rejects it if
 /// forwarding is off.
-pub(super) async fn a_bound_nobody_can_prove_moves_the_read_on(bed: &Bed) -> Result<()> {
-    let range = bed.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
-    for node in bed.cluster().nodes() {
+pub(super) async fn an_unprovable_bound_forwards_the_read(fixture: &Fixture) -> Result<()> {
+    let range = fixture.ranges(KEYSPACE).await?.pop().context("the keyspace has no range")?;
+    for node in fixture.cluster().nodes() {
         let raw = Raw::to(node.address())?;
         let here = raw.client().hello(v1::HelloRequest::default()).await?.into_inner().node;
         let no_staleness = v1::Command { max_staleness_ms: Some(0), ..sequential(get("kept")) };
@@ -198,7 +198,7 @@ pub(super) async fn only_weaker_levels_are_accepted_instead(node: &Raw) -> Resul
 
 /// A node without a replica forwards a sequential read. If forwarding is off, its error names a node with a
 /// replica.
-pub(super) async fn a_node_without_a_replica_passes_the_read_on(bed: &Bed) -> Result<()> {
+pub(super) async fn a_node_without_a_replica_forwards_the_read(fixture: &Fixture) -> Result<()> {
     const FAR: &str = "far";
     let place = vec![v1::RegionReplicas { region: "eu".to_owned(), replicas: 1 }];
     let request = v1::CreateKeyspaceRequest {
@@ -207,10 +207,10 @@ pub(super) async fn a_node_without_a_replica_passes_the_read_on(bed: &Bed) -> Re
         default_level: v1::Level::Strict as i32,
         ..Default::default()
     };
-    bed.client("eu").admin().create_keyspace(request).await?;
-    bed.client("eu").keyspace(FAR).put("k", "v").await?;
-    let holder = bed.number(0).await?;
-    for node in &bed.cluster().nodes()[1..] {
+    fixture.client("eu").admin().create_keyspace(request).await?;
+    fixture.client("eu").keyspace(FAR).put("k", "v").await?;
+    let holder = fixture.number(0).await?;
+    for node in &fixture.cluster().nodes()[1..] {
         let raw = Raw::to(node.address())?;
         let read = v1::Command { keyspace: FAR.to_owned(), ..sequential(get("k")) };
         let reply = eventually("the node knows the keyspace", async || {
@@ -229,8 +229,8 @@ pub(super) async fn a_node_without_a_replica_passes_the_read_on(bed: &Bed) -> Re
 }
 
 /// A session continues in another process, at another node, from the text of its token.
-pub(super) async fn a_token_is_handed_on_as_text(bed: &Bed) -> Result<()> {
-    let open = |region| bed.client(region).keyspace(KEYSPACE).with_level(Level::Sequential);
+pub(super) async fn a_token_is_transferred_as_text(fixture: &Fixture) -> Result<()> {
+    let open = |region| fixture.client(region).keyspace(KEYSPACE).with_level(Level::Sequential);
     let mut text = String::new();
     for (round, region) in ["eu", "ap", "us", "ap", "eu"].into_iter().enumerate() {
         let session = if round == 0 { Session::new() } else { Session::from_token(&text)? };
@@ -245,12 +245,16 @@ pub(super) async fn a_token_is_handed_on_as_text(bed: &Bed) -> Result<()> {
 }
 
 /// The SDK rejects such tokens before it sends them, or returns the server's error.
-pub(super) async fn the_sdk_tells_the_same_of_tokens(bed: &Bed, node: &Raw) -> Result<()> {
+pub(super) async fn the_sdk_reports_the_same_token_errors(
+    fixture: &Fixture,
+    node: &Raw,
+) -> Result<()> {
     for (what, token, reason) in bad_tokens(node).await? {
         let refused = match Session::from_token(&BASE64.encode(token)) {
             Err(error) => error,
             Ok(session) => {
-                let keyspace = bed.client("eu").keyspace(KEYSPACE).with_session(session.clone());
+                let keyspace =
+                    fixture.client("eu").keyspace(KEYSPACE).with_session(session.clone());
                 let write = keyspace.put("kept", "by a bad token").await.err();
                 ensure_refused(&what, &write.with_context(|| what.clone())?, &[reason])?;
                 keyspace.get("kept").await.err().with_context(|| format!("{what} was accepted"))?

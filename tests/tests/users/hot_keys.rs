@@ -21,6 +21,6 @@ async fn a_hot_key_is_named_only_to_a_user_who_may_read_it() -> Result<()> {
         Ok(())
     })
     .await?;
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }

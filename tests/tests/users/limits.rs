@@ -13,13 +13,13 @@ use latitude_client::Reason::{
 use latitude_client::{Keyspace, Level, Rate};
 use latitude_rpc::pb::v1::latitude_client::LatitudeClient;
 use latitude_rpc::{error_from_status, net};
-use latitude_tests::bed::PATIENCE;
+use latitude_tests::fixture::TIMEOUT;
 use latitude_tests::{eventually, raw};
 
 use crate::users::{HOUR, Secured, keyspace, refused};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<()> {
+async fn a_user_has_one_limit_on_all_nodes_and_replies_report_the_remainder() -> Result<()> {
     let it = Secured::start("quotas", &[]).await?;
     let root = keyspace(it.at(0, Some("root"))?).with_level(Level::Strict);
     root.put("k", vec![7; 40_000]).await?;
@@ -34,7 +34,7 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
         nodes.push(LatitudeClient::new(net::channel(
             Arc::new(it.tls(None)?),
             &it.address(node),
-            PATIENCE,
+            TIMEOUT,
         )?));
     }
     let get = || raw::command("default", raw::get("k"));
@@ -47,8 +47,11 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
             let header = |name| {
                 reply.metadata().get(format!("x-ratelimit-{name}"))?.to_str().ok()?.parse().ok()
             };
-            let told: [Option<usize>; 3] = ["limit", "remaining", "reset"].map(header);
-            ensure!(told[..2] == [Some(6), Some(left)] && told[2] > Some(3600), "{told:?}");
+            let headers: [Option<usize>; 3] = ["limit", "remaining", "reset"].map(header);
+            ensure!(
+                headers[..2] == [Some(6), Some(left)] && headers[2] > Some(3600),
+                "{headers:?}"
+            );
         }
         for node in &mut nodes {
             let status = node.execute(get()).await.err().context("a seventh was served")?;
@@ -76,7 +79,7 @@ async fn a_user_has_one_limit_on_all_nodes_and_is_told_what_is_left() -> Result<
         anonymous.put("k", "v").await?;
         anonymous.take_tokens("k", Rate::per_second(1, 1), 1).await?;
     }
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }
 
@@ -119,8 +122,8 @@ async fn applications_share_a_bucket_and_a_node_that_is_cut_off_allows_its_part(
     })
     .await?;
 
-    let wan = it.bed.cluster().wan().context("the cluster has no WAN links")?;
-    wan.isolate(it.bed.cluster().node(2).region());
+    let wan = it.fixture.cluster().wan().context("the cluster has no WAN links")?;
+    wan.isolate(it.fixture.cluster().node(2).region());
     allow(&nodes[2..], "minority", 4).await?;
     allow(&nodes[..2], "majority", 12).await?;
     wan.heal_all();
@@ -128,8 +131,8 @@ async fn applications_share_a_bucket_and_a_node_that_is_cut_off_allows_its_part(
 
     let both = keyspace(it.at(0, Some("root"))?.seeds([it.address(1)]));
     both.take_tokens("k", rate, 1).await?;
-    it.bed.cluster().node(0).kill9().await?;
+    it.fixture.cluster().node(0).kill9().await?;
     allow(&[both], "killed", 12).await?;
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }

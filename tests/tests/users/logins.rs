@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use latitude_client::Reason::{ArgumentInvalid, NoQuorum, PermissionDenied, Unauthenticated};
 use latitude_client::{Client, Credentials, Rate, Url};
-use latitude_tests::bed::PATIENCE;
 use latitude_tests::eventually;
+use latitude_tests::fixture::TIMEOUT;
 
 use crate::users::{Secured, keyspace, refused};
 
@@ -83,7 +83,7 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
     }
     ensure!(it.root("admin user revoke ada ap", "").is_err(), "a mistyped role is revoked");
 
-    let log = std::fs::read_to_string(it.bed.cluster().node(0).log())?;
+    let log = std::fs::read_to_string(it.fixture.cluster().node(0).log())?;
     let has =
         |words: [&str; 3]| log.lines().any(|line| words.iter().all(|word| line.contains(word)));
     ensure!(
@@ -96,20 +96,20 @@ async fn credentials_work_until_they_are_taken_away_also_on_open_streams() -> Re
         "{log}"
     );
     ensure!(!log.contains(PASSWORD) && !log.contains(&token), "a secret is in the log");
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_serves_users_for_a_limited_time_and_root_for_ever() -> Result<()> {
+async fn an_isolated_node_serves_users_for_a_limited_time_and_root_forever() -> Result<()> {
     let it = Secured::start("expiry", &["--permissions-max-age", "10s"]).await?;
     let ada =
         it.with_token(2, &it.root("admin user create ada --role app --token --rate 1000/s", "")?)?;
     let root = keyspace(it.at(2, Some("root"))?);
     root.get("k").await?;
     eventually("ada writes", async || Ok(ada.put("k", "before").await?)).await?;
-    let wan = it.bed.cluster().wan().context("the cluster has no WAN links")?;
-    wan.isolate(it.bed.cluster().node(2).region());
+    let wan = it.fixture.cluster().wan().context("the cluster has no WAN links")?;
+    wan.isolate(it.fixture.cluster().node(2).region());
     ada.put("k", "cut off").await?;
     eventually("the permissions expire", async || {
         refused(ada.client().status_of(&it.address(2)).await, NoQuorum, "--permissions-max-age")
@@ -123,7 +123,7 @@ async fn a_node_that_is_cut_off_serves_users_for_a_limited_time_and_root_for_eve
         refused(ada.client().status_of(&it.address(2)).await, PermissionDenied, "`monitor`")
     })
     .await?;
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }
 
@@ -132,15 +132,15 @@ async fn a_dropped_user_stays_dropped_on_a_node_that_is_killed_and_cut_off() -> 
     let it = Secured::start("dropped", &[]).await?;
     let token = it.root("admin user create ada --role app --token", "")?;
     it.root(&format!("admin user drop ada --to {}", it.address(2)), "")?;
-    let node = it.bed.cluster().node(2);
+    let node = it.fixture.cluster().node(2);
     node.kill9().await?;
-    it.bed.cluster().wan().context("the cluster has no WAN links")?.isolate(node.region());
-    node.restart(PATIENCE).await?;
+    it.fixture.cluster().wan().context("the cluster has no WAN links")?.isolate(node.region());
+    node.restart(TIMEOUT).await?;
     let ada = it.with_token(2, &token)?;
     eventually("the node refuses ada", async || {
         refused(ada.client().status_of(&it.address(2)).await, Unauthenticated, "revoked")
     })
     .await?;
-    it.bed.passed();
+    it.fixture.passed();
     Ok(())
 }

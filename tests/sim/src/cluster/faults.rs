@@ -30,8 +30,9 @@ impl Cluster {
     /// from then on.
     pub fn failures(&mut self) -> Vec<(u32, String)> {
         let mut failures = Vec::new();
-        for (node, site) in &self.nodes {
-            failures.extend(site.failure.lock().expect(NO_PANIC).take().map(|why| (*node, why)));
+        for (node, sim_node) in &self.nodes {
+            failures
+                .extend(sim_node.failure.lock().expect(NO_PANIC).take().map(|why| (*node, why)));
         }
         for (node, why) in &failures {
             tracing::info!(node, why, "stopped with a fatal error");
@@ -43,7 +44,7 @@ impl Cluster {
 
     /// Whether a node runs.
     pub fn is_up(&self, node: u32) -> bool {
-        self.site(node).up
+        self.sim_node(node).up
     }
 
     /// Takes a node down, if it is up.
@@ -51,7 +52,7 @@ impl Cluster {
         if !self.is_up(node) {
             return;
         }
-        let host = Arc::clone(&self.site(node).host);
+        let host = Arc::clone(&self.sim_node(node).host);
         self.fault("crash", json!({ "node": node, "how": format!("{how:?}") }));
         let others: Vec<Host> = self
             .hosts
@@ -74,9 +75,9 @@ impl Cluster {
             }
         }
         let random = &mut self.random;
-        let site = self.nodes.get_mut(&node).expect("the node exists");
-        site.up = false;
-        site.disk.crash(|unsynced| random.random_range(0..=unsynced));
+        let sim_node = self.nodes.get_mut(&node).expect("the node exists");
+        sim_node.up = false;
+        sim_node.disk.crash(|unsynced| random.random_range(0..=unsynced));
     }
 
     /// The next `times` nodes that reach this step of a snapshot lose power there.
@@ -90,7 +91,7 @@ impl Cluster {
         if self.is_up(node) {
             return;
         }
-        let host = Arc::clone(&self.site(node).host);
+        let host = Arc::clone(&self.sim_node(node).host);
         self.fault("restart", json!({ "node": node }));
         self.sim.bounce(&*host);
         self.nodes.get_mut(&node).expect("the node exists").up = true;
@@ -98,7 +99,7 @@ impl Cluster {
 
     /// Sets a node's read mode, from its next start on.
     pub fn set_read_mode(&mut self, node: u32, read_mode: ReadMode) {
-        *self.site(node).read_mode.lock().expect(NO_PANIC) = read_mode;
+        *self.sim_node(node).read_mode.lock().expect(NO_PANIC) = read_mode;
     }
 
     /// Cuts the link from one node to another; the opposite direction stays.
@@ -116,9 +117,9 @@ impl Cluster {
     }
 
     /// Removes one cut of that link.
-    pub fn mend_hosts(&mut self, from: &Arc<str>, to: &Arc<str>) {
+    pub fn heal_hosts(&mut self, from: &Arc<str>, to: &Arc<str>) {
         self.fault("mend", json!({ "from": &**from, "to": &**to }));
-        if self.links.mend(from, to) && !self.links.is_held(from, to) {
+        if self.links.heal(from, to) && !self.links.is_held(from, to) {
             self.sim.repair_oneway(&**from, &**to);
         }
     }
@@ -140,12 +141,12 @@ impl Cluster {
 
     /// Heals every cut.
     pub fn heal(&mut self) {
-        let ways = self.links.mend_all();
-        if ways.is_empty() {
+        let directions = self.links.heal_all();
+        if directions.is_empty() {
             return;
         }
         self.fault("heal", json!({}));
-        for (from, to) in ways {
+        for (from, to) in directions {
             if !self.links.is_held(&from, &to) {
                 self.sim.repair_oneway(&*from, &*to);
             }
@@ -174,11 +175,11 @@ impl Cluster {
 
     fn release_hosts(&mut self, a: &Host, b: &Host) {
         if self.links.release(a, b) {
-            self.let_go(a, b);
+            self.deliver_held(a, b);
         }
     }
 
-    fn let_go(&mut self, a: &Host, b: &Host) {
+    fn deliver_held(&mut self, a: &Host, b: &Host) {
         self.sim.release(&**a, &**b);
         for (from, to) in [(a, b), (b, a)] {
             if self.links.is_cut(from, to) {
@@ -189,12 +190,12 @@ impl Cluster {
 
     /// Delivers all held messages, and resumes all paused nodes.
     pub fn release_all(&mut self) {
-        for site in self.nodes.values_mut() {
-            site.paused = 0;
-            site.ports_clock.resume();
+        for sim_node in self.nodes.values_mut() {
+            sim_node.paused = 0;
+            sim_node.ports_clock.resume();
         }
         for (a, b) in self.links.release_all() {
-            self.let_go(&a, &b);
+            self.deliver_held(&a, &b);
         }
     }
 
@@ -212,10 +213,10 @@ impl Cluster {
                 self.hold_hosts(&host, &other);
             }
         }
-        let site = self.nodes.get_mut(&node).expect("the node exists");
-        site.paused += 1;
-        if site.paused == 1 {
-            site.ports_clock.stop();
+        let sim_node = self.nodes.get_mut(&node).expect("the node exists");
+        sim_node.paused += 1;
+        if sim_node.paused == 1 {
+            sim_node.ports_clock.stop();
         }
     }
 
@@ -223,13 +224,13 @@ impl Cluster {
     pub fn resume(&mut self, node: u32) {
         let host = self.host(node);
         self.fault("resume", json!({ "node": node }));
-        let site = self.nodes.get_mut(&node).expect("the node exists");
-        if site.paused == 0 {
+        let sim_node = self.nodes.get_mut(&node).expect("the node exists");
+        if sim_node.paused == 0 {
             return;
         }
-        site.paused -= 1;
-        if site.paused == 0 {
-            site.ports_clock.resume();
+        sim_node.paused -= 1;
+        if sim_node.paused == 0 {
+            sim_node.ports_clock.resume();
         }
         for (other, _) in self.hosts.clone() {
             if other != host {
@@ -260,21 +261,21 @@ impl Cluster {
     }
 
     /// Reduces the delay by `less`.
-    pub fn hasten(&mut self, from: u32, to: u32, less: Duration) {
+    pub fn remove_delay(&mut self, from: u32, to: u32, less: Duration) {
         let (from, to) = (self.host(from), self.host(to));
         self.fault("hasten", json!({ "from": &*from, "to": &*to, "ms": less.as_millis() as u64 }));
-        self.links.hasten(&from, &to, less);
+        self.links.remove_delay(&from, &to, less);
     }
 
     /// Ends every delay.
-    pub fn hasten_all(&mut self) {
-        if self.links.hasten_all() {
+    pub fn remove_all_delays(&mut self) {
+        if self.links.remove_all_delays() {
             self.fault("hasten_all", json!({}));
         }
     }
 
     /// Restores the layout's latency between two nodes.
-    pub fn mend_latency(&mut self, a: u32, b: u32) {
+    pub fn restore_latency(&mut self, a: u32, b: u32) {
         let (a, b) = (self.host(a), self.host(b));
         self.fault("mend_latency", json!({ "a": &*a, "b": &*b }));
         self.reset_latency(&a, &b);
@@ -291,16 +292,16 @@ impl Cluster {
     }
 
     /// Leaves this many bytes free on a node's disk.
-    pub fn leave_free(&mut self, node: u32, bytes: u64) {
+    pub fn set_free_space(&mut self, node: u32, bytes: u64) {
         self.fault("leave_free", json!({ "node": node, "bytes": bytes }));
-        self.site(node).disk.set_free_space(bytes);
+        self.sim_node(node).disk.set_free_space(bytes);
     }
 
     /// Flips a bit of a log entry on a node's disk; `false`: there is no such entry.
     pub fn damage_log(&mut self, node: u32, range: RangeId, index: u64) -> bool {
         self.fault("damage_log", json!({ "node": node, "range": range.0, "index": index }));
         let entry = key::log::entry(range, Generation(1), index);
-        self.site(node).disk.flip_bit(Column::Log, &entry, 9)
+        self.sim_node(node).disk.flip_bit(Column::Log, &entry, 9)
     }
 
     /// Flips a bit in a register's row on a node's disk, in its value or in its version byte; `false`: it has
@@ -314,8 +315,8 @@ impl Cluster {
     ) -> bool {
         self.fault("damage_row", json!({ "node": node, "key": key.to_string() }));
         let row_key = key::base::value_key(keyspace, key);
-        let site = self.site(node);
-        let engine = site.engine.lock().expect(NO_PANIC).upgrade();
+        let sim_node = self.sim_node(node);
+        let engine = sim_node.engine.lock().expect(NO_PANIC).upgrade();
         let row = engine.and_then(|engine| engine.get(Column::Base, &row_key).ok().flatten());
         let value = row.as_ref().and_then(|row| ValueRow::decode(row).ok()?.value().cloned());
         let (Some(row), Some(value)) = (row, value) else { return false };
@@ -323,56 +324,56 @@ impl Cluster {
             RowPart::Version => Some(0),
             RowPart::Value => row.windows(value.len().max(1)).position(|window| window == value),
         };
-        byte.is_some_and(|byte| site.disk.flip_bit(Column::Base, &row_key, byte))
+        byte.is_some_and(|byte| sim_node.disk.flip_bit(Column::Base, &row_key, byte))
     }
 
     /// Makes the next sync of a node's disk fail.
     pub fn fail_next_sync(&mut self, node: u32) {
         self.fault("fail_next_sync", json!({ "node": node }));
-        self.site(node).disk.fail_next_sync();
+        self.sim_node(node).disk.fail_next_sync();
     }
 
     /// Undoes [`Cluster::fail_next_sync`], if no sync has failed yet.
-    pub fn spare_next_sync(&mut self, node: u32) {
-        self.site(node).disk.spare_next_sync();
+    pub fn cancel_sync_failure(&mut self, node: u32) {
+        self.sim_node(node).disk.spare_next_sync();
     }
 
     /// Makes each sync of a node's disk take up to this much longer.
     pub fn slow_disk(&mut self, node: u32, more: Duration) {
         self.fault("slow_disk", json!({ "node": node, "ms": more.as_millis() as u64 }));
-        self.site(node).pace.set(more);
+        self.sim_node(node).sync_delay.set(more);
     }
 
     /// Sets a node's wall clock this far ahead of simulated time, or behind it if negative.
     pub fn skew(&mut self, node: u32, ahead_ms: i64) {
         self.fault("skew", json!({ "node": node, "ahead_ms": ahead_ms }));
-        self.site(node).clock.set_offset_us(ahead_ms * 1000);
+        self.sim_node(node).clock.set_offset_us(ahead_ms * 1000);
     }
 
     /// Moves both clocks of a node ahead, as if that much time had passed there.
     pub fn leap(&mut self, node: u32, ahead: Duration) {
         self.fault("leap", json!({ "node": node, "ahead_ms": ahead.as_millis() as u64 }));
-        self.site(node).clock.leap(ahead);
+        self.sim_node(node).clock.leap(ahead);
     }
 
     /// Makes both clocks of a node run faster by this many parts per million, or slower if negative.
     pub fn drift(&mut self, node: u32, ppm: i64) {
         self.fault("drift", json!({ "node": node, "ppm": ppm }));
-        self.site(node).clock.set_rate_ppm(ppm);
+        self.sim_node(node).clock.set_rate_ppm(ppm);
     }
 
     /// Corrects a node's wall clock and its rate.
-    pub fn set_clock_right(&mut self, node: u32) {
+    pub fn reset_clock(&mut self, node: u32) {
         self.fault("clock_right", json!({ "node": node }));
-        let site = self.site(node);
-        site.clock.set_rate_ppm(0);
-        site.clock.set_offset_us(0);
-        let ahead = site.clock.wall_us() as i64 - site.ports_clock.wall_us() as i64;
-        site.clock.set_offset_us(-ahead);
+        let sim_node = self.sim_node(node);
+        sim_node.clock.set_rate_ppm(0);
+        sim_node.clock.set_offset_us(0);
+        let ahead = sim_node.clock.wall_us() as i64 - sim_node.ports_clock.wall_us() as i64;
+        sim_node.clock.set_offset_us(-ahead);
     }
 
-    fn fault(&self, what: &str, about: serde_json::Value) {
-        tracing::info!(at = ?self.now(), what, %about, "fault");
-        self.trace.say(Kind::Fault, &what.into(), &"cluster".into(), &about.to_string());
+    fn fault(&self, name: &str, about: serde_json::Value) {
+        tracing::info!(at = ?self.now(), name, %about, "fault");
+        self.trace.log(Kind::Fault, &name.into(), &"cluster".into(), &about.to_string());
     }
 }

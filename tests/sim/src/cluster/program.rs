@@ -13,7 +13,7 @@ use latitude_types::RangeId;
 
 use super::NO_PANIC;
 use crate::clock::NodeClock;
-use crate::disk::{Pace, SimEngine, SlowFlush};
+use crate::disk::{SimEngine, SlowFlush, SyncDelay};
 use crate::invariants::Invariants;
 use crate::net::SimNet;
 use crate::seeds::derive;
@@ -25,7 +25,7 @@ pub(super) struct Program {
     pub(super) host: Arc<str>,
     pub(super) disk: MemoryDisk,
     pub(super) clock: Arc<SkewedClock<NodeClock>>,
-    pub(super) pace: Pace,
+    pub(super) sync_delay: SyncDelay,
     pub(super) net: SimNet,
     pub(super) trace: Trace,
     pub(super) invariants: Invariants,
@@ -66,7 +66,7 @@ impl Program {
             flush: Box::new(SlowFlush::new(
                 Arc::clone(&engine),
                 derive(seed, "flush"),
-                self.pace.clone(),
+                self.sync_delay.clone(),
             )),
             engine,
             // Never called: simulated clusters have no users.

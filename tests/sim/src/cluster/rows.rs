@@ -24,7 +24,7 @@ pub struct RowCounts {
 impl Cluster {
     /// Counts the rows of user keys in a node's store; `None` while it is down.
     pub fn rows(&self, node: u32) -> Option<RowCounts> {
-        let engine = self.site(node).engine.lock().expect(NO_PANIC).upgrade()?;
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade()?;
         let mut counts = RowCounts::default();
         for (row_key, row) in engine.scan(Column::Base, Scan::all()).filter_map(Result::ok) {
             let of_users = |row: &Row| row.keyspace >= KeyspaceId::FIRST_USER;
@@ -43,14 +43,14 @@ impl Cluster {
 
     /// Whether a node that is up has a replica of a range, even a new one.
     pub fn holds(&self, node: u32, range: RangeId) -> bool {
-        let engine = self.site(node).engine.lock().expect(NO_PANIC).upgrade();
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade();
         engine
             .is_some_and(|engine| invariants::ranges(&*engine).iter().any(|meta| meta.id == range))
     }
 
     /// How many local writes of an origin a node's store has, by range; `None` while it is down.
     pub fn stream_rows(&self, node: u32, origin: u32) -> Option<BTreeMap<RangeId, usize>> {
-        let engine = self.site(node).engine.lock().expect(NO_PANIC).upgrade()?;
+        let engine = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade()?;
         let of_origin = key::stream::span(NodeId(origin), ..);
         let rows = engine.scan(Column::Stream, of_origin.into()).filter_map(Result::ok);
         let mut counts = BTreeMap::new();
@@ -62,12 +62,12 @@ impl Cluster {
 
     /// How many replicas of a node are quiet; `None` while it is down.
     pub fn quiet_replicas(&self, node: u32) -> Option<usize> {
-        Some(self.site(node).node.lock().expect(NO_PANIC).upgrade()?.quiet_replicas())
+        Some(self.sim_node(node).node.lock().expect(NO_PANIC).upgrade()?.quiet_replicas())
     }
 
     /// The applied position of each range of a node, as its store encodes it.
     pub fn applied_rows(&self, node: u32) -> BTreeMap<RangeId, Vec<u8>> {
-        let Some(engine) = self.site(node).engine.lock().expect(NO_PANIC).upgrade() else {
+        let Some(engine) = self.sim_node(node).engine.lock().expect(NO_PANIC).upgrade() else {
             return BTreeMap::new();
         };
         let applied = |id| engine.get(Column::Base, &key::local::applied(id)).ok().flatten();

@@ -19,18 +19,18 @@ pub(crate) struct AppliedEntries {
     /// How far each host has applied each range.
     hosts: BTreeMap<Arc<str>, BTreeMap<RangeId, u64>>,
     /// The commit timestamps of each range's entries, except those that did not increase.
-    stamps: BTreeMap<RangeId, BTreeSet<CommitTimestamp>>,
+    commit_timestamps: BTreeMap<RangeId, BTreeSet<CommitTimestamp>>,
 }
 
 /// An entry that was applied for the first time.
-pub(crate) struct First {
+pub(crate) struct FirstApplied {
     pub(crate) range: RangeId,
     pub(crate) index: u64,
-    pub(crate) what: What,
+    pub(crate) kind: EntryKind,
 }
 
 /// The content of an entry.
-pub(crate) enum What {
+pub(crate) enum EntryKind {
     /// A command for the range's state machine.
     Command(Box<Entry>),
     /// A membership change.
@@ -50,20 +50,20 @@ impl AppliedEntries {
         range: RangeId,
         upto: EntryId,
         logs: &Logs,
-    ) -> Result<Vec<First>, Violation> {
+    ) -> Result<Vec<FirstApplied>, Violation> {
         let before = self.hosts.entry(Arc::clone(host)).or_default().insert(range, upto.index);
         let known = self.ranges.entry(range).or_default();
         let mut first = Vec::new();
         for index in before.map_or(upto.index, |before| before + 1)..=upto.index {
             let Some(row) = logs.entry(host, range, index) else {
-                let what = format!("{range} applies entry {index}, which is not in its log");
-                return Err(Check::StateMachine.found(what));
+                let message = format!("{range} applies entry {index}, which is not in its log");
+                return Err(Check::StateMachine.found(message));
             };
             let (id, hash) = (row.entry.id, row.hash);
             if index == upto.index && id != upto {
-                let what =
+                let message =
                     format!("{range} reports that it applied {upto:?}, but its log has {id:?}");
-                return Err(Check::StateMachine.found(what));
+                return Err(Check::StateMachine.found(message));
             }
             let mut is_first = false;
             let expected = known.entry(index).or_insert_with(|| {
@@ -71,21 +71,25 @@ impl AppliedEntries {
                 (id, hash)
             });
             if *expected != (id, hash) {
-                let what =
+                let message =
                     format!("{range} applies {id:?}, but another replica applied {:?}", expected.0);
-                return Err(Check::StateMachine.found(what));
+                return Err(Check::StateMachine.found(message));
             }
             if let Some(members) = row.entry.members.as_ref().filter(|_| is_first) {
                 let members = members.iter().map(|replica| replica.node).collect();
-                first.push(First { range, index, what: What::Members(members) });
+                first.push(FirstApplied { range, index, kind: EntryKind::Members(members) });
             }
             let command = row.entry.command.as_ref().filter(|_| is_first);
             if let Some(Ok(entry)) = command.map(|command| Entry::decode(command)) {
-                let stamps = self.stamps.entry(range).or_default();
-                if stamps.last().is_none_or(|last| *last < entry.stamp) {
-                    stamps.insert(entry.stamp);
+                let commit_timestamps = self.commit_timestamps.entry(range).or_default();
+                if commit_timestamps.last().is_none_or(|last| *last < entry.stamp) {
+                    commit_timestamps.insert(entry.stamp);
                 }
-                first.push(First { range, index, what: What::Command(Box::new(entry)) });
+                first.push(FirstApplied {
+                    range,
+                    index,
+                    kind: EntryKind::Command(Box::new(entry)),
+                });
             }
         }
         Ok(first)
@@ -100,8 +104,9 @@ impl AppliedEntries {
     ) -> Option<Violation> {
         self.hosts.entry(Arc::clone(host)).or_default().insert(range, upto.index);
         let known = self.id(range, upto.index).filter(|known| *known != upto)?;
-        let what = format!("{range} installs a snapshot up to {upto:?}, but {known:?} was applied");
-        Some(Check::StateMachine.found(what))
+        let message =
+            format!("{range} installs a snapshot up to {upto:?}, but {known:?} was applied");
+        Some(Check::StateMachine.found(message))
     }
 
     /// The entry that was applied at an index.
@@ -120,12 +125,12 @@ impl AppliedEntries {
     }
 
     /// The last commit timestamp of a range at or below `up_to`, of the entries that any host has applied.
-    pub(crate) fn last_stamp(
+    pub(crate) fn last_commit_ts(
         &self,
         range: RangeId,
         up_to: CommitTimestamp,
     ) -> Option<CommitTimestamp> {
-        self.stamps.get(&range)?.range(..=up_to).next_back().copied()
+        self.commit_timestamps.get(&range)?.range(..=up_to).next_back().copied()
     }
 
     #[cfg(test)]
@@ -144,7 +149,8 @@ mod tests {
     fn another_entry_at_an_index_that_was_applied_is_a_violation() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());
         let mut applied = AppliedEntries::default();
-        let check = |applies: Result<Vec<First>, Violation>| applies.err().map(|found| found.check);
+        let check =
+            |applies: Result<Vec<FirstApplied>, Violation>| applies.err().map(|found| found.check);
         let logs = log_of(&a, &[id(1, 1), id(1, 2)]);
         applied.opened(&a, BTreeMap::from([(RANGE, 0)]));
         assert_eq!(check(applied.applies(&a, RANGE, id(1, 2), &logs)), None);
@@ -158,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_is_in_the_log() {
+    fn an_applied_entry_is_in_the_log() {
         let host: Arc<str> = "node-1".into();
         let mut applied = AppliedEntries::default();
         applied.opened(&host, BTreeMap::from([(RANGE, 1)]));

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_covers_what_is_applied_only_once_it_is_synced() {
+    fn a_bound_covers_applied_entries_only_once_it_is_synced() {
         let host: Arc<str> = "node-1".into();
         let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
         meta.last_stamp = CommitTimestamp { time: Timestamp(90), node: NodeId(1) };

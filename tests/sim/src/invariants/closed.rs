@@ -14,7 +14,7 @@ use crate::violation::{Check, Violation};
 #[derive(Default)]
 pub(crate) struct Closed {
     ranges: BTreeMap<RangeId, Range>,
-    told: u64,
+    receipts: u64,
 }
 
 #[derive(Default)]
@@ -22,7 +22,7 @@ struct Range {
     /// By index.
     applied: BTreeMap<u64, CommitTimestamp>,
     /// By index: the highest timestamp that a receipt claimed for it.
-    told: BTreeMap<u64, Timestamp>,
+    claimed: BTreeMap<u64, Timestamp>,
 }
 
 impl Closed {
@@ -35,20 +35,20 @@ impl Closed {
     ) -> Option<Violation> {
         let about = self.ranges.entry(range).or_default();
         about.applied.insert(index, stamp);
-        let told = about.told.range(..index).map(|(index, time)| (*time, *index)).max()?;
-        (stamp.time < told.0).then(|| violation(range, index, stamp, told))
+        let claimed = about.claimed.range(..index).map(|(index, time)| (*time, *index)).max()?;
+        (stamp.time < claimed.0).then(|| violation(range, index, stamp, claimed))
     }
 
     /// A receipt claims that every entry with a commit timestamp below `time` is at or before `index`.
-    pub(crate) fn told(
+    pub(crate) fn on_receipt(
         &mut self,
         range: RangeId,
         index: u64,
         time: Timestamp,
     ) -> Option<Violation> {
-        self.told += 1;
+        self.receipts += 1;
         let about = self.ranges.entry(range).or_default();
-        let known = about.told.entry(index).or_default();
+        let known = about.claimed.entry(index).or_default();
         *known = time.max(*known);
         // Commit timestamps increase, so the next entry has the lowest.
         let (next, stamp) = about.applied.range(index + 1..).next()?;
@@ -57,7 +57,7 @@ impl Closed {
 
     /// The number of receipts checked.
     pub(crate) fn receipts(&self) -> u64 {
-        self.told
+        self.receipts
     }
 }
 
@@ -65,9 +65,9 @@ fn violation(
     range: RangeId,
     index: u64,
     stamp: CommitTimestamp,
-    told: (Timestamp, u64),
+    claimed: (Timestamp, u64),
 ) -> Violation {
-    let (time, upto) = told;
+    let (time, upto) = claimed;
     Check::Closed.found(format!(
         "{range} has entry {index} at {stamp}, but a receipt claimed that everything below {time} was among \
          the entries up to {upto}"
@@ -87,18 +87,21 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_below_what_was_closed_is_found_whichever_comes_first() {
+    fn an_entry_below_a_closed_timestamp_is_found_in_either_order() {
         let mut closed = Closed::default();
         assert_eq!(closed.applied(RANGE, 1, stamp(10)), None);
-        assert_eq!(closed.told(RANGE, 1, Timestamp::from_ms(30)), None);
+        assert_eq!(closed.on_receipt(RANGE, 1, Timestamp::from_ms(30)), None);
         assert_eq!(closed.applied(RANGE, 2, stamp(20)).unwrap().check, Check::Closed);
 
         let mut closed = Closed::default();
         assert_eq!(closed.applied(RANGE, 1, stamp(10)), None);
         assert_eq!(closed.applied(RANGE, 2, stamp(20)), None);
-        assert_eq!(closed.told(RANGE, 2, Timestamp::from_ms(30)), None);
-        assert_eq!(closed.told(RANGE, 1, Timestamp::from_ms(20)), None);
-        assert_eq!(closed.told(RANGE, 1, Timestamp::from_ms(21)).unwrap().check, Check::Closed);
+        assert_eq!(closed.on_receipt(RANGE, 2, Timestamp::from_ms(30)), None);
+        assert_eq!(closed.on_receipt(RANGE, 1, Timestamp::from_ms(20)), None);
+        assert_eq!(
+            closed.on_receipt(RANGE, 1, Timestamp::from_ms(21)).unwrap().check,
+            Check::Closed
+        );
         assert_eq!(closed.receipts(), 3);
     }
 }

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_durable_after_a_sync_unless_it_was_cut_off() {
+    fn an_entry_is_durable_after_a_sync_unless_it_was_truncated() {
         let (mut committed, host) = (Committed::default(), Arc::from("node-1"));
         for index in 1..=3 {
             committed.writes(&host, &entry(index, b"a"));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_purged_was_durable_and_stays_so() {
+    fn a_purged_entry_still_counts_as_durable() {
         let (mut committed, host) = (Committed::default(), Arc::from("node-1"));
         committed.writes(&host, &entry(1, b"a"));
         let mut batch = Batch::new();

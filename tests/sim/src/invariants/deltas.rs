@@ -22,7 +22,7 @@ use super::logs::node_of;
 #[derive(Default)]
 pub(crate) struct Deltas {
     /// Deltas that were durable at their origin, by origin and origin timestamp.
-    taken: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
+    accepted: BTreeMap<NodeId, BTreeMap<Timestamp, Arc<Delta>>>,
     /// The ids of those deltas.
     ids: BTreeSet<DeltaId>,
     disks: BTreeMap<Arc<str>, Disk>,
@@ -131,7 +131,7 @@ impl Deltas {
                 Write::Put { column: Column::Stream, value, .. } => {
                     let Ok(delta) = Delta::decode(value).map(Arc::new) else { continue };
                     if node == Some(delta.origin) {
-                        events.push(Event::Takes(Arc::clone(&delta)));
+                        events.push(Event::Accepts(Arc::clone(&delta)));
                     }
                     disk.written.push(delta);
                 }
@@ -185,25 +185,28 @@ impl Deltas {
             disk.held.insert((delta.origin, delta.position));
             if node == Some(delta.origin) {
                 self.ids.insert(id_of(&delta.id));
-                self.taken.entry(delta.origin).or_default().insert(delta.position, delta);
+                self.accepted.entry(delta.origin).or_default().insert(delta.position, delta);
             }
         }
     }
 
     /// Whether no local write is known.
     pub(crate) fn is_empty(&self) -> bool {
-        self.taken.is_empty()
+        self.accepted.is_empty()
     }
 
     /// The durable deltas of an origin with origin timestamps in (`from`, `to`], in order.
-    pub(crate) fn taken(
+    pub(crate) fn accepted(
         &self,
         origin: NodeId,
         from: Timestamp,
         to: Timestamp,
     ) -> impl Iterator<Item = &Arc<Delta>> {
-        let taken = self.taken.get(&origin).filter(|_| from < to);
-        taken.into_iter().flat_map(move |taken| taken.range(from.next()..=to)).map(|(_, d)| d)
+        let accepted = self.accepted.get(&origin).filter(|_| from < to);
+        accepted
+            .into_iter()
+            .flat_map(move |accepted| accepted.range(from.next()..=to))
+            .map(|(_, d)| d)
     }
 
     /// The first delta that an origin has written and not synced.
@@ -227,7 +230,7 @@ impl Deltas {
 /// A change of a host's stored deltas.
 pub(crate) enum Event {
     /// The host stores a delta as its origin.
-    Takes(Arc<Delta>),
+    Accepts(Arc<Delta>),
     /// The host drops the delta with this origin and origin timestamp.
     Drops((NodeId, Timestamp)),
 }
@@ -298,17 +301,17 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_delta_is_there_once_its_origin_has_synced_it() {
+    fn a_delta_exists_once_its_origin_has_synced_it() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());
         let mut deltas = Deltas::default();
         let one = delta(1, 10);
-        assert!(matches!(&deltas.writes(&a, &row(&one))[..], [Event::Takes(_)]));
+        assert!(matches!(&deltas.writes(&a, &row(&one))[..], [Event::Accepts(_)]));
         assert!(deltas.is_empty());
         assert_eq!(deltas.first_unsynced(NodeId(1)).unwrap().position, Timestamp(10));
         deltas.synced(&a);
         assert!(deltas.first_unsynced(NodeId(1)).is_none() && deltas.knows(&id_of(&one.id)));
-        assert_eq!(deltas.taken(NodeId(1), Timestamp(9), Timestamp(10)).count(), 1);
-        assert_eq!(deltas.taken(NodeId(1), Timestamp(10), Timestamp(20)).count(), 0);
+        assert_eq!(deltas.accepted(NodeId(1), Timestamp(9), Timestamp(10)).count(), 1);
+        assert_eq!(deltas.accepted(NodeId(1), Timestamp(10), Timestamp(20)).count(), 0);
         assert!(deltas.writes(&b, &row(&one)).is_empty(), "a remote delta");
         assert!(!deltas.disk("node-2").unwrap().has(&one));
         deltas.synced(&b);
@@ -326,14 +329,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_a_store_shows_when_it_is_opened_is_durable_and_the_rest_is_gone() {
+    fn only_the_deltas_in_a_reopened_store_are_durable() {
         let host: Arc<str> = "node-1".into();
         let mut deltas = Deltas::default();
         deltas.writes(&host, &row(&delta(1, 10)));
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         latitude_storage::Engine::write(&engine, row(&delta(1, 8))).unwrap();
         deltas.opened(&host, &engine, &[]);
-        let all: Vec<_> = deltas.taken(NodeId(1), Timestamp(0), Timestamp(99)).collect();
+        let all: Vec<_> = deltas.accepted(NodeId(1), Timestamp(0), Timestamp(99)).collect();
         assert_eq!(all.len(), 1);
         assert_eq!(all[0].position, Timestamp(8));
         assert!(deltas.first_unsynced(NodeId(1)).is_none());

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_ten_seconds_ahead_of_true_time_is_a_violation() {
+    fn a_commit_timestamp_ten_seconds_ahead_of_true_time_is_a_violation() {
         let clock = SimClock::default();
         let now_ms = clock.wall_us() / 1000;
         let ahead = |ms| {

@@ -63,8 +63,8 @@ impl Folds {
         let mut rows = Vec::new();
         for delta in carried {
             let before = Timestamp(delta.position.0.saturating_sub(1));
-            let taken = deltas.taken(delta.origin, before, delta.position).next();
-            if taken.is_none_or(|taken| **taken != delta) {
+            let accepted = deltas.accepted(delta.origin, before, delta.position).next();
+            if accepted.is_none_or(|accepted| **accepted != delta) {
                 found = Some(Check::Ids.found(format!(
                     "{range} folds a local write of {} at {}, which is missing or different on the disk of {}",
                     delta.origin, delta.position, delta.origin
@@ -91,11 +91,11 @@ impl Folds {
             let was = before.origins.iter().find(|origin| origin.node == node);
             let was = was.map(|origin| origin.folded).unwrap_or_default();
             if origin.folded < was {
-                let what = format!(
+                let message = format!(
                     "the folded timestamp of {} for {node} regresses from {was} to {}",
                     after.id, origin.folded
                 );
-                return Some(Check::Ids.found(what));
+                return Some(Check::Ids.found(message));
             }
             if origin.folded == was {
                 continue;
@@ -108,10 +108,10 @@ impl Folds {
                 *at = (at.0.max(from), at.1.min(to));
             }
             // A split is the last entry of its batch.
-            let taken = deltas.taken(node, was, origin.folded).filter(|d| {
+            let accepted = deltas.accepted(node, was, origin.folded).filter(|d| {
                 d.keyspace == before.keyspace && before.span.contains(d.key.as_bytes())
             });
-            for delta in taken {
+            for delta in accepted {
                 if !known.effects.contains_key(&(node, delta.position)) {
                     return Some(Check::Ids.found(format!(
                         "{} has folded {node} up to {}, but the local write at {} was in none of entries \
@@ -135,7 +135,7 @@ impl Folds {
             // Skip rows of other kinds, which do not decode as values.
             let Ok(row) = ValueRow::decode(value) else { continue };
             if row.ordinal == FOLDED {
-                found = found.or_else(|| self.again(row_key, row.stamp));
+                found = found.or_else(|| self.folded_twice(row_key, row.stamp));
             }
             if matches!(row.version.writer, Writer::Client(_))
                 && let Some((_, key)) = key::base::key_of_value(row_key)
@@ -157,7 +157,7 @@ impl Folds {
         self.winners.iter().map(|(version, (key, content, stamp))| (version, key, content, *stamp))
     }
 
-    fn again(&self, row: &[u8], stamp: CommitTimestamp) -> Option<Violation> {
+    fn folded_twice(&self, row: &[u8], stamp: CommitTimestamp) -> Option<Violation> {
         let (range, index) = self.places.get(&stamp)?;
         let known = self.ranges.get(range)?;
         let here = known.entries.get(index)?.iter().filter(|(.., of)| of == row);
@@ -165,12 +165,12 @@ impl Folds {
         let is_new = at.any(|at| at.is_some_and(|(from, to)| from < index && index <= to));
         (!is_new).then(|| {
             let names: Vec<_> = here.map(|(node, at, _)| format!("{at} of {node}")).collect();
-            let what = format!(
+            let message = format!(
                 "entry {index} of {range} folds {} into {} a second time",
                 names.join(", "),
                 row.escape_ascii()
             );
-            Check::Ids.found(what)
+            Check::Ids.found(message)
         })
     }
 }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_f_passes_was_in_the_entries_that_raised_it() {
+    fn f_advances_only_past_deltas_in_the_applied_entries() {
         let (mut folds, deltas) = folded();
         assert!(step(&mut folds, &deltas, (0, 1), (0, 15)));
         assert!(step(&mut folds, &deltas, (1, 2), (15, 30)));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_folded_into_by_an_entry_that_brings_something_new() {
+    fn only_an_entry_with_a_new_delta_folds_into_a_row() {
         let (mut folds, deltas) = folded();
         let row = |at| {
             let row = ValueRow {
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_folded_is_what_its_origin_took() {
+    fn a_folded_delta_was_accepted_by_its_origin() {
         let (mut folds, deltas) = folded();
         assert!(
             folds.applied(RANGE, 3, &entry(103, &[30]), &deltas).is_some(),

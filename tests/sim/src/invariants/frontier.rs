@@ -18,19 +18,19 @@ use crate::violation::{Check, Violation};
 /// The origin timestamp up to which each node has reported its own local writes as durable.
 #[derive(Default)]
 pub(crate) struct Frontiers {
-    said: BTreeMap<NodeId, Timestamp>,
+    reported: BTreeMap<NodeId, Timestamp>,
 }
 
 impl Frontiers {
     /// A node reports that all its own deltas up to `up_to` are durable, and that it accepts no more at or below it.
-    pub(crate) fn says(
+    pub(crate) fn on_report(
         &mut self,
         origin: NodeId,
         up_to: Timestamp,
         deltas: &Deltas,
     ) -> Option<Violation> {
-        let said = self.said.entry(origin).or_default();
-        *said = up_to.max(*said);
+        let reported = self.reported.entry(origin).or_default();
+        *reported = up_to.max(*reported);
         let unsynced = deltas.first_unsynced(origin).filter(|delta| delta.position <= up_to)?;
         Some(Check::Frontier.found(format!(
             "{origin} reports its local writes as durable up to {up_to}, but the one at {} is not synced",
@@ -39,11 +39,11 @@ impl Frontiers {
     }
 
     /// A node accepts a local write.
-    pub(crate) fn takes(&self, delta: &Delta) -> Option<Violation> {
-        let said = self.said.get(&delta.origin).copied().unwrap_or_default();
-        (delta.position <= said).then(|| {
+    pub(crate) fn accepts(&self, delta: &Delta) -> Option<Violation> {
+        let reported = self.reported.get(&delta.origin).copied().unwrap_or_default();
+        (delta.position <= reported).then(|| {
             Check::Frontier.found(format!(
-                "{} accepts a local write at {}, but has reported its stream as complete up to {said}",
+                "{} accepts a local write at {}, but has reported its stream as complete up to {reported}",
                 delta.origin, delta.position
             ))
         })
@@ -69,26 +69,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_said_of_what_is_not_synced_and_nothing_is_taken_below_what_was_said() {
+    fn a_reported_frontier_is_synced_and_no_write_is_accepted_below_it() {
         let host: Arc<str> = "node-1".into();
         let mut deltas = Deltas::default();
         let mut frontiers = Frontiers::default();
         store(&mut deltas, &host, &delta(1, 10));
         deltas.writes(&host, &row(&delta(1, 20)));
-        let mut says = |up_to, deltas: &Deltas| {
-            frontiers.says(NodeId(1), Timestamp(up_to), deltas).map(|found| found.check)
+        let mut on_report = |up_to, deltas: &Deltas| {
+            frontiers.on_report(NodeId(1), Timestamp(up_to), deltas).map(|found| found.check)
         };
-        assert_eq!(says(19, &deltas), None);
-        assert_eq!(says(20, &deltas), Some(Check::Frontier));
+        assert_eq!(on_report(19, &deltas), None);
+        assert_eq!(on_report(20, &deltas), Some(Check::Frontier));
         deltas.synced(&host);
-        assert_eq!(says(25, &deltas), None);
-        assert!(frontiers.takes(&delta(1, 25)).is_some());
-        assert!(frontiers.takes(&delta(1, 26)).is_none());
-        assert!(frontiers.takes(&delta(2, 5)).is_none(), "another origin's stream");
+        assert_eq!(on_report(25, &deltas), None);
+        assert!(frontiers.accepts(&delta(1, 25)).is_some());
+        assert!(frontiers.accepts(&delta(1, 26)).is_none());
+        assert!(frontiers.accepts(&delta(2, 5)).is_none(), "another origin's stream");
     }
 
     #[test]
-    fn what_is_acknowledged_is_on_a_disk() {
+    fn an_acknowledged_local_write_is_on_a_disk() {
         let host: Arc<str> = "node-1".into();
         let mut deltas = Deltas::default();
         let one = delta(1, 10);

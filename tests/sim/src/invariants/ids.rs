@@ -60,10 +60,10 @@ impl Ids {
         let stamp = CommitTimestamp { time: version.time, node };
         let operations = self.applied.get(&stamp).map_or(0, Vec::len) as u64;
         (operations <= version.sequence).then(|| {
-            let what = format!(
+            let message = format!(
                 "a write was acknowledged at {version:?}, but no such operation was applied"
             );
-            Check::Durability.found(what)
+            Check::Durability.found(message)
         })
     }
 }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_acknowledged_was_applied() {
+    fn an_acknowledged_write_was_applied() {
         let mut ids = Ids::default();
         ids.applied(&entry(5));
         assert_eq!(ids.acknowledged(&WriteTime::of_log_write(stamp(5), 0)), None);

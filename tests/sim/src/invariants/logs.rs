@@ -9,8 +9,8 @@
 
 mod append_only;
 mod completeness;
-mod kept;
 mod matching;
+mod retention;
 mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,7 +127,7 @@ impl Logs {
         applied: &AppliedEntries,
     ) -> Option<Violation> {
         self.log(host, range, generation).purged = Some(upto);
-        kept::purges(range, upto, applied.by(host, range))
+        retention::purges(range, upto, applied.by(host, range))
     }
 
     fn appends(
@@ -146,7 +146,7 @@ impl Logs {
         let hash = row.hash;
         let over = log.entries.insert(index, row).map(|row| row.entry.id);
         let overwritten = over.filter(|over| *over != id).and_then(|over| {
-            kept::overwrites(range, over, id, applied)
+            retention::overwrites(range, over, id, applied)
                 .or_else(|| append_only::changes(range, over, log.leads()))
         });
         overwritten.or_else(|| self.places.appends(range, index, id, hash, before))
@@ -194,7 +194,7 @@ impl Logs {
                 // Purged entries may be deleted, and so may the log of a range that was dropped.
                 let must_stay = upto.is_none_or(|upto| *index > upto) && !dropped.contains(range);
                 if goes && must_stay && found.is_none() {
-                    found = kept::cuts(*range, row.entry.id, applied)
+                    found = retention::cuts(*range, row.entry.id, applied)
                         .or_else(|| append_only::changes(*range, row.entry.id, leads));
                 }
                 !goes

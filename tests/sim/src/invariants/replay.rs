@@ -98,7 +98,7 @@ impl Replays {
         for span in image_spans(opened.meta()) {
             for (row, value) in store.scan(Column::Base, span.into()).filter_map(Result::ok) {
                 if ValueRow::decode(&value).is_ok() {
-                    values.know_nothing();
+                    values.mark_unknown();
                 }
                 rows.0.insert(row.to_vec(), vec![(index, Some(value))]);
             }
@@ -129,12 +129,12 @@ impl Replays {
                 Ok(applied) => applied,
                 Err(error) => {
                     self.0.remove(&range);
-                    let what = format!("entry {index} of {range} cannot be replayed: {error}");
-                    return Some(Check::Replicas.found(what));
+                    let message = format!("entry {index} of {range} cannot be replayed: {error}");
+                    return Some(Check::Replicas.found(message));
                 }
             };
         let batch = staged.into_batch();
-        replay.note(index, &batch);
+        replay.record(index, &batch);
         if let Some(child) = applied.child.take() {
             let child = replay.split_off(*child);
             self.0.insert(child.range.meta().id, child);
@@ -151,7 +151,7 @@ impl Replays {
         let mut staged = Staged::new(&replay.rows);
         if replay.range.members_changed(members, &mut staged).is_ok() {
             let batch = staged.into_batch();
-            replay.note(index, &batch);
+            replay.record(index, &batch);
         }
     }
 
@@ -224,12 +224,12 @@ impl Replay {
             changes: BTreeMap::new(),
             values,
         };
-        child.note(0, &staged.into_batch());
+        child.record(0, &staged.into_batch());
         child
     }
 
     /// Records the rows that an entry wrote.
-    fn note(&mut self, index: u64, batch: &Batch) {
+    fn record(&mut self, index: u64, batch: &Batch) {
         for write in batch {
             let (row, value) = match write {
                 Write::Put { key, value, .. } => (key, Some(value.clone())),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_writes_the_rows_that_its_entries_leave_however_many_it_takes_at_once() {
+    fn a_batch_matches_the_replay_for_any_number_of_entries() {
         let (store, mut replays) = followed();
         let entries = [put(1, "a"), put(2, "b")];
         for (index, entry) in (1..).zip(&entries) {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_what_the_entries_up_to_it_leave() {
+    fn a_snapshot_matches_the_replay_up_to_its_index() {
         let (store, mut replays) = followed();
         let entries = [put(1, "a"), put(2, "b")];
         for (index, entry) in (1..).zip(&entries) {

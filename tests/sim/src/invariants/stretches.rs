@@ -14,20 +14,20 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::deltas::Deltas;
 use super::logs::node_of;
-use crate::net::Wire;
+use crate::net::ConnectionId;
 use crate::violation::{Check, Violation};
 
 /// The pulls in flight.
 #[derive(Default)]
 pub(crate) struct Stretches {
     /// By subscriber and subscription.
-    subscriptions: BTreeMap<(Arc<str>, u64), Wanted>,
-    calls: BTreeMap<(Wire, u64), Wanted>,
+    subscriptions: BTreeMap<(Arc<str>, u64), Subscription>,
+    calls: BTreeMap<(ConnectionId, u64), Subscription>,
 }
 
 /// The origin and the ranges that a pull requests.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct Subscription {
     pub(crate) origin: NodeId,
     /// Each range has the subscriber's watermark at the start of the subscription. Earlier deltas need not be
     /// sent.
@@ -36,32 +36,32 @@ pub(crate) struct Wanted {
 
 impl Stretches {
     /// A host sends a pull to another host. Returns its subscription.
-    pub(crate) fn asked(
+    pub(crate) fn on_request(
         &mut self,
         host: &Arc<str>,
         to: &str,
-        (wire, call): (&Wire, u64),
+        (wire, call): (&ConnectionId, u64),
         pull: &Pull,
-    ) -> Option<Wanted> {
+    ) -> Option<Subscription> {
         let name = (Arc::clone(host), pull.subscription);
         if !pull.ranges.is_empty() {
             let origin = if pull.origin == 0 { node_of(to)? } else { NodeId(pull.origin) };
             let ranges = pull.ranges.as_slice().into();
-            self.subscriptions.insert(name.clone(), Wanted { origin, ranges });
+            self.subscriptions.insert(name.clone(), Subscription { origin, ranges });
         }
-        let wanted = self.subscriptions.get(&name)?.clone();
-        self.calls.insert((wire.clone(), call), wanted.clone());
-        Some(wanted)
+        let subscription = self.subscriptions.get(&name)?.clone();
+        self.calls.insert((wire.clone(), call), subscription.clone());
+        Some(subscription)
     }
 
     /// The call gets its reply. Returns the subscription of the pull.
-    pub(crate) fn answered(&mut self, (wire, call): (&Wire, u64)) -> Option<Wanted> {
+    pub(crate) fn on_reply(&mut self, (wire, call): (&ConnectionId, u64)) -> Option<Subscription> {
         self.calls.remove(&(wire.clone(), call))
     }
 }
 
 /// Whether a subscribed range covers this delta.
-fn names(range: &SubscribedRange, delta: &Delta) -> bool {
+fn covers(range: &SubscribedRange, delta: &Delta) -> bool {
     let key = delta.key.as_bytes();
     match range.keyspace_id {
         0 => RangeId(range.range_id) == delta.range,
@@ -74,22 +74,26 @@ fn names(range: &SubscribedRange, delta: &Delta) -> bool {
 }
 
 /// Finds a local write that a stretch omits.
-pub(crate) fn violation(wanted: &Wanted, stretch: &Stretch, deltas: &Deltas) -> Option<Violation> {
-    let Wanted { origin, ranges } = wanted;
-    let mut taken = deltas
-        .taken(*origin, Timestamp(stretch.from), Timestamp(stretch.to))
+pub(crate) fn violation(
+    subscription: &Subscription,
+    stretch: &Stretch,
+    deltas: &Deltas,
+) -> Option<Violation> {
+    let Subscription { origin, ranges } = subscription;
+    let mut accepted = deltas
+        .accepted(*origin, Timestamp(stretch.from), Timestamp(stretch.to))
         .filter(|delta| {
-            ranges.iter().any(|range| names(range, delta) && delta.position.0 > range.after)
+            ranges.iter().any(|range| covers(range, delta) && delta.position.0 > range.after)
         })
         .peekable();
-    taken.peek()?;
+    accepted.peek()?;
     let sent: BTreeSet<_> = stretch
         .deltas
         .iter()
         .filter_map(|bytes| Delta::decode(bytes).ok())
         .map(|delta| delta.position)
         .collect();
-    let left_out = taken.find(|delta| !sent.contains(&delta.position))?;
+    let left_out = accepted.find(|delta| !sent.contains(&delta.position))?;
     Some(Check::Held.found(format!(
         "a stretch of {origin} above {} up to {} omits the local write at {} in {}",
         Timestamp(stretch.from),
@@ -107,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stretch_has_everything_of_the_ranges_that_were_asked_for() {
+    fn a_stretch_has_every_delta_of_the_subscribed_ranges() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());
         let mut deltas = Deltas::default();
         for at in [10, 12, 20, 30] {
@@ -120,21 +124,21 @@ mod tests {
             ranges: vec![SubscribedRange { range_id: range.0, after: 15, ..Default::default() }],
             ..Pull::default()
         };
-        let wanted = stretches.asked(&b, "node-1", (&wire, 1), &pull(RANGE)).unwrap();
-        assert_eq!(wanted.origin, NodeId(1));
+        let subscription = stretches.on_request(&b, "node-1", (&wire, 1), &pull(RANGE)).unwrap();
+        assert_eq!(subscription.origin, NodeId(1));
         let again = Pull { ranges: vec![], ..pull(RANGE) };
-        assert!(stretches.asked(&b, "node-1", (&wire, 2), &again).is_some());
-        let wanted = stretches.answered((&wire, 2)).unwrap();
-        assert!(stretches.answered((&wire, 2)).is_none(), "once");
-        let sends = |wanted: &Wanted, at: &[u64]| {
+        assert!(stretches.on_request(&b, "node-1", (&wire, 2), &again).is_some());
+        let subscription = stretches.on_reply((&wire, 2)).unwrap();
+        assert!(stretches.on_reply((&wire, 2)).is_none(), "once");
+        let sends = |subscription: &Subscription, at: &[u64]| {
             let deltas_of = at.iter().map(|at| delta(1, *at).encode());
             let stretch =
                 Stretch { from: 10, to: 30, deltas: deltas_of.collect(), ..Stretch::default() };
-            violation(wanted, &stretch, &deltas).is_none()
+            violation(subscription, &stretch, &deltas).is_none()
         };
-        assert!(sends(&wanted, &[20, 30]), "deltas below the watermark need not be sent");
-        assert!(!sends(&wanted, &[30]));
-        let elsewhere = stretches.asked(&b, "node-1", (&wire, 3), &pull(RangeId(9))).unwrap();
+        assert!(sends(&subscription, &[20, 30]), "deltas below the watermark need not be sent");
+        assert!(!sends(&subscription, &[30]));
+        let elsewhere = stretches.on_request(&b, "node-1", (&wire, 3), &pull(RangeId(9))).unwrap();
         assert!(sends(&elsewhere, &[]));
     }
 }

@@ -25,7 +25,7 @@ use crate::violation::{Check, Violation};
 /// The expected content of each key of a range, by its row.
 #[derive(Default)]
 pub(crate) struct Values {
-    keys: BTreeMap<Vec<u8>, Meaning>,
+    keys: BTreeMap<Vec<u8>, Model>,
     /// The local writes that won a register when they were folded, including those that the same entry
     /// replaced at once.
     winners: Vec<(WriteTime, Key, Content, CommitTimestamp)>,
@@ -34,7 +34,7 @@ pub(crate) struct Values {
 }
 
 /// The expected content of a key.
-enum Meaning {
+enum Model {
     Register(Option<(WriteTime, Option<Bytes>)>),
     /// The ids that were counted or cancelled, and the sum if the key exists.
     Counter(BTreeSet<OperationId>, Option<i128>),
@@ -52,7 +52,7 @@ struct Elements {
     are_siblings: bool,
 }
 
-impl Meaning {
+impl Model {
     fn of(value_type: ValueType) -> Self {
         match value_type {
             ValueType::Register => Self::Register(None),
@@ -136,7 +136,7 @@ impl Meaning {
             Self::Unknown | Self::Register(None) => true,
             // A tombstone may be dropped once no copy of an earlier write can arrive.
             Self::Register(Some((time, None))) if row.is_none() => {
-                now.time > time.time.plus_ms(RECORD_KEPT_MS)
+                now.time > time.time.plus_ms(TOMBSTONE_LIFETIME_MS)
             }
             Self::Register(Some((time, left))) => {
                 let expected = left.clone().map_or(Content::Deleted, Content::Plain);
@@ -158,17 +158,17 @@ impl Meaning {
     }
 
     /// Whether the reply to the last operation matches this content.
-    fn is_answered(&self, done: &Done) -> bool {
+    fn matches_reply(&self, done: &Done) -> bool {
         match (self, done) {
             (
                 Self::Counter(_, sum),
-                Done::Added { sum: told, .. } | Done::OutOfBounds { found: told },
-            ) => i128::from(*told) == sum.unwrap_or_default(),
+                Done::Added { sum: returned, .. } | Done::OutOfBounds { found: returned },
+            ) => i128::from(*returned) == sum.unwrap_or_default(),
             _ => true,
         }
     }
 
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Unknown | Self::Register(None) => "anything".into(),
             Self::Register(Some((time, left))) => format!("{left:?}, written at {time}"),
@@ -192,7 +192,7 @@ impl Elements {
 }
 
 /// A tombstone is kept at least this long.
-const RECORD_KEPT_MS: u64 = latitude_types::OPERATION_ID_LIFETIME.as_millis() as u64;
+const TOMBSTONE_LIFETIME_MS: u64 = latitude_types::OPERATION_ID_LIFETIME.as_millis() as u64;
 
 impl Values {
     /// Removes and returns the models of a child's keys.
@@ -202,7 +202,7 @@ impl Values {
     }
 
     /// Records that the range had earlier writes, which the model has not seen.
-    pub(crate) fn know_nothing(&mut self) {
+    pub(crate) fn mark_unknown(&mut self) {
         self.unknown = true;
     }
 
@@ -247,10 +247,10 @@ impl Values {
                 continue;
             }
             let row = key::base::value_key(keyspace, &delta.key);
-            let meaning = self.keys.entry(row.clone());
-            let meaning = meaning.or_insert_with(|| Meaning::of(after.value_type));
-            meaning.fold(&delta);
-            if let Meaning::Register(Some((time, left))) = meaning
+            let model = self.keys.entry(row.clone());
+            let model = model.or_insert_with(|| Model::of(after.value_type));
+            model.fold(&delta);
+            if let Model::Register(Some((time, left))) = model
                 && *time == delta.time()
             {
                 let content = left.clone().map_or(Content::Deleted, Content::Plain);
@@ -265,31 +265,31 @@ impl Values {
             };
             let row = key::base::value_key(keyspace, &operation.key);
             let at = WriteTime::of_log_write(entry.stamp, ordinal);
-            let meaning = self.keys.entry(row.clone());
-            let meaning = meaning.or_insert_with(|| Meaning::of(after.value_type));
-            meaning.log(at, operation, done);
-            if !meaning.is_answered(done) {
+            let model = self.keys.entry(row.clone());
+            let model = model.or_insert_with(|| Model::of(after.value_type));
+            model.log(at, operation, done);
+            if !model.matches_reply(done) {
                 return Some(Check::Answers.found(format!(
                     "{:?} in entry {} of {} returns {done:?}, but the model has {}",
                     operation.op,
                     entry.stamp,
                     after.id,
-                    meaning.told()
+                    model.describe()
                 )));
             }
             touched.insert(row);
         }
         touched.iter().find_map(|name| {
             let found = row(name).and_then(|row| ValueRow::decode(&row).ok());
-            let meaning = self.keys.get(name)?;
-            (!meaning.is(found.as_ref(), entry.stamp)).then(|| {
+            let model = self.keys.get(name)?;
+            (!model.is(found.as_ref(), entry.stamp)).then(|| {
                 Check::Ids.found(format!(
                     "after entry {} of {} the row {} has {:?}, but the model has {}",
                     entry.stamp,
                     after.id,
                     name.escape_ascii(),
                     found.map(|row| row.content),
-                    meaning.told()
+                    model.describe()
                 ))
             })
         })
@@ -308,57 +308,55 @@ mod tests {
         ValueRow { stamp, ordinal: 0, version, content, extensions: vec![], past }
     }
 
-    fn is(meaning: &Meaning, content: Content, version: WriteTime) -> bool {
-        meaning.is(Some(&row(content, version)), CommitTimestamp::ZERO)
+    fn is(model: &Model, content: Content, version: WriteTime) -> bool {
+        model.is(Some(&row(content, version)), CommitTimestamp::ZERO)
     }
 
     #[test]
-    fn a_register_is_what_the_largest_time_left() {
-        let mut meaning = Meaning::of(ValueType::Register);
+    fn a_register_has_the_write_with_the_highest_timestamp() {
+        let mut model = Model::of(ValueType::Register);
         let (old, new) = (delta(1, 10), delta(1, 20));
-        meaning.fold(&new);
-        meaning.fold(&old);
+        model.fold(&new);
+        model.fold(&old);
         let value = Content::Plain(Bytes::from_static(b"v"));
-        assert!(is(&meaning, value.clone(), new.time()));
-        assert!(!is(&meaning, value.clone(), old.time()));
+        assert!(is(&model, value.clone(), new.time()));
+        assert!(!is(&model, value.clone(), old.time()));
         let mut deletes = delta(1, 30);
         deletes.op = Op::Delete;
-        meaning.fold(&deletes);
-        assert!(is(&meaning, Content::Deleted, deletes.time()));
-        assert!(!meaning.is(None, CommitTimestamp::ZERO), "the tombstone was dropped too early");
-        assert!(!is(&meaning, value, new.time()));
+        model.fold(&deletes);
+        assert!(is(&model, Content::Deleted, deletes.time()));
+        assert!(!model.is(None, CommitTimestamp::ZERO), "the tombstone was dropped too early");
+        assert!(!is(&model, value, new.time()));
     }
 
     #[test]
     fn a_counter_counts_each_id_once() {
-        let mut meaning = Meaning::of(ValueType::Counter);
+        let mut model = Model::of(ValueType::Counter);
         let mut add = delta(1, 10);
         add.op = Op::Add { amount: 3 };
-        meaning.fold(&add);
+        model.fold(&add);
         // A retry of the same write at another node.
-        meaning.fold(&Delta { origin: latitude_types::NodeId(2), ..add.clone() });
-        assert!(is(&meaning, Content::Counter(3), add.time()));
-        assert!(!is(&meaning, Content::Counter(6), add.time()));
+        model.fold(&Delta { origin: latitude_types::NodeId(2), ..add.clone() });
+        assert!(is(&model, Content::Counter(3), add.time()));
+        assert!(!is(&model, Content::Counter(6), add.time()));
         let added = |sum| Done::Added { version: add.time(), sum };
-        assert!(meaning.is_answered(&added(3)) && !meaning.is_answered(&added(4)));
-        assert!(!meaning.is_answered(&Done::OutOfBounds { found: 2 }));
+        assert!(model.matches_reply(&added(3)) && !model.matches_reply(&added(4)));
+        assert!(!model.matches_reply(&Done::OutOfBounds { found: 2 }));
         let late = delta(1, 20);
         let reset = |op| Delta { op, named: vec![late.id], ..delta(2, 30) };
-        meaning.fold(&reset(Op::Reset));
-        assert!(is(&meaning, Content::Counter(0), add.time()));
-        meaning.fold(&Delta { op: Op::Add { amount: 5 }, ..late.clone() });
+        model.fold(&reset(Op::Reset));
+        assert!(is(&model, Content::Counter(0), add.time()));
+        model.fold(&Delta { op: Op::Add { amount: 5 }, ..late.clone() });
         assert!(
-            is(&meaning, Content::Counter(0), add.time()),
+            is(&model, Content::Counter(0), add.time()),
             "the add was cancelled before it arrived"
         );
-        meaning.fold(&reset(Op::Delete));
-        assert!(
-            is(&meaning, Content::Deleted, add.time()) && meaning.is(None, CommitTimestamp::ZERO)
-        );
+        model.fold(&reset(Op::Delete));
+        assert!(is(&model, Content::Deleted, add.time()) && model.is(None, CommitTimestamp::ZERO));
     }
 
     #[test]
-    fn a_set_has_what_was_added_and_is_named_by_no_copy_of_a_remove() {
+    fn a_set_has_the_adds_that_no_copy_of_a_remove_lists() {
         let element = |id: &Delta| {
             let name = Bytes::from_static(b"e");
             Content::Live(vec![Element { id: id.id, logged: None, name, value: Bytes::new() }])
@@ -371,13 +369,13 @@ mod tests {
             named: named.iter().map(|delta| delta.id).collect(),
             ..delta(2, 30)
         };
-        let mut meaning = Meaning::of(ValueType::Set);
-        meaning.fold(&remove(&[&a]));
-        meaning.fold(&a);
-        assert!(meaning.is(None, CommitTimestamp::ZERO), "it was removed before it came");
-        meaning.fold(&b);
-        assert!(is(&meaning, element(&b), b.time()));
-        meaning.fold(&remove(&[&a, &b]));
-        assert!(is(&meaning, Content::Deleted, b.time()) && !is(&meaning, element(&b), b.time()));
+        let mut model = Model::of(ValueType::Set);
+        model.fold(&remove(&[&a]));
+        model.fold(&a);
+        assert!(model.is(None, CommitTimestamp::ZERO), "it was removed before it came");
+        model.fold(&b);
+        assert!(is(&model, element(&b), b.time()));
+        model.fold(&remove(&[&a, &b]));
+        assert!(is(&model, Content::Deleted, b.time()) && !is(&model, element(&b), b.time()));
     }
 }

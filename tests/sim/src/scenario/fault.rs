@@ -159,27 +159,27 @@ pub(crate) enum Action {
     /// This many bytes are left on the disk, which may stop the node.
     LeaveFree(u32, u64),
     /// The disk has space again and no sync fails; the node starts again if it has stopped.
-    DiskRight(u32),
+    RepairDisk(u32),
     /// The node restarts if a fatal error or a crash during a snapshot has stopped it.
     Revive(u32),
     SlowDisk(u32, Duration),
     Cut(Party, Party),
-    Mend(Party, Party),
+    Heal(Party, Party),
     Hold(u32, u32),
     Release(u32, u32),
     Pause(u32),
     Resume(u32),
     Latency(u32, u32, Duration),
-    LatencyRight(u32, u32),
+    RestoreLatency(u32, u32),
     /// Delays the first node's messages to the second, until a `RemoveDelay`.
     Delay(u32, u32, Duration),
-    Hasten(u32, u32, Duration),
+    RemoveDelay(u32, u32, Duration),
     Reset(Party, Party),
     Skew(u32, i64),
     /// Both clocks of the host jump ahead.
     Leap(u32, Duration),
     Drift(u32, i64),
-    ClockRight(u32),
+    ResetClock(u32),
     /// The leadership of a random range is transferred to this node.
     Transfer(u32),
     /// A range is split at a random key.
@@ -194,7 +194,7 @@ pub(crate) struct Targets {
     pub(crate) nodes: u32,
     pub(crate) clients: u32,
     /// The only node whose clock may be far off. Two nodes that agree on a wrong time would be trusted.
-    pub(crate) liar: u32,
+    pub(crate) skewed_node: u32,
     /// The node that most faults hit, if they are not spread evenly.
     pub(crate) victim: Option<u32>,
     /// The number of regions, to which nodes are assigned in turn.
@@ -255,11 +255,11 @@ pub(crate) fn draw(
                 steps.at(until + between(random, 0, 500), Action::Up(node));
             }
         }
-        Kind::FailedSync => steps.lasting(Action::FailSync(one), Action::DiskRight(one)),
+        Kind::FailedSync => steps.lasting(Action::FailSync(one), Action::RepairDisk(one)),
         Kind::DiskFull => {
             // Below the floor writes are refused; below a few bytes nothing at all can be written.
             let free = if random.random_ratio(2, 3) { 1 << 20 } else { 16 };
-            steps.lasting(Action::LeaveFree(one, free), Action::DiskRight(one));
+            steps.lasting(Action::LeaveFree(one, free), Action::RepairDisk(one));
         }
         Kind::SlowDisk => {
             // If all disks are slow at once, a power loss finds many writes unsynced.
@@ -288,18 +288,18 @@ pub(crate) fn draw(
         Kind::OneWay => steps.one_way(one, other),
         Kind::Mute => {
             nodes[1..].iter().for_each(|other| steps.one_way(one, *other));
-            steps.unanswering(one, targets.clients);
+            steps.drop_replies(one, targets.clients);
         }
         Kind::AskedAgain => {
             nodes[1..].iter().for_each(|node| steps.partition(one, *node));
             // The isolated node receives either the retries or the first attempts.
-            let unheard = if random.random() { other } else { one };
+            let muted = if random.random() { other } else { one };
             if random.random_ratio(1, 3) {
-                steps.unanswering(unheard, targets.clients);
+                steps.drop_replies(muted, targets.clients);
             } else {
                 // Clients avoid a node that is unresponsive for long, so let some of its replies through.
                 let clients: Vec<_> = (0..targets.clients).map(Party::Client).collect();
-                steps.losing_answers(unheard, &clients, random);
+                steps.drop_replies_repeatedly(muted, &clients, random);
             }
         }
         Kind::Ring => {
@@ -332,7 +332,7 @@ pub(crate) fn draw(
             let latency = between(random, 50, 600);
             for other in &nodes[1..] {
                 let slow = Action::Latency(one, *other, latency);
-                steps.lasting(slow, Action::LatencyRight(one, *other));
+                steps.lasting(slow, Action::RestoreLatency(one, *other));
             }
         }
         Kind::SlowWay => {
@@ -343,57 +343,59 @@ pub(crate) fn draw(
             let towards = random.random_ratio(2, 3);
             for other in &nodes[1..] {
                 let (from, to) = if towards { (*other, one) } else { (one, *other) };
-                steps.lasting(Action::Delay(from, to, more), Action::Hasten(from, to, more));
+                steps.lasting(Action::Delay(from, to, more), Action::RemoveDelay(from, to, more));
             }
             // A node's stale view affects others only if it is a leader, so often make it one first.
             if random.random() {
                 let before = from.saturating_sub(between(random, 100, 500));
                 (0..3).for_each(|_| steps.at(before, Action::Transfer(one)));
                 if random.random() {
-                    steps.again_and_again(random, 200, 1_500, |_| Action::Transfer(other));
+                    steps.repeat(random, 200, 1_500, |_| Action::Transfer(other));
                 }
             }
         }
         Kind::Reset => {
             let other = if random.random() { Party::Node(other) } else { client };
             let (a, b) = (Party::Node(one), other);
-            steps.again_and_again(random, 50, 800, |random| {
+            steps.repeat(random, 50, 800, |random| {
                 if random.random() { Action::Reset(a, b) } else { Action::Reset(b, a) }
             });
         }
-        Kind::ReplyLost => steps.losing_answers(one, &[client], random),
+        Kind::ReplyLost => steps.drop_replies_repeatedly(one, &[client], random),
         Kind::Skew => {
             let ahead = random.random_range(-200..=200);
-            steps.lasting(Action::Skew(one, ahead), Action::ClockRight(one));
+            steps.lasting(Action::Skew(one, ahead), Action::ResetClock(one));
         }
         Kind::FarSkew => {
-            let liar = targets.liar;
+            let skewed_node = targets.skewed_node;
             // A node does not rely on its wall clock alone, but cannot notice it if both clocks jump.
             let wrong = match random.random_range(0..4) {
-                0 => Action::Skew(liar, 10_000),
-                1 => Action::Skew(liar, -10_000),
-                _ => Action::Leap(liar, Duration::from_secs(10)),
+                0 => Action::Skew(skewed_node, 10_000),
+                1 => Action::Skew(skewed_node, -10_000),
+                _ => Action::Leap(skewed_node, Duration::from_secs(10)),
             };
-            steps.lasting(wrong, Action::ClockRight(liar));
+            steps.lasting(wrong, Action::ResetClock(skewed_node));
         }
         Kind::Strobe => {
             let far = *[150, 600, 5_000].choose(random).unwrap_or(&150);
-            let liar = targets.liar;
-            steps.again_and_again(random, 50, 500, |random| {
-                Action::Skew(liar, random.random_range(-far..=far))
+            let skewed_node = targets.skewed_node;
+            steps.repeat(random, 50, 500, |random| {
+                Action::Skew(skewed_node, random.random_range(-far..=far))
             });
-            steps.at(until, Action::ClockRight(liar));
+            steps.at(until, Action::ResetClock(skewed_node));
         }
         Kind::Drift => {
             let ppm = random.random_range(-50_000..=50_000);
-            steps.lasting(Action::Drift(targets.liar, ppm), Action::ClockRight(targets.liar));
+            steps.lasting(
+                Action::Drift(targets.skewed_node, ppm),
+                Action::ResetClock(targets.skewed_node),
+            );
         }
         Kind::Transfer => steps.at(from, Action::Transfer(one)),
         Kind::TransferStorm => {
             let nodes = targets.nodes;
-            steps.again_and_again(random, 50, 700, |random| {
-                Action::Transfer(random.random_range(1..=nodes))
-            });
+            steps
+                .repeat(random, 50, 700, |random| Action::Transfer(random.random_range(1..=nodes)));
         }
         Kind::CrashInSnapshot => {
             // Half of the crashes are at the steps that replace the old rows by the new.
@@ -435,9 +437,9 @@ pub(crate) fn draw_late_transfers(
     let until = from + between(random, 4_000, 8_000);
     let mut steps = Steps { from, until, actions: Vec::new() };
     for other in &nodes[1..] {
-        steps.lasting(Action::Delay(*other, late, more), Action::Hasten(*other, late, more));
+        steps.lasting(Action::Delay(*other, late, more), Action::RemoveDelay(*other, late, more));
     }
-    steps.again_and_again(random, 100, 400, |random| {
+    steps.repeat(random, 100, 400, |random| {
         let to = if random.random() { 0 } else { random.random_range(1..nodes.len()) };
         Action::Transfer(nodes[to])
     });
@@ -485,7 +487,7 @@ impl Steps {
 
     fn one_way(&mut self, from: u32, to: u32) {
         let (from, to) = (Party::Node(from), Party::Node(to));
-        self.lasting(Action::Cut(from, to), Action::Mend(from, to));
+        self.lasting(Action::Cut(from, to), Action::Heal(from, to));
     }
 
     fn partition(&mut self, a: u32, b: u32) {
@@ -494,10 +496,10 @@ impl Steps {
     }
 
     /// Drops a node's replies to clients.
-    fn unanswering(&mut self, node: u32, clients: u32) {
+    fn drop_replies(&mut self, node: u32, clients: u32) {
         let node = Party::Node(node);
         for client in (0..clients).map(Party::Client) {
-            self.lasting(Action::Cut(node, client), Action::Mend(node, client));
+            self.lasting(Action::Cut(node, client), Action::Heal(node, client));
             // The lost replies leave a gap in the connection. Without a reset the client would wait for its
             // deadline.
             self.at(self.until, Action::Reset(client, node));
@@ -505,14 +507,14 @@ impl Steps {
     }
 
     /// Repeatedly drops a node's replies to clients for a while.
-    fn losing_answers(&mut self, node: u32, clients: &[Party], random: &mut SmallRng) {
+    fn drop_replies_repeatedly(&mut self, node: u32, clients: &[Party], random: &mut SmallRng) {
         let node = Party::Node(node);
         let mut at = self.from;
         while at < self.until {
             let lost = between(random, 20, 400);
             for client in clients {
                 self.at(at, Action::Cut(node, *client));
-                self.at(at + lost, Action::Mend(node, *client));
+                self.at(at + lost, Action::Heal(node, *client));
                 // The reply is lost, so without a reset the client would wait for its deadline.
                 self.at(at + lost, Action::Reset(*client, node));
             }
@@ -525,7 +527,7 @@ impl Steps {
         self.from + between(random, 0, lasts)
     }
 
-    fn again_and_again(
+    fn repeat(
         &mut self,
         random: &mut SmallRng,
         from_ms: u64,

@@ -18,7 +18,7 @@ use crate::violation::Check;
 /// More space than any run needs.
 const PLENTY: u64 = 1 << 40;
 /// How often the administrator checks for work.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The fault injector.
 pub(crate) struct Nemesis {
@@ -61,13 +61,13 @@ impl Nemesis {
     pub(crate) fn run_until(&mut self, cluster: &mut Cluster, until: Duration) -> Result<()> {
         while cluster.now() < until {
             cluster.step()?;
-            self.look(cluster)?;
+            self.check_failures(cluster)?;
         }
         Ok(())
     }
 
     /// Checks that a fault explains every fatal error.
-    pub(crate) fn look(&mut self, cluster: &mut Cluster) -> Result<()> {
+    pub(crate) fn check_failures(&mut self, cluster: &mut Cluster) -> Result<()> {
         for (node, why) in cluster.failures() {
             if why.contains("ALARM") {
                 bail!(Check::Alarm.found(format!("node {node} stopped: {why}")));
@@ -97,11 +97,11 @@ impl Nemesis {
             }
             Action::LeaveFree(node, bytes) => {
                 self.may_stop.insert(node);
-                cluster.leave_free(node, bytes);
+                cluster.set_free_space(node, bytes);
             }
-            Action::DiskRight(node) => {
-                cluster.spare_next_sync(node);
-                cluster.leave_free(node, PLENTY);
+            Action::RepairDisk(node) => {
+                cluster.cancel_sync_failure(node);
+                cluster.set_free_space(node, PLENTY);
                 self.revive(cluster, node);
             }
             Action::Revive(node) => self.revive(cluster, node),
@@ -110,18 +110,18 @@ impl Nemesis {
                 let (from, to) = (self.host(cluster, from), self.host(cluster, to));
                 cluster.cut_hosts(&from, &to);
             }
-            Action::Mend(from, to) => {
+            Action::Heal(from, to) => {
                 let (from, to) = (self.host(cluster, from), self.host(cluster, to));
-                cluster.mend_hosts(&from, &to);
+                cluster.heal_hosts(&from, &to);
             }
             Action::Hold(a, b) => cluster.hold(a, b),
             Action::Release(a, b) => cluster.release(a, b),
             Action::Pause(node) => cluster.pause(node),
             Action::Resume(node) => cluster.resume(node),
             Action::Latency(a, b, latency) => cluster.set_latency(a, b, (latency / 4, latency)),
-            Action::LatencyRight(a, b) => cluster.mend_latency(a, b),
+            Action::RestoreLatency(a, b) => cluster.restore_latency(a, b),
             Action::Delay(from, to, more) => cluster.delay(from, to, more),
-            Action::Hasten(from, to, less) => cluster.hasten(from, to, less),
+            Action::RemoveDelay(from, to, less) => cluster.remove_delay(from, to, less),
             Action::Reset(host, peer) => {
                 let (host, peer) = (self.host(cluster, host), self.host(cluster, peer));
                 cluster.reset_hosts(&host, &peer);
@@ -129,7 +129,7 @@ impl Nemesis {
             Action::Skew(node, ahead_ms) => cluster.skew(node, ahead_ms),
             Action::Leap(node, ahead) => cluster.leap(node, ahead),
             Action::Drift(node, ppm) => cluster.drift(node, ppm),
-            Action::ClockRight(node) => cluster.set_clock_right(node),
+            Action::ResetClock(node) => cluster.reset_clock(node),
             Action::Transfer(to) => self.admin.transfers.lock().expect(NO_PANIC).push_back(to),
             Action::SplitRange => {
                 self.admin.splits.fetch_add(1, Ordering::Relaxed);
@@ -146,10 +146,10 @@ impl Nemesis {
     }
 
     /// Ends every fault, but does not restart the nodes in `but`.
-    pub(crate) fn spare(&mut self, cluster: &mut Cluster, but: &BTreeSet<u32>) {
+    pub(crate) fn heal_except(&mut self, cluster: &mut Cluster, except: &BTreeSet<u32>) {
         self.admin.transfers.lock().expect(NO_PANIC).clear();
         cluster.heal();
-        cluster.hasten_all();
+        cluster.remove_all_delays();
         cluster.release_all();
         cluster.crash_at(latitude_consensus::Step::ALL[0], 0);
         let nodes = cluster.nodes();
@@ -157,12 +157,12 @@ impl Nemesis {
             nodes
                 .iter()
                 .filter(|other| *other != node)
-                .for_each(|o| cluster.mend_latency(*node, *o));
-            cluster.spare_next_sync(*node);
-            cluster.leave_free(*node, PLENTY);
+                .for_each(|o| cluster.restore_latency(*node, *o));
+            cluster.cancel_sync_failure(*node);
+            cluster.set_free_space(*node, PLENTY);
             cluster.slow_disk(*node, Duration::ZERO);
-            cluster.set_clock_right(*node);
-            if !but.contains(node) {
+            cluster.reset_clock(*node);
+            if !except.contains(node) {
                 self.down.remove(node);
                 self.may_stop.remove(node);
                 cluster.restart(*node);
@@ -173,7 +173,7 @@ impl Nemesis {
     /// Ends every fault.
     pub(crate) fn end(&mut self, cluster: &mut Cluster) {
         self.admin.stop.store(true, Ordering::Relaxed);
-        self.spare(cluster, &BTreeSet::new());
+        self.heal_except(cluster, &BTreeSet::new());
     }
 
     fn host(&self, cluster: &Cluster, party: Party) -> Arc<str> {
@@ -185,7 +185,7 @@ impl Nemesis {
 }
 
 /// The timeout for sealing or admitting an origin. The run continues after a timeout.
-const LEAVES_WITHIN: Duration = Duration::from_secs(1);
+const ORIGIN_TIMEOUT: Duration = Duration::from_secs(1);
 const NO_PANIC: &str = "no thread panics while holding this lock";
 
 impl Admin {
@@ -194,7 +194,7 @@ impl Admin {
         keys.shuffle(&mut random);
         let mut done = 0;
         while !self.stop.load(Ordering::Relaxed) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if done < self.splits.load(Ordering::Relaxed)
                 && let Some((keyspace, key)) = keys.pop()
             {
@@ -208,7 +208,7 @@ impl Admin {
     /// origin of the range, or admits it again. The results are only logged.
     async fn run(&self, mut host: ClientHost) {
         while !self.stop.load(Ordering::Relaxed) {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let next = self.transfers.lock().expect(NO_PANIC).pop_front();
             let Some(to) = next else { continue };
             let draw = host.random.random_range(0..64);
@@ -219,24 +219,24 @@ impl Admin {
             {
                 let range = ranges[draw % ranges.len()].range_id;
                 let moved = admin.transfer_leader(RangeId(range), NodeId(to)).await;
-                host.say(&format!("r{range} to node {to}: {:?}", moved.map(drop)));
+                host.log(&format!("r{range} to node {to}: {:?}", moved.map(drop)));
                 if let Some(nodes) = self.moves.filter(|_| host.random.random()) {
                     let replicas = &ranges[draw % ranges.len()].replicas;
                     let from = NodeId(replicas[draw % replicas.len()].node);
                     let to = NodeId(host.random.random_range(1..=nodes));
                     // The move continues in the background.
                     let begun = admin.move_replica(RangeId(range), from, to, Duration::ZERO).await;
-                    host.say(&format!("r{range} from {from} to {to}: {begun:?}"));
+                    host.log(&format!("r{range} from {from} to {to}: {begun:?}"));
                 }
                 // The other nodes still accept local writes.
                 let (range, node) = (RangeId(range), NodeId(2));
                 let set = match leaves {
-                    Some(true) => admin.seal(range, node, LEAVES_WITHIN).await,
-                    Some(false) => admin.admit(range, node, LEAVES_WITHIN).await,
+                    Some(true) => admin.seal(range, node, ORIGIN_TIMEOUT).await,
+                    Some(false) => admin.admit(range, node, ORIGIN_TIMEOUT).await,
                     None => continue,
                 };
                 let state = set.map(|origin| origin.state().as_str_name());
-                host.say(&format!("{node} in {range}: {state:?}"));
+                host.log(&format!("{node} in {range}: {state:?}"));
             }
         }
     }

@@ -40,12 +40,12 @@ pub(crate) struct Plan {
     pub(crate) lasts: Duration,
     /// The nodes that stay unavailable while the others are healthy again. Every range has a quorum without
     /// them.
-    pub(crate) away: Vec<Away>,
+    pub(crate) unavailable: Vec<Unavailable>,
 }
 
 /// A node that stays unavailable.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Away {
+pub(crate) struct Unavailable {
     pub(crate) node: u32,
     /// Whether it is down. Otherwise it is isolated.
     pub(crate) down: bool,
@@ -65,15 +65,15 @@ impl Plan {
             ..workload
         };
         let workload = match length {
-            Length::Short => hurried(workload, &mut random("hurry")),
-            Length::Long => unhurried(workload, &mut random("long")),
+            Length::Short => high_rate(workload, &mut random("hurry")),
+            Length::Long => low_rate(workload, &mut random("long")),
         };
         let random = &mut random("faults");
-        let liar = random.random_range(1..=layout.nodes);
+        let skewed_node = random.random_range(1..=layout.nodes);
         let targets = Targets {
             nodes: layout.nodes,
             clients: workload.clients,
-            liar,
+            skewed_node,
             victim: random.random::<bool>().then(|| random.random_range(1..=layout.nodes)),
             regions: layout.regions.len().max(1) as u32,
             timeout: layout.settings().election_timeout_max,
@@ -126,8 +126,8 @@ impl Plan {
         steps.extend(losses_in_snapshots(layout.nodes, lasts, &mut random_of(seed, "losses")));
         steps.extend(splits(lasts, &mut random_of(seed, "splits")));
         steps.sort_by_key(|(at, _)| *at);
-        let away = away(&layout, &workload, liar, random);
-        Self { layout, leases, workload, faults, steps, lasts, away }
+        let unavailable = unavailable(&layout, &workload, skewed_node, random);
+        Self { layout, leases, workload, faults, steps, lasts, unavailable }
     }
 }
 
@@ -257,7 +257,7 @@ fn with_local(workload: Workload, random: &mut SmallRng) -> Workload {
 
 /// Half of the runs have more clients that hardly pause: some bugs need several operations within one round
 /// trip.
-fn hurried(workload: Workload, random: &mut SmallRng) -> Workload {
+fn high_rate(workload: Workload, random: &mut SmallRng) -> Workload {
     if random.random() {
         return workload;
     }
@@ -270,7 +270,7 @@ fn hurried(workload: Workload, random: &mut SmallRng) -> Workload {
 }
 
 /// Slows the clients of a long run down, so that the checkers can hold its operations.
-fn unhurried(workload: Workload, random: &mut SmallRng) -> Workload {
+fn low_rate(workload: Workload, random: &mut SmallRng) -> Workload {
     let most = *[1_000, 3_000, 8_000].choose(random).unwrap_or(&3_000);
     Workload { pause_ms: (100, most), chases: workload.chases.min(1), ..workload }
 }
@@ -291,15 +291,20 @@ fn kinds(random: &mut SmallRng) -> Vec<Kind> {
     kinds
 }
 
-fn away(layout: &Layout, workload: &Workload, liar: u32, random: &mut SmallRng) -> Vec<Away> {
+fn unavailable(
+    layout: &Layout,
+    workload: &Workload,
+    skewed_node: u32,
+    random: &mut SmallRng,
+) -> Vec<Unavailable> {
     let quorum_is_of_all = layout.nodes == 3 || workload.on_all_nodes;
     let many = if quorum_is_of_all { (layout.nodes - 1) / 2 } else { 1 };
     // A clock that was far ahead runs slow until it is correct, and its node is fenced until then.
-    let mut away = BTreeSet::from([liar]);
-    while away.len() < many as usize {
-        away.insert(random.random_range(1..=layout.nodes));
+    let mut unavailable = BTreeSet::from([skewed_node]);
+    while unavailable.len() < many as usize {
+        unavailable.insert(random.random_range(1..=layout.nodes));
     }
-    away.into_iter().map(|node| Away { node, down: random.random() }).collect()
+    unavailable.into_iter().map(|node| Unavailable { node, down: random.random() }).collect()
 }
 
 #[cfg(test)]
@@ -307,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_of_the_first_runs_have_local_writes_and_little_room_for_what_is_not_folded() {
+    fn some_of_the_first_runs_have_local_writes_and_a_small_unfolded_quota() {
         let plans = (0..60).map(|seed| Plan::of(seed, Length::Short));
         let quota = |plan: &Plan| plan.layout.limits.unfolded_bytes_max;
         let tight = plans.filter(|plan| quota(plan) < 2 << 10 && plan.workload.local > 0);
@@ -329,13 +334,17 @@ mod tests {
             let downs = count(|action| matches!(action, Action::Down(..)));
             assert_eq!(downs, count(|action| matches!(action, Action::Up(_))), "seed {seed}");
             let cuts = count(|action| matches!(action, Action::Cut(..)));
-            assert_eq!(cuts, count(|action| matches!(action, Action::Mend(..))), "seed {seed}");
+            assert_eq!(cuts, count(|action| matches!(action, Action::Heal(..))), "seed {seed}");
             let holds = count(|action| matches!(action, Action::Hold(..)));
             assert_eq!(holds, count(|action| matches!(action, Action::Release(..))), "seed {seed}");
             let delays = count(|action| matches!(action, Action::Delay(..)));
-            assert_eq!(delays, count(|action| matches!(action, Action::Hasten(..))), "seed {seed}");
-            let away = plan.away.len() as u32;
-            assert!(2 * away < plan.layout.nodes && away > 0, "seed {seed}");
+            assert_eq!(
+                delays,
+                count(|action| matches!(action, Action::RemoveDelay(..))),
+                "seed {seed}"
+            );
+            let unavailable = plan.unavailable.len() as u32;
+            assert!(2 * unavailable < plan.layout.nodes && unavailable > 0, "seed {seed}");
         }
         assert_eq!(drawn.len(), Kind::ALL.len());
     }

@@ -15,7 +15,7 @@ use latitude_range::Content;
 use latitude_types::{CommitTimestamp, Key, Writer};
 use rand::seq::IndexedRandom;
 
-use super::{Client, NO_PANIC, Shared, Went};
+use super::{Client, NO_PANIC, OpOutcome, Shared};
 use crate::cluster::ClientHost;
 use crate::violation::Check;
 
@@ -43,7 +43,7 @@ impl Shared {
             }
             _ => keyspace,
         };
-        host.say(&format!("{} reads {key} {level}, no staler than {bound:?}", client.process));
+        host.log(&format!("{} reads {key} {level}, no staler than {bound:?}", client.process));
         self.recorder.invoke(client.process, nanos(host), read(Value::Absent), extras)?;
         let sent = host.now();
         match keyspace.get(&key).await {
@@ -63,19 +63,19 @@ impl Shared {
                     if let (Some((_, index)), Some(time)) = (receipt.log, receipt.as_of)
                         && is_log(level)
                     {
-                        host.told(receipt.range, index, time);
+                        host.on_receipt(receipt.range, index, time);
                     }
                 }
                 let version = answer.value.as_ref().and_then(|value| version(&value.version));
                 let value = answer.value.map(|value| decode(&value.bytes)).transpose()?;
-                host.say(&format!("{} has read {key} = {value:?}", client.process));
+                host.log(&format!("{} has read {key} = {value:?}", client.process));
                 let seen = value.map_or(Value::Absent, Value::Integer);
                 let extras = Extras { version, is_final, ..Extras::default() };
                 self.recorder.ok(client.process, nanos(host), read(seen), extras)?;
                 Ok(Some(value))
             }
             Err(error) => {
-                host.say(&format!("{} could not read: {error}", client.process));
+                host.log(&format!("{} could not read: {error}", client.process));
                 expected(&error)?;
                 self.recorder.fail(client.process, nanos(host), Extras::default())?;
                 Ok(None)
@@ -97,7 +97,7 @@ impl Shared {
     ) -> Result<()> {
         let until = (from + SCANNED_MAX).min(self.workload.keys);
         let (start, end) = (self.workload.key(from), self.workload.key(until));
-        host.say(&format!("{} scans {start}..{end} {level}", client.process));
+        host.log(&format!("{} scans {start}..{end} {level}", client.process));
         let mut readers = Vec::new();
         for at in from..until {
             let (process, key) = (self.recorder.process(), self.workload.key(at));
@@ -112,7 +112,7 @@ impl Shared {
         let page = match keyspace.scan(Scan::span(&start, &end)).await {
             Ok(answer) => answer.value,
             Err(error) => {
-                host.say(&format!("{} could not scan: {error}", client.process));
+                host.log(&format!("{} could not scan: {error}", client.process));
                 expected(&error)?;
                 for (_, process, _) in readers {
                     self.recorder.fail(process, nanos(host), Extras::default())?;
@@ -125,8 +125,8 @@ impl Shared {
             || rows.len() < page.rows.len()
             || !page.rows.is_sorted_by_key(|row| &row.key)
         {
-            let what = format!("a scan of {start}..{end} gave {:?}", page);
-            return Err(Check::Answers.found(what).into());
+            let message = format!("a scan of {start}..{end} gave {:?}", page);
+            return Err(Check::Answers.found(message).into());
         }
         for (at, process, key) in readers {
             let row = rows.get(key.as_bytes());
@@ -134,7 +134,7 @@ impl Shared {
                 self.freshness.seen(at, sent, Duration::ZERO, row.map(|row| &row.version))?;
             }
             let value = row.map(|row| decode(&row.value)).transpose()?;
-            host.say(&format!("{process} has scanned {key} = {value:?}"));
+            host.log(&format!("{process} has scanned {key} = {value:?}"));
             let version = row.and_then(|row| version(&row.version));
             let value = value.map_or(Value::Absent, Value::Integer);
             let extras = Extras { version, ..Extras::default() };
@@ -162,13 +162,13 @@ impl Shared {
         client: &mut Client,
         at: u32,
         level: Level,
-    ) -> Result<Went> {
+    ) -> Result<OpOutcome> {
         let key = self.workload.key(at);
         let value = self.next_value.fetch_add(1, Ordering::Relaxed);
         let write = vec![MicroOp::Write { key: key.clone(), value }];
         let extras = client.extras(level);
-        self.note_sent(at, value);
-        host.say(&format!("{} writes {key} = {value} {level}", client.process));
+        self.record_sent(at, value);
+        host.log(&format!("{} writes {key} = {value} {level}", client.process));
         self.recorder.invoke(client.process, nanos(host), write.clone(), extras)?;
         match keyspace.put(&key, self.workload.encode(value)).await {
             Ok(answer) => {
@@ -190,11 +190,11 @@ impl Shared {
         client: &mut Client,
         at: u32,
         level: Level,
-    ) -> Result<Went> {
+    ) -> Result<OpOutcome> {
         let key = self.workload.key(at);
         let delete = vec![MicroOp::Delete { key: key.clone() }];
         let extras = client.extras(level);
-        host.say(&format!("{} deletes {key} {level}", client.process));
+        host.log(&format!("{} deletes {key} {level}", client.process));
         self.recorder.invoke(client.process, nanos(host), delete.clone(), extras)?;
         self.freshness.deletes(at);
         match keyspace.delete(&key).await {
@@ -207,11 +207,11 @@ impl Shared {
                 self.wrote(host, client, at, "has deleted", delete, &answer.value)
             }
             Err(error) => {
-                let went = self.failed(host, client, &error)?;
-                if matches!(went, Went::Failed) {
+                let result = self.failed(host, client, &error)?;
+                if matches!(result, OpOutcome::Failed) {
                     self.freshness.not_deleted(at);
                 }
-                Ok(went)
+                Ok(result)
             }
         }
     }
@@ -224,13 +224,13 @@ impl Shared {
         at: u32,
         from: Option<i64>,
         level: Level,
-    ) -> Result<Went> {
+    ) -> Result<OpOutcome> {
         let key = self.workload.key(at);
         let to = self.next_value.fetch_add(1, Ordering::Relaxed);
         let compare = vec![MicroOp::CompareAndSet { key: key.clone(), from, to }];
         let extras = client.extras(level);
-        self.note_sent(at, to);
-        host.say(&format!("{} sets {key} from {from:?} to {to} {level}", client.process));
+        self.record_sent(at, to);
+        host.log(&format!("{} sets {key} from {from:?} to {to} {level}", client.process));
         self.recorder.invoke(client.process, nanos(host), compare.clone(), extras)?;
         let encode = |value| self.workload.encode(value);
         let condition = from.map_or(Expected::Absent, |from| Expected::Value(encode(from).into()));
@@ -244,9 +244,9 @@ impl Shared {
             Ok(CasOutcome::Mismatch { found }) => {
                 let version = found.as_ref().and_then(version);
                 let extras = Extras { version, ..Extras::default() };
-                host.say(&format!("{} found another value in {key}", client.process));
+                host.log(&format!("{} found another value in {key}", client.process));
                 self.recorder.mismatch(client.process, nanos(host), extras)?;
-                Ok(Went::Ok)
+                Ok(OpOutcome::Ok)
             }
             Err(error) => self.failed(host, client, &error),
         }
@@ -261,28 +261,28 @@ impl Shared {
         what: &str,
         write: Vec<MicroOp>,
         written: &WriteTime,
-    ) -> Result<Went> {
+    ) -> Result<OpOutcome> {
         let extras = Extras { version: version(written), ..Extras::default() };
         let key = self.workload.key(at);
         host.wrote(client.seen, written);
-        host.say(&format!("{} {what} {key} at {:?}", client.process, extras.version));
-        self.note_written(at, client);
+        host.log(&format!("{} {what} {key} at {:?}", client.process, extras.version));
+        self.record_written(at, client);
         self.recorder.ok(client.process, nanos(host), write, extras)?;
-        Ok(Went::Ok)
+        Ok(OpOutcome::Ok)
     }
 
     /// Records a failure. After an unknown outcome the client continues as a new process, with the session
     /// state of the last reply.
-    fn failed(&self, host: &ClientHost, client: &mut Client, error: &Error) -> Result<Went> {
-        host.say(&format!("{} failed: {error}", client.process));
+    fn failed(&self, host: &ClientHost, client: &mut Client, error: &Error) -> Result<OpOutcome> {
+        host.log(&format!("{} failed: {error}", client.process));
         expected(error)?;
         if error.may_have_applied() {
             let process = self.recorder.info(client.process, nanos(host), Extras::default())?;
             client.token_from = Some(std::mem::replace(&mut client.process, process));
-            return Ok(Went::Unknown);
+            return Ok(OpOutcome::Unknown);
         }
         self.recorder.fail(client.process, nanos(host), Extras::default())?;
-        Ok(Went::Failed)
+        Ok(OpOutcome::Failed)
     }
 }
 

@@ -56,18 +56,18 @@ impl Others {
         let (maps, flags, siblings) = (of(MAPS), of(FLAGS), of(SIBLINGS));
         let field = format!("f{}", host.random.random_range(0..FIELDS));
         let what = host.random.random_range(0..10);
-        host.say(&format!("does {what} to a map, a flag or siblings"));
-        let went = match what {
+        host.log(&format!("does {what} to a map, a flag or siblings"));
+        let result = match what {
             0..3 => maps.map_put(KEY, field, self.value()).await.map(drop),
             3 => maps.map_remove(KEY, field).await.map(drop),
             4 if host.random.random_ratio(1, 4) => maps.delete(KEY).await.map(drop),
-            4 => return self.look(&maps, &siblings).await,
+            4 => return self.check_reads(&maps, &siblings).await,
             5 => flags.enable(KEY).await.map(drop),
             6 => flags.disable(KEY).await.map(drop),
             _ => self.write_sibling(host, &siblings).await,
         };
-        host.say(&format!("doing {what}: {went:?}"));
-        went.or_else(|error| expected(&error))
+        host.log(&format!("doing {what}: {result:?}"));
+        result.or_else(|error| expected(&error))
     }
 
     /// A unique value.
@@ -89,7 +89,7 @@ impl Others {
         }
     }
 
-    async fn look(&self, maps: &Keyspace, siblings: &Keyspace) -> Result<()> {
+    async fn check_reads(&self, maps: &Keyspace, siblings: &Keyspace) -> Result<()> {
         let fields = match maps.fields(KEY).await {
             Ok(answer) => answer.value,
             Err(error) => return expected(&error),
@@ -111,7 +111,7 @@ impl Others {
     }
 
     /// Checks that the final values of a key, after everything is folded, were written by a client.
-    pub(super) fn ends_as(&self, held: Held) -> Result<()> {
+    pub(super) fn check_final(&self, held: Held) -> Result<()> {
         match held.value {
             TypedValue::Map(fields) => {
                 self.must_be_written(fields.into_iter().map(|(_, value)| value))

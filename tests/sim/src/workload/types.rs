@@ -33,11 +33,11 @@ const SETS: &str = "sim-sets";
 const KEYS: u32 = 2;
 /// The counter that is reset and deleted. It is not in the history, because the counter checker supports only
 /// sums.
-const ENDED: &str = "t1";
+const RESETTABLE: &str = "t1";
 /// Elements that are added repeatedly, even while clients remove them. All others are added once.
 const SHARED: std::ops::Range<i64> = -3..0;
 /// The shared element of [`Workload::one_element`].
-const THE_ONE: i64 = -1;
+const CONTENDED: i64 = -1;
 
 /// The counters and sets, and their history.
 pub(super) struct Typed {
@@ -46,7 +46,7 @@ pub(super) struct Typed {
 }
 
 /// A session on counters and sets, and its process in their history.
-pub(super) struct Asker {
+pub(super) struct TypedSession {
     pub(super) session: Session,
     process: u64,
     /// The process whose session it continues.
@@ -54,21 +54,21 @@ pub(super) struct Asker {
 }
 
 /// The client, session and level of an operation.
-struct Turn<'a> {
+struct Call<'a> {
     host: &'a mut ClientHost,
-    asker: &'a mut Asker,
+    typed_session: &'a mut TypedSession,
     level: Level,
 }
 
-impl Turn<'_> {
+impl Call<'_> {
     fn keyspace(&self, name: &str) -> Keyspace {
         let keyspace = self.host.client.keyspace(name).with_timeout(TIMEOUT);
-        keyspace.with_level(self.level).with_session(self.asker.session.clone())
+        keyspace.with_level(self.level).with_session(self.typed_session.session.clone())
     }
 }
 
 /// An operation in flight.
-type Answering<'a, T> = LocalBoxFuture<'a, Result<Answer<T>, Error>>;
+type InFlight<'a, T> = LocalBoxFuture<'a, Result<Answer<T>, Error>>;
 
 impl Default for Typed {
     fn default() -> Self {
@@ -123,213 +123,223 @@ pub(super) fn keys() -> impl Iterator<Item = (&'static str, String)> {
 
 impl Typed {
     /// A session that has seen nothing yet.
-    pub(super) fn asker(&self) -> Asker {
-        Asker { session: Session::new(), process: self.recorder.process(), token_from: None }
+    pub(super) fn typed_session(&self) -> TypedSession {
+        TypedSession { session: Session::new(), process: self.recorder.process(), token_from: None }
     }
 
     /// One operation on a counter or a set.
     pub(super) async fn operate(
         &self,
         host: &mut ClientHost,
-        asker: &mut Asker,
+        typed_session: &mut TypedSession,
         level: Level,
         one_element: bool,
     ) -> Result<()> {
-        let turn = &mut Turn { host, asker, level };
-        let key = format!("t{}", turn.host.random.random_range(0..KEYS));
-        if one_element && turn.host.random.random_ratio(4, 5) {
-            return match turn.host.random.random_range(0..6) {
-                0..3 => self.add_element(turn, "t0", THE_ONE).await,
-                3 => self.remove_element(turn, "t0").await,
-                _ => self.remove_unread(turn, "t0").await,
+        let call = &mut Call { host, typed_session, level };
+        let key = format!("t{}", call.host.random.random_range(0..KEYS));
+        if one_element && call.host.random.random_ratio(4, 5) {
+            return match call.host.random.random_range(0..6) {
+                0..3 => self.add_element(call, "t0", CONTENDED).await,
+                3 => self.remove_element(call, "t0").await,
+                _ => self.remove_unread(call, "t0").await,
             };
         }
-        match turn.host.random.random_range(0..16) {
-            0..4 => self.add(turn, &key).await,
-            4 => self.read_counter(turn, &key).await,
-            5 => self.end_or_bound(turn, &key).await,
+        match call.host.random.random_range(0..16) {
+            0..4 => self.add(call, &key).await,
+            4 => self.read_counter(call, &key).await,
+            5 => self.end_or_bound(call, &key).await,
             6..12 => {
-                let element = match turn.host.random.random() {
-                    true => turn.host.random.random_range(SHARED),
+                let element = match call.host.random.random() {
+                    true => call.host.random.random_range(SHARED),
                     false => self.next.fetch_add(1, Ordering::Relaxed),
                 };
-                self.add_element(turn, &key, element).await
+                self.add_element(call, &key, element).await
             }
-            12..14 => self.remove_element(turn, &key).await,
+            12..14 => self.remove_element(call, &key).await,
             _ => {
-                let sets = turn.keyspace(SETS);
+                let sets = call.keyspace(SETS);
                 let delete = vec![MicroOp::Delete { key: of_set(&key) }];
                 let deleting = sets.delete(&key).boxed_local();
-                self.ask(turn, delete.clone(), deleting, |_| Ok(Some(delete))).await?;
+                self.invoke(call, delete.clone(), deleting, |_| Ok(Some(delete))).await?;
                 Ok(())
             }
         }
     }
 
-    async fn add(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
-        let amount = turn.host.random.random_range(1..=9);
+    async fn add(&self, call: &mut Call<'_>, key: &str) -> Result<()> {
+        let amount = call.host.random.random_range(1..=9);
         let add = MicroOp::Add { key: of_counter(key), amount };
-        let counters = turn.keyspace(COUNTERS);
+        let counters = call.keyspace(COUNTERS);
         let adding = async {
             let answer = counters.add(key, amount).await?;
             Ok(answer.map(AddOutcome::Applied))
         };
-        self.add_with(turn, key, add, adding.boxed_local()).await
+        self.add_with(call, key, add, adding.boxed_local()).await
     }
 
     /// A counter operation that needs the log. The first counter is never reset or deleted, so its sum stays
     /// exact.
-    async fn end_or_bound(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
-        if !turn.level.writes_through_log() {
-            turn.level = Level::Strict;
+    async fn end_or_bound(&self, call: &mut Call<'_>, key: &str) -> Result<()> {
+        if !call.level.writes_through_log() {
+            call.level = Level::Strict;
         }
-        let counters = turn.keyspace(COUNTERS);
-        if key == ENDED && turn.host.random.random() {
-            let went = match turn.host.random.random() {
+        let counters = call.keyspace(COUNTERS);
+        if key == RESETTABLE && call.host.random.random() {
+            let result = match call.host.random.random() {
                 true => counters.reset(key).await,
                 false => counters.delete(key).await,
             };
-            turn.host.say(&format!("ends {key}: {:?}", went.as_ref().map(drop)));
-            return went.map_or_else(|error| expected(&error), |_| Ok(()));
+            call.host.log(&format!("ends {key}: {:?}", result.as_ref().map(drop)));
+            return result.map_or_else(|error| expected(&error), |_| Ok(()));
         }
-        let random = &mut turn.host.random;
+        let random = &mut call.host.random;
         let (amount, high) = (random.random_range(1..=9), random.random_range(0..100));
         let add = MicroOp::BoundedAdd { key: of_counter(key), amount, low: i64::MIN, high };
         let adding = counters.add_within(key, amount, None, Some(high)).boxed_local();
-        self.add_with(turn, key, add, adding).await
+        self.add_with(call, key, add, adding).await
     }
 
     /// Adds to a counter. For a log write, also records the resulting sum.
     async fn add_with(
         &self,
-        turn: &mut Turn<'_>,
+        call: &mut Call<'_>,
         key: &str,
         add: MicroOp,
-        adding: Answering<'_, AddOutcome>,
+        adding: InFlight<'_, AddOutcome>,
     ) -> Result<()> {
-        if key == ENDED {
-            turn.host.say(&format!("adds to {key}"));
-            let went = adding.await;
-            turn.host.say(&format!("adding to {key}: {:?}", went.as_ref().map(drop)));
-            return went.map_or_else(|error| expected(&error), |_| Ok(()));
+        if key == RESETTABLE {
+            call.host.log(&format!("adds to {key}"));
+            let result = adding.await;
+            call.host.log(&format!("adding to {key}: {:?}", result.as_ref().map(drop)));
+            return result.map_or_else(|error| expected(&error), |_| Ok(()));
         }
-        let by_log = turn.level.writes_through_log();
+        let by_log = call.level.writes_through_log();
         let read = |value| MicroOp::Read { key: of_counter(key), value };
         let with = |sum| [vec![add.clone()], vec![read(sum)]].concat();
-        let asked = if by_log { with(Value::Absent) } else { vec![add.clone()] };
-        self.ask(turn, asked.clone(), adding, |outcome| match outcome {
+        let invoked = if by_log { with(Value::Absent) } else { vec![add.clone()] };
+        self.invoke(call, invoked.clone(), adding, |outcome| match outcome {
             AddOutcome::Applied(added) if by_log => match added.sum {
                 Some(sum) => Ok(Some(with(Value::Integer(sum)))),
                 None => bail!(Check::Answers.found("an add through the log returned no sum")),
             },
-            AddOutcome::Applied(_) => Ok(Some(asked)),
+            AddOutcome::Applied(_) => Ok(Some(invoked)),
             AddOutcome::OutOfBounds { .. } => Ok(None),
         })
         .await?;
         Ok(())
     }
 
-    async fn read_counter(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
+    async fn read_counter(&self, call: &mut Call<'_>, key: &str) -> Result<()> {
         let read = |value| vec![MicroOp::Read { key: of_counter(key), value }];
-        let counters = turn.keyspace(COUNTERS);
+        let counters = call.keyspace(COUNTERS);
         let reading = counters.counter(key).boxed_local();
-        if key == ENDED {
+        if key == RESETTABLE {
             return reading.await.map_or_else(|error| expected(&error), |_| Ok(()));
         }
         let seen = |sum: &i64| Ok(Some(read(Value::Integer(*sum))));
-        self.ask(turn, read(Value::Absent), reading, seen).await?;
+        self.invoke(call, read(Value::Absent), reading, seen).await?;
         Ok(())
     }
 
-    async fn add_element(&self, turn: &mut Turn<'_>, key: &str, element: i64) -> Result<()> {
-        let sets = turn.keyspace(SETS);
+    async fn add_element(&self, call: &mut Call<'_>, key: &str, element: i64) -> Result<()> {
+        let sets = call.keyspace(SETS);
         let add = vec![MicroOp::Add { key: of_set(key), amount: element }];
         let adding = sets.set_add(key, element.to_string()).boxed_local();
-        self.ask(turn, add.clone(), adding, |_| Ok(Some(add))).await?;
+        self.invoke(call, add.clone(), adding, |_| Ok(Some(add))).await?;
         Ok(())
     }
 
     /// Removes an element that was seen in the same session, at the same level.
-    async fn remove_element(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
-        let sets = turn.keyspace(SETS);
+    async fn remove_element(&self, call: &mut Call<'_>, key: &str) -> Result<()> {
+        let sets = call.keyspace(SETS);
         let read = |value| vec![MicroOp::Read { key: of_set(key), value }];
         let reading = sets.members(key).boxed_local();
         let seen = |members: &Vec<Bytes>| Ok(Some(read(Value::List(elements(members)?))));
-        let seen = self.ask(turn, read(Value::Absent), reading, seen).await?;
+        let seen = self.invoke(call, read(Value::Absent), reading, seen).await?;
         let Some(members) = seen else { return Ok(()) };
         // A remove lists the adds that its client has seen. Other nodes may have other adds of a shared
         // element.
-        let shared = turn.host.random.random_ratio(2, 3);
+        let shared = call.host.random.random_ratio(2, 3);
         let wanted = elements(&members)?.into_iter();
         let wanted = wanted.filter(|element| !shared || SHARED.contains(element));
-        let Some(element) = wanted.choose(&mut turn.host.random) else { return Ok(()) };
-        self.remove(turn, &sets, key, element).await
+        let Some(element) = wanted.choose(&mut call.host.random) else { return Ok(()) };
+        self.remove(call, &sets, key, element).await
     }
 
     /// Removes an element without a prior read or a session: the node that accepts it removes the adds that
     /// it has.
-    async fn remove_unread(&self, turn: &mut Turn<'_>, key: &str) -> Result<()> {
-        let Turn { host, level, .. } = turn;
+    async fn remove_unread(&self, call: &mut Call<'_>, key: &str) -> Result<()> {
+        let Call { host, level, .. } = call;
         let sets = host.client.without_session().keyspace(SETS);
         let sets = sets.with_timeout(TIMEOUT).with_level(*level);
-        let fresh = &mut Turn { host, asker: &mut self.asker(), level: *level };
-        self.remove(fresh, &sets, key, THE_ONE).await
+        let fresh = &mut Call { host, typed_session: &mut self.typed_session(), level: *level };
+        self.remove(fresh, &sets, key, CONTENDED).await
     }
 
     async fn remove(
         &self,
-        turn: &mut Turn<'_>,
+        call: &mut Call<'_>,
         sets: &Keyspace,
         key: &str,
         element: i64,
     ) -> Result<()> {
         let remove = vec![MicroOp::Remove { key: of_set(key), element }];
         let removing = sets.set_remove(key, element.to_string()).boxed_local();
-        self.ask(turn, remove.clone(), removing, |_| Ok(Some(remove))).await?;
+        self.invoke(call, remove.clone(), removing, |_| Ok(Some(remove))).await?;
         Ok(())
     }
 
     /// Records the invocation and the completion of an operation, and returns its result. `done` builds the
     /// completed operation, or returns `None` if an add was rejected as out of bounds.
-    async fn ask<T>(
+    async fn invoke<T>(
         &self,
-        turn: &mut Turn<'_>,
-        asked: Vec<MicroOp>,
-        answering: Answering<'_, T>,
+        call: &mut Call<'_>,
+        invoked: Vec<MicroOp>,
+        in_flight: InFlight<'_, T>,
         done: impl FnOnce(&T) -> Result<Option<Vec<MicroOp>>>,
     ) -> Result<Option<T>> {
-        let Turn { host, asker, level } = turn;
+        let Call { host, typed_session, level } = call;
         let shown = |operations: &[MicroOp]| {
             let of = operations.iter().map(|op| format!("{} {op}", op.key()));
             of.collect::<Vec<_>>().join(", ")
         };
-        let token_from = asker.token_from.take();
+        let token_from = typed_session.token_from.take();
         let extras = Extras { level: Some(level.to_string()), token_from, ..Extras::default() };
-        host.say(&format!("typed {} asks {} {level}", asker.process, shown(&asked)));
-        self.recorder.invoke(asker.process, nanos(host), asked, extras)?;
-        match answering.await {
+        host.log(&format!("typed {} asks {} {level}", typed_session.process, shown(&invoked)));
+        self.recorder.invoke(typed_session.process, nanos(host), invoked, extras)?;
+        match in_flight.await {
             Ok(answer) => {
                 let done = done(&answer.value)?;
                 let is = done.as_deref().map_or_else(|| "out of bounds".into(), shown);
-                host.say(&format!("typed {}: {is}", asker.process));
+                host.log(&format!("typed {}: {is}", typed_session.process));
                 match done {
-                    Some(done) => {
-                        self.recorder.ok(asker.process, nanos(host), done, Extras::default())?
-                    }
-                    None => {
-                        self.recorder.mismatch(asker.process, nanos(host), Extras::default())?
-                    }
+                    Some(done) => self.recorder.ok(
+                        typed_session.process,
+                        nanos(host),
+                        done,
+                        Extras::default(),
+                    )?,
+                    None => self.recorder.mismatch(
+                        typed_session.process,
+                        nanos(host),
+                        Extras::default(),
+                    )?,
                 };
                 Ok(Some(answer.value))
             }
             Err(error) => {
-                host.say(&format!("typed {} failed: {error}", asker.process));
+                host.log(&format!("typed {} failed: {error}", typed_session.process));
                 expected(&error)?;
                 if error.may_have_applied() {
-                    let next = self.recorder.info(asker.process, nanos(host), Extras::default())?;
-                    asker.token_from = Some(std::mem::replace(&mut asker.process, next));
+                    let next = self.recorder.info(
+                        typed_session.process,
+                        nanos(host),
+                        Extras::default(),
+                    )?;
+                    typed_session.token_from =
+                        Some(std::mem::replace(&mut typed_session.process, next));
                 } else {
-                    self.recorder.fail(asker.process, nanos(host), Extras::default())?;
+                    self.recorder.fail(typed_session.process, nanos(host), Extras::default())?;
                 }
                 Ok(None)
             }
@@ -337,9 +347,9 @@ impl Typed {
     }
 
     /// Records the final value of a key, after everything is folded.
-    pub(super) fn ends_as(&self, host: &ClientHost, key: &str, held: &Held) -> Result<()> {
+    pub(super) fn check_final(&self, host: &ClientHost, key: &str, held: &Held) -> Result<()> {
         let (key, value) = match &held.value {
-            TypedValue::Counter(_) if key == ENDED => return Ok(()),
+            TypedValue::Counter(_) if key == RESETTABLE => return Ok(()),
             TypedValue::Counter(sum) => (of_counter(key), Value::Integer(*sum)),
             TypedValue::Set(members) => (of_set(key), Value::List(elements(members)?)),
             _ => bail!(Check::Answers.found(format!("{key} holds {held:?}"))),
@@ -413,12 +423,12 @@ mod tests {
         let recorder = Recorder::new(sink());
         for (process, level, operation) in operations {
             let is_final = process == FINAL;
-            let asked = match operation.clone() {
+            let invoked = match operation.clone() {
                 MicroOp::Read { key, .. } => MicroOp::Read { key, value: Value::Absent },
                 operation => operation,
             };
             let extras = Extras { level: Some(level.to_string()), is_final, ..Extras::default() };
-            recorder.invoke(process, 0, vec![asked], extras).expect("it is a history");
+            recorder.invoke(process, 0, vec![invoked], extras).expect("it is a history");
             recorder.ok(process, 0, vec![operation], Extras::default()).expect("it is a history");
         }
         judge(&recorder.history()).err().map(|error| Violation::of(&error).check)
@@ -436,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_and_sets_of_one_history_are_judged_each_by_its_own_judge() {
+    fn counters_and_sets_of_one_history_each_get_their_own_checker() {
         let begun = [
             (0, Level::Causal, MicroOp::Add { key: of_counter("t0"), amount: 5 }),
             (0, Level::Causal, MicroOp::Add { key: of_set("t1"), amount: 7 }),

@@ -74,7 +74,7 @@ fn replicas_are_equal_while_clients_write_at_all_levels_and_a_node_dies_and_come
         cluster.step().unwrap();
     }
     let back = back.take().unwrap();
-    let (after, _) = running_ends(&mut cluster, running);
+    let (after, _) = finish_and_audit(&mut cluster, running);
     for (found, again) in back.iter().zip(&after) {
         assert_ne!(found.verdict(), AuditVerdict::Differs, "{found:?}");
         assert_eq!(again.verdict(), AuditVerdict::Equal, "{again:?}");
@@ -85,16 +85,16 @@ fn replicas_are_equal_while_clients_write_at_all_levels_and_a_node_dies_and_come
 }
 
 /// Ends the workload and audits every range.
-fn running_ends(
+fn finish_and_audit(
     cluster: &mut Cluster,
     running: latitude_sim::workload::Running,
-) -> (Vec<AuditReply>, latitude_sim::workload::Seen) {
+) -> (Vec<AuditReply>, latitude_sim::workload::Histories) {
     let seen = running.finish(cluster, Duration::ZERO).unwrap();
     (run_near(cluster, 1, |host| async move { audit_all(&host).await }), seen)
 }
 
 #[test]
-fn what_is_not_folded_yet_is_neither_compared_nor_touched() {
+fn unfolded_writes_are_neither_compared_nor_changed() {
     let workload = Workload { ranges: 1, ..Workload::default() };
     let mut cluster = cluster(Layout::three_regions(52), workload);
     const WRITES: u32 = 400;
@@ -137,7 +137,7 @@ fn what_is_not_folded_yet_is_neither_compared_nor_touched() {
 }
 
 #[test]
-fn a_replica_whose_disk_has_turned_a_bit_is_named_and_no_other() {
+fn only_the_replica_with_a_flipped_bit_is_reported() {
     let mut cluster = cluster(Layout::three_regions(53), Workload::default());
     let keyspace = run_near(&mut cluster, 1, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);

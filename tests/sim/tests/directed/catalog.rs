@@ -53,9 +53,9 @@ fn each_is_known_at_once(cluster: &mut Cluster) {
                 operation: Some(wire::command::Operation::Get(get)),
                 ..wire::Command::default()
             };
-            let asked = host.now();
+            let sent = host.now();
             host.send(ELSEWHERE, command).await.context(name)?;
-            let took = host.now() - asked;
+            let took = host.now() - sent;
             ensure!(took < KNOWN_WITHIN, "it took {took:?}");
         }
         anyhow::Ok(())
@@ -75,7 +75,7 @@ fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_is_d
 
 /// The first node replies, but does not know the keyspace either. Only a reply that is proved current counts.
 #[test]
-fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_hears_of_nothing() {
+fn a_keyspace_just_created_is_known_though_the_first_node_of_the_meta_range_is_stale() {
     let mut cluster = cluster();
     for other in [2, 3] {
         cluster.partition(1, other);
@@ -100,9 +100,9 @@ fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
             operation: Some(wire::command::Operation::Get(get)),
             ..wire::Command::default()
         };
-        let asked = host.now();
+        let sent = host.now();
         let error = host.send(ELSEWHERE, command).await.err().context("it was served")?;
-        let took = host.now() - asked;
+        let took = host.now() - sent;
         ensure!(error.reason == Reason::NoQuorum, "{error:?}");
         ensure!(error.message.contains("cannot learn whether it exists"), "{error:?}");
         // The deadline, and two round trips for the connection and the request.
@@ -113,7 +113,7 @@ fn a_node_that_is_cut_off_denies_no_keyspace_and_answers_in_time() {
 }
 
 #[test]
-fn an_operator_is_told_that_a_keyspace_is_unknown_only_by_a_node_with_a_quorum() {
+fn only_a_node_with_a_quorum_reports_a_keyspace_as_unknown() {
     let mut cluster = Cluster::new(Layout::small(1));
     cluster.init().unwrap();
     cluster.isolate(3);

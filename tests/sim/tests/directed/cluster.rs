@@ -24,7 +24,7 @@ fn a_cluster_serves_the_real_client_and_a_run_is_the_same_twice() {
             .unwrap();
         let value = read.expect("both are served").value.expect("it was written");
         assert_eq!(&value.bytes[..], b"v");
-        assert!(cluster.invariants_looked_at() > 0);
+        assert!(cluster.invariant_checks() > 0);
         cluster.trace().clone()
     };
     let (first, second, other) = (run(1), run(1), run(2));

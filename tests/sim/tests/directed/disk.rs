@@ -37,13 +37,13 @@ async fn get(client: &Client, key: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn below_the_floor_writes_are_refused_reads_go_on_and_writes_come_back_with_the_room() {
+fn a_full_disk_rejects_writes_and_serves_reads_until_space_is_freed() {
     let mut cluster = cluster(3);
     let before =
         cluster.run_client(WITHIN, |host| async move { put(&host.client, "k", "1").await });
     before.unwrap().expect("there is room");
     for node in cluster.nodes() {
-        cluster.leave_free(node, A_LITTLE);
+        cluster.set_free_space(node, A_LITTLE);
     }
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let (refused, seen) = cluster
@@ -56,7 +56,7 @@ fn below_the_floor_writes_are_refused_reads_go_on_and_writes_come_back_with_the_
     assert!(!refused.may_have_applied(), "{refused}");
     assert_eq!(seen.as_deref(), Some(&b"1"[..]));
     for node in cluster.nodes() {
-        cluster.leave_free(node, PLENTY);
+        cluster.set_free_space(node, PLENTY);
     }
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let after = cluster.run_client(WITHIN, |host| async move { put(&host.client, "k", "3").await });
@@ -95,14 +95,15 @@ fn a_replica_whose_log_is_damaged_is_quarantined_and_its_node_and_the_others_go_
     cluster.restart(1);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     assert_eq!(cluster.failures(), [], "the node keeps running");
-    let (told, seen) = cluster
+    let (quarantine, seen) = cluster
         .run_client(WITHIN, |host| async move {
-            let told = host.client.status_of("node-1:7400").await.map(|status| status.quarantine);
-            (told, get(&host.client, "k").await)
+            let quarantine =
+                host.client.status_of("node-1:7400").await.map(|status| status.quarantine);
+            (quarantine, get(&host.client, "k").await)
         })
         .unwrap();
-    let told = told.expect("the node answers");
-    assert!(told.contains("range r2"), "{told:?}");
+    let quarantine = quarantine.expect("the node answers");
+    assert!(quarantine.contains("range r2"), "{quarantine:?}");
     assert_eq!(seen.as_deref(), Some(&b"1"[..]));
 }
 

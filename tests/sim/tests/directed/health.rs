@@ -36,11 +36,11 @@ fn needed(health: &ClusterHealth) -> Vec<u32> {
 #[test]
 fn a_full_disk_at_another_node_is_not_healthy() {
     let mut cluster = started(301);
-    cluster.leave_free(3, 1 << 20);
+    cluster.set_free_space(3, 1 << 20);
     cluster.run_for(2 * SECOND).unwrap();
     let found = health(&mut cluster);
     assert_eq!((&*found.problems[0], needed(&found)), ("n3 is short of disk space", vec![1, 2]));
-    cluster.leave_free(3, 1 << 40);
+    cluster.set_free_space(3, 1 << 40);
     cluster.run_for(5 * SECOND).unwrap();
     assert!(health(&mut cluster).healthy());
 }
@@ -67,7 +67,7 @@ fn a_keyspace_is_created_while_a_node_is_down_and_gets_its_third_replica_later()
 }
 
 #[test]
-fn without_a_quorum_status_says_so_and_a_change_is_refused_at_once() {
+fn status_reports_a_lost_quorum_and_a_change_is_rejected_immediately() {
     let mut cluster = started(305);
     [2, 3].into_iter().for_each(|node| cluster.crash(node, Crash::Killed));
     cluster.run_for(3 * SECOND).unwrap();

@@ -50,7 +50,7 @@ fn leader(cluster: &mut Cluster) -> u32 {
 }
 
 #[test]
-fn a_learner_serves_sequential_reads_near_by_and_says_what_it_is() {
+fn a_learner_serves_nearby_sequential_reads_and_reports_its_role() {
     let mut cluster = cluster(Layout::small(1));
     leader(&mut cluster);
     run_near(&mut cluster, LEARNER, move |host| async move {
@@ -61,9 +61,9 @@ fn a_learner_serves_sequential_reads_near_by_and_says_what_it_is() {
         near.get("k").await?;
         tokio::time::sleep(Duration::from_secs(2)).await;
         for _ in 0..20 {
-            let asked = host.now();
+            let sent = host.now();
             let answer = near.get("k").await?;
-            ensure!(host.now() - asked < ONE_WAY, "a nearby read took {:?}", host.now() - asked);
+            ensure!(host.now() - sent < ONE_WAY, "a nearby read took {:?}", host.now() - sent);
             ensure!(answer.value.is_some_and(|value| &value.bytes[..] == b"1"));
             let receipt = answer.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(LEARNER), "{receipt}");

@@ -34,7 +34,7 @@ async fn move_some(mut host: ClientHost, nodes: u32, times: usize) -> Result<usi
         let from = NodeId(has[host.random.random_range(0..has.len())]);
         let to = NodeId(free[host.random.random_range(0..free.len())]);
         let range = RangeId(range.range_id);
-        host.say(&format!("{range}: from {from} to {to}"));
+        host.log(&format!("{range}: from {from} to {to}"));
         loop {
             match admin.move_replica(range, from, to, WITHIN).await {
                 Ok(reply) => {
@@ -50,7 +50,7 @@ async fn move_some(mut host: ClientHost, nodes: u32, times: usize) -> Result<usi
                 Err(error) => return Err(error.into()),
             }
         }
-        host.say(&format!("{range}: moved to {to}"));
+        host.log(&format!("{range}: moved to {to}"));
     }
     Ok(moved)
 }
@@ -68,7 +68,7 @@ fn workload() -> Workload {
 }
 
 /// Moves this many replicas, one after the other, and calls `inject` every half second. Returns a summary.
-fn run(seed: u64, nodes: u32, times: usize, mut trouble: impl FnMut(&mut Cluster, u32)) -> String {
+fn run(seed: u64, nodes: u32, times: usize, mut inject: impl FnMut(&mut Cluster, u32)) -> String {
     let mut cluster = Cluster::new(Layout { nodes, ..Layout::three_regions(seed) });
     cluster.init().unwrap();
     workload().prepare(&mut cluster).unwrap();
@@ -82,7 +82,7 @@ fn run(seed: u64, nodes: u32, times: usize, mut trouble: impl FnMut(&mut Cluster
         assert!(cluster.now() < deadline, "seed {seed}: the moves do not end");
         cluster.run_for(Duration::from_millis(500)).unwrap();
         round += 1;
-        trouble(&mut cluster, round);
+        inject(&mut cluster, round);
     }
     assert_eq!(moves.take().unwrap().unwrap(), times);
     cluster.run_for(Duration::from_secs(5)).unwrap();
@@ -131,7 +131,7 @@ async fn replicas_by_node(host: &ClientHost) -> Result<BTreeMap<u32, usize>> {
 /// Keyspaces are created while two nodes are down. When the nodes are back, they take their share of the
 /// replicas, and clients notice nothing.
 #[test]
-fn nodes_that_come_take_their_share_by_themselves() {
+fn returning_nodes_get_their_share_of_replicas_automatically() {
     let mut cluster =
         Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(81) });
     cluster.init().unwrap();
@@ -173,6 +173,7 @@ fn nodes_that_come_take_their_share_by_themselves() {
 
 /// The seeds to run. `LATITUDE_MOVE_SEEDS` overrides their number.
 fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let asked = std::env::var("LATITUDE_MOVE_SEEDS").ok().and_then(|count| count.parse().ok());
-    first..first + asked.unwrap_or(count)
+    let count_override =
+        std::env::var("LATITUDE_MOVE_SEEDS").ok().and_then(|count| count.parse().ok());
+    first..first + count_override.unwrap_or(count)
 }

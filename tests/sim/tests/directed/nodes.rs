@@ -22,13 +22,13 @@ const WITHIN: Duration = Duration::from_secs(150);
 /// Polls until a check passes. Uses a single client, because more hosts slow the simulation down.
 fn wait_until<F: Future<Output = Result<()>> + 'static>(
     cluster: &mut Cluster,
-    is_so: impl Fn(Admin) -> F + 'static,
+    check: impl Fn(Admin) -> F + 'static,
 ) {
-    let asked = cluster.start_client(Duration::from_secs(10), |mut host| async move {
+    let poller = cluster.start_client(Duration::from_secs(10), |mut host| async move {
         // Use a node that stays in the cluster.
         host.restart_client(Some(1));
         loop {
-            let error = match is_so(host.client.admin()).await {
+            let error = match check(host.client.admin()).await {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
@@ -38,10 +38,10 @@ fn wait_until<F: Future<Output = Result<()>> + 'static>(
             sleep(Duration::from_millis(500)).await;
         }
     });
-    while !asked.is_ready() {
+    while !poller.is_ready() {
         cluster.step().unwrap();
     }
-    asked.take().unwrap().unwrap();
+    poller.take().unwrap().unwrap();
 }
 
 /// Waits until all nodes are live and no range is under-replicated.
@@ -49,9 +49,9 @@ fn become_healthy(cluster: &mut Cluster, nodes: u32) {
     wait_until(cluster, move |admin| async move {
         let health = admin.status().await?.health.context("it is in no cluster")?;
         let moves = admin.moves().await?.moves;
-        let under_way: Vec<_> = moves.iter().filter(|one| one.ended_unix_ms == 0).collect();
+        let in_flight: Vec<_> = moves.iter().filter(|one| one.ended_unix_ms == 0).collect();
         let is_healthy = health.silent_nodes.is_empty() && health.under_replicated.is_empty();
-        ensure!(is_healthy && health.nodes == nodes, "{health:?}, {under_way:?}");
+        ensure!(is_healthy && health.nodes == nodes, "{health:?}, {in_flight:?}");
         Ok(())
     });
 }
@@ -93,7 +93,7 @@ fn a_cluster_that_one_node_founded_outlives_that_node() {
 
 /// The leaving node, another node and the leader of all ranges lose power during the decommission.
 #[test]
-fn a_node_leaves_with_everything_it_had() {
+fn a_leaving_node_hands_over_all_its_data() {
     let mut cluster =
         Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(92) });
     cluster.init().unwrap();
@@ -124,7 +124,7 @@ const KEYS: usize = 20;
 /// A node accepts local writes, one other node receives them, and the first is lost permanently. After it is
 /// forgotten, the writes are readable everywhere and its ranges are fully replicated again.
 #[test]
-fn what_any_node_holds_of_a_lost_one_outlives_it() {
+fn replicated_local_writes_survive_the_loss_of_their_origin() {
     let mut cluster =
         Cluster::new(Layout { nodes: 5, rebalance: true, ..Layout::three_regions(93) });
     cluster.init().unwrap();

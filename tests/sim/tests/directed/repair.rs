@@ -41,7 +41,7 @@ fn eventually<F: Future<Output = Result<()>> + 'static>(
 }
 
 /// Checks that a node is not quarantined, that every range has its replicas, and that no move is in progress.
-async fn is_whole(host: ClientHost, node: u32) -> Result<()> {
+async fn is_repaired(host: ClientHost, node: u32) -> Result<()> {
     let status = host.client.status_of(&format!("node-{node}:7400")).await?;
     ensure!(status.quarantine.is_empty(), "{}", status.quarantine);
     let health = status.health.context("the node has not read the directory")?;
@@ -85,7 +85,7 @@ fn damaged_replicas_are_rebuilt_under_load_without_a_spare_node() {
     }
     cluster.restart(3);
     cluster.run_for(Duration::from_secs(2)).unwrap();
-    eventually(&mut cluster, 1, |host| is_whole(host, 3));
+    eventually(&mut cluster, 1, |host| is_repaired(host, 3));
     let seen = running.finish(&mut cluster, Duration::ZERO).unwrap();
     seen.judge().unwrap();
     assert_eq!(cluster.replicas_differ(), None);
@@ -119,7 +119,7 @@ fn a_rebuild_survives_a_missed_split_and_a_power_loss_and_keeps_unfolded_writes(
         cluster.step().unwrap();
     }
     cluster.restart(3);
-    eventually(&mut cluster, 1, |host| is_whole(host, 3));
+    eventually(&mut cluster, 1, |host| is_repaired(host, 3));
     assert_readable(&mut cluster, 3, "z");
     cluster.run_for(Duration::from_secs(3)).unwrap();
     assert_eq!(cluster.replicas_differ(), None);
@@ -145,7 +145,7 @@ fn a_running_replica_that_an_audit_cannot_read_is_rebuilt_under_load() {
         ensure!(quarantine.contains("range r3 cannot be read"), "{quarantine}");
         Ok(())
     });
-    eventually(&mut cluster, 1, |host| is_whole(host, 3));
+    eventually(&mut cluster, 1, |host| is_repaired(host, 3));
     let seen = running.finish(&mut cluster, Duration::ZERO).unwrap();
     seen.judge().unwrap();
     assert_eq!(cluster.replicas_differ(), None);
@@ -168,7 +168,7 @@ fn a_damaged_replica_is_kept_until_its_range_has_a_quorum_again() {
     assert!(cluster.holds(3, DEFAULT));
     assert_eq!(cluster.snapshots_installed(), 0);
     cluster.restart(2);
-    eventually(&mut cluster, 1, |host| is_whole(host, 3));
+    eventually(&mut cluster, 1, |host| is_repaired(host, 3));
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_node_that_is_short_of_disk_leads_nothing_until_it_has_space() {
         Ok(())
     };
     eventually(&mut cluster, 1, leads);
-    cluster.leave_free(2, 1 << 20);
+    cluster.set_free_space(2, 1 << 20);
     cluster.run_for(Duration::from_secs(8)).unwrap();
     let (elections, _) = cluster.elections_and_receipts();
     run_near(&mut cluster, 1, |host| async move {
@@ -253,7 +253,7 @@ fn a_node_that_is_short_of_disk_leads_nothing_until_it_has_space() {
         Ok(())
     });
     assert!(cluster.elections_and_receipts().0 <= elections + 1, "leaders move back and forth");
-    cluster.leave_free(2, 1 << 40);
+    cluster.set_free_space(2, 1 << 40);
     eventually(&mut cluster, 1, leads);
 }
 

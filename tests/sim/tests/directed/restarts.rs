@@ -100,7 +100,7 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_keyspace_outlives_a_start_at_which_all_hear_of_a_directory_from_before_it() {
+fn a_keyspace_survives_a_full_restart_with_a_stale_directory() {
     let mut cluster = cluster(1);
     cluster.crash(FIRST, Crash::Killed);
     cluster.run_for(A_WHILE).unwrap();
@@ -114,7 +114,7 @@ fn a_keyspace_outlives_a_start_at_which_all_hear_of_a_directory_from_before_it()
 }
 
 #[test]
-fn a_replica_outlives_a_start_at_which_its_node_hears_of_a_directory_from_before_it() {
+fn a_replica_survives_a_restart_of_its_node_with_a_stale_directory() {
     let mut cluster = cluster(2);
     // From here on the first node's directory is stale, and its messages reach only the last node.
     cluster.partition(FIRST, 2);
@@ -131,7 +131,7 @@ fn a_replica_outlives_a_start_at_which_its_node_hears_of_a_directory_from_before
 }
 
 #[test]
-fn a_replica_goes_when_its_keyspace_was_dropped_while_its_node_was_down() {
+fn a_replica_is_deleted_if_its_keyspace_was_dropped_while_its_node_was_down() {
     let mut cluster = cluster(3);
     cluster.crash(FIRST, Crash::Killed);
     cluster.run_for(A_WHILE).unwrap();
@@ -153,7 +153,7 @@ fn a_replica_goes_when_its_keyspace_was_dropped_while_its_node_was_down() {
 }
 
 #[test]
-fn a_dropped_keyspace_does_not_come_back_at_a_start_at_which_all_hear_of_a_directory_that_has_it() {
+fn a_dropped_keyspace_stays_dropped_after_a_full_restart_with_a_stale_directory() {
     let mut cluster = cluster(4);
     cluster.crash(FIRST, Crash::Killed);
     cluster.run_for(A_WHILE).unwrap();

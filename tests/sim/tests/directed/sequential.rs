@@ -45,7 +45,7 @@ fn led_by(cluster: &mut Cluster) -> Vec<(&'static str, u32)> {
 }
 
 #[test]
-fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
+fn the_nearest_replica_serves_a_read_and_bounds_its_staleness() {
     let mut cluster = cluster(11);
     let (key, leader) = led_by(&mut cluster)[0];
     run_near(&mut cluster, 1, move |host| async move {
@@ -65,9 +65,9 @@ fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
             tokio::time::sleep(Duration::from_secs(2)).await;
             let before = host.now();
             for _ in 0..20 {
-                let asked = host.now();
+                let sent = host.now();
                 let answer = near.get(key).await?;
-                let took = host.now() - asked;
+                let took = host.now() - sent;
                 let receipt = answer.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(node), "served by {}", receipt.node);
                 ensure!(took < ONE_WAY, "a nearby read took {took:?}");
@@ -90,7 +90,7 @@ fn the_nearest_replica_answers_and_proves_how_old_the_answer_may_be() {
 }
 
 #[test]
-fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers() {
+fn an_idle_range_costs_one_request_and_the_leader_serves_a_zero_bound() {
     let mut cluster = cluster(12);
     let led = led_by(&mut cluster);
     let (key, leader) = led[0];
@@ -109,9 +109,9 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
         let session = Session::new();
         keyspace.clone().with_session(session.clone()).put(other_key, "new").await?;
         let sequential = keyspace.with_level(Level::Sequential).with_session(session.clone());
-        let asked = host.now();
+        let sent = host.now();
         let answer = sequential.get(key).await?;
-        let took = host.now() - asked;
+        let took = host.now() - sent;
         ensure!(answer.value.is_some_and(|value| &value.bytes[..] == b"1"));
         let receipt = answer.receipt.context("the reply has no receipt")?;
         ensure!(receipt.node == NodeId(away), "{receipt}");
@@ -130,7 +130,7 @@ fn an_unused_range_costs_one_question_and_a_bound_is_kept_or_the_leader_answers(
 
 /// A session keeps seeing its own writes and its earlier reads, whichever replica serves it.
 #[test]
-fn a_session_that_travels_sees_what_it_did() {
+fn a_session_reads_its_writes_in_every_region() {
     let mut cluster = cluster(13);
     let mut token = None;
     for (turn, node) in [1, 3, 2, 3, 1].into_iter().enumerate() {
@@ -217,7 +217,7 @@ fn no_litmus_program_has_a_forbidden_outcome() {
 /// A replica in a minority serves only reads that its own state satisfies. A request falls back to a weaker
 /// level only if it accepts that level.
 #[test]
-fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_to() {
+fn an_isolated_replica_serves_its_own_state_and_falls_back_only_if_allowed() {
     let mut cluster = cluster(15);
     let (key, leader) = led_by(&mut cluster)[0];
     let cut_off = leader % 3 + 1;
@@ -279,7 +279,7 @@ fn a_replica_that_is_cut_off_answers_what_it_knows_and_falls_back_only_if_told_t
 /// Pitfalls B6 and 20 (c): an entry has a commit timestamp below the session timestamp, and is not on a
 /// quorum yet.
 #[test]
-fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
+fn b6_a_strict_read_waits_for_entries_below_its_session_timestamp() {
     let mut seen = [0, 0];
     for seed in 20..26 {
         let mut cluster = cluster(seed);
@@ -289,8 +289,8 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
         let Some((elsewhere, _)) = led.into_iter().find(|(_, other)| *other != leader) else {
             continue;
         };
-        let knows_the_way = Rc::new(Cell::new(false));
-        let known = Rc::clone(&knows_the_way);
+        let is_connected = Rc::new(Cell::new(false));
+        let known = Rc::clone(&is_connected);
         let writer = cluster.start_client(WITHIN, move |host| async move {
             let keyspace = host.client.keyspace(KEYSPACE);
             // A leader confirms its leadership with a quorum before it assigns its first timestamp.
@@ -299,7 +299,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
             tokio::time::sleep(Duration::from_millis(20)).await;
             keyspace.put(key, "e").await
         });
-        while !knows_the_way.get() {
+        while !is_connected.get() {
             cluster.step().unwrap();
         }
         // e gets its commit timestamp, and reaches no other node for a while.
@@ -322,13 +322,13 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
             cluster.step().unwrap();
         }
         let (read, token) = reader.take().unwrap().unwrap();
-        let stood = Token::decode(&BASE64.decode(token.unwrap()).unwrap()).unwrap().stood();
+        let session_ts = Token::decode(&BASE64.decode(token.unwrap()).unwrap()).unwrap().stood();
         if let Ok(written) = writer.take().unwrap() {
-            let below = written.value.time < stood.time;
+            let below = written.value.time < session_ts.time;
             seen[usize::from(below)] += 1;
             assert!(
                 !below || read.is_some_and(|value| &value.bytes[..] == b"e"),
-                "seed {seed}: the session timestamp is {stood}, but it missed an earlier write"
+                "seed {seed}: the session timestamp is {session_ts}, but it missed an earlier write"
             );
         }
     }
@@ -338,7 +338,7 @@ fn b6_a_strict_read_waits_for_what_was_stamped_below_its_session() {
 /// Pitfall 8: a leader timestamps an entry, is deposed before any other node has it, and is elected again.
 /// The commit timestamp is below its successor's closed timestamp, so the entry must not be appended with it.
 #[test]
-fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
+fn p8_a_reelected_leader_appends_no_entry_below_a_closed_timestamp() {
     for seed in 30..33 {
         let mut cluster = cluster(seed);
         let (key, old) = led_by(&mut cluster)[0];
@@ -378,7 +378,7 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
             session.token().context("the session has no token")
         });
         assert_eq!(near.get(), 1);
-        let stood = Token::decode(&BASE64.decode(&token).unwrap()).unwrap().stood();
+        let session_ts = Token::decode(&BASE64.decode(&token).unwrap()).unwrap().stood();
         cluster.heal();
         run_near(&mut cluster, old, move |host| async move {
             let admin = host.client.admin();
@@ -407,7 +407,7 @@ fn p8_what_was_stamped_before_another_leader_closed_is_not_appended_after() {
             ensure!(&found.bytes[..] == b"c", "seed {seed}: {found:?}");
             Ok(keyspace.put(key, "f").await?.value.time)
         });
-        assert!(last > stood.time, "seed {seed}: {last} is not above {stood}");
+        assert!(last > session_ts.time, "seed {seed}: {last} is not above {session_ts}");
     }
 }
 
@@ -428,10 +428,10 @@ fn tokens_from_the_future_and_from_elsewhere_are_refused() {
         let with = |session| {
             host.client.keyspace(KEYSPACE).with_level(Level::Sequential).with_session(session)
         };
-        let asked = host.now();
+        let sent = host.now();
         with(at(ours, 400)?).get("k000").await?;
         ensure!(
-            host.now() - asked > Duration::from_millis(50),
+            host.now() - sent > Duration::from_millis(50),
             "the node did not wait for the token's clock"
         );
         let error = with(at(ours, 60_000)?).get("k000").await.unwrap_err();

@@ -26,13 +26,13 @@ async fn storm(mut host: ClientHost, workload: Workload, nodes: u32) -> Result<(
             sleep(SECOND / 4).await;
             match admin.split_range(keyspace, &key).await {
                 Ok(split) => break split,
-                Err(error) => host.say(&format!("split at {key}: {error}")),
+                Err(error) => host.log(&format!("split at {key}: {error}")),
             }
         };
         let range = if host.random.random() { split.left_range_id } else { split.right_range_id };
         let [from, to] = [(); 2].map(|()| NodeId(host.random.random_range(1..=nodes)));
         let moved = admin.move_replica(RangeId(range), from, to, Duration::ZERO).await;
-        host.say(&format!("r{range} from {from} to {to}: {moved:?}"));
+        host.log(&format!("r{range} from {from} to {to}: {moved:?}"));
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ fn every_level_holds_in_a_storm_of_splits_moves_crashes_and_partitions() {
         splits.take().unwrap().unwrap();
         cluster.run_for(10 * SECOND).unwrap();
         let seen = running.finish(&mut cluster, Duration::ZERO).unwrap();
-        assert_whole(&mut cluster);
+        assert_converged(&mut cluster);
         println!("seed {seed}: {:?} after {:?}", seen.judge().unwrap(), cluster.now());
     }
 }
@@ -92,7 +92,7 @@ fn coarse(seed: u64) -> Layout {
 }
 
 /// Waits until every replica in the directory exists, and the replicas of each range are equal.
-fn assert_whole(cluster: &mut Cluster) {
+fn assert_converged(cluster: &mut Cluster) {
     let deadline = cluster.now() + WITHIN;
     loop {
         let ranges =
@@ -117,7 +117,7 @@ fn things(host: &ClientHost, level: Level) -> Keyspace {
 }
 
 /// One range with the keys `a` and `x`, and the id that its child will get.
-struct Bed {
+struct Fixture {
     cluster: Cluster,
     parent: RangeId,
     child: RangeId,
@@ -125,7 +125,7 @@ struct Bed {
     nodes: [u32; 3],
 }
 
-impl Bed {
+impl Fixture {
     fn new(mut layout: Layout) -> Self {
         layout.snapshots.log_bytes_max = 16 << 10;
         let mut cluster = Cluster::new(layout);
@@ -221,40 +221,41 @@ impl Bed {
 #[test]
 fn m28_m35_m38_a_split_survives_a_power_cut_at_every_stage() {
     for after_ms in [0, 8, 48, 56, 96] {
-        let mut bed = Bed::new(coarse(after_ms));
-        bed.begin_split();
-        bed.cluster.run_for(Duration::from_millis(after_ms)).unwrap();
-        for node in bed.nodes {
-            bed.cluster.crash(node, Crash::PowerLost);
-            bed.cluster.restart(node);
+        let mut fixture = Fixture::new(coarse(after_ms));
+        fixture.begin_split();
+        fixture.cluster.run_for(Duration::from_millis(after_ms)).unwrap();
+        for node in fixture.nodes {
+            fixture.cluster.crash(node, Crash::PowerLost);
+            fixture.cluster.restart(node);
         }
-        bed.wait(10);
-        bed.put(1, Level::Strict, "y", "new");
-        bed.assert_rows("a=old x=old y=new");
-        let ranges = run_near(&mut bed.cluster, 1, |host| async move {
+        fixture.wait(10);
+        fixture.put(1, Level::Strict, "y", "new");
+        fixture.assert_rows("a=old x=old y=new");
+        let ranges = run_near(&mut fixture.cluster, 1, |host| async move {
             Ok(host.client.admin().ranges(THINGS).await?)
         });
         assert_eq!(
             ranges.iter().map(|range| RangeId(range.range_id)).collect::<Vec<_>>(),
-            [bed.parent, bed.child]
+            [fixture.parent, fixture.child]
         );
-        assert_whole(&mut bed.cluster);
+        assert_converged(&mut fixture.cluster);
     }
 }
 
 #[test]
 fn m29_a_parent_that_leaves_a_node_does_not_take_the_rows_of_its_child() {
-    let mut bed = Bed::new(Layout { nodes: 4, ..coarse(1) });
-    let (from, to) = (bed.nodes[2], (1..=4).find(|node| !bed.nodes.contains(node)).unwrap());
-    let installed = bed.cluster.snapshots_installed();
-    bed.begin_split();
-    bed.wait(3);
-    assert_eq!(bed.cluster.snapshots_installed(), installed, "a split copies nothing");
-    bed.move_replica(bed.parent, from, to);
-    bed.wait(3);
-    assert!(!bed.cluster.holds(from, bed.parent));
-    assert_eq!([from, to].map(|node| bed.cluster.rows(node).unwrap().values), [1, 1]);
-    assert_whole(&mut bed.cluster);
+    let mut fixture = Fixture::new(Layout { nodes: 4, ..coarse(1) });
+    let (from, to) =
+        (fixture.nodes[2], (1..=4).find(|node| !fixture.nodes.contains(node)).unwrap());
+    let installed = fixture.cluster.snapshots_installed();
+    fixture.begin_split();
+    fixture.wait(3);
+    assert_eq!(fixture.cluster.snapshots_installed(), installed, "a split copies nothing");
+    fixture.move_replica(fixture.parent, from, to);
+    fixture.wait(3);
+    assert!(!fixture.cluster.holds(from, fixture.parent));
+    assert_eq!([from, to].map(|node| fixture.cluster.rows(node).unwrap().values), [1, 1]);
+    assert_converged(&mut fixture.cluster);
 }
 
 /// A node that is cut off accepts writes of both halves under the parent's id. It gets the split from the log or skips
@@ -262,55 +263,52 @@ fn m29_a_parent_that_leaves_a_node_does_not_take_the_rows_of_its_child() {
 #[test]
 fn m31_m32_local_writes_of_a_node_that_missed_a_split_reach_the_child() {
     for by_snapshot in [false, true] {
-        let mut bed = Bed::new(coarse(2));
-        let away = bed.nodes[2];
-        bed.cluster.isolate(away);
-        bed.put(away, Level::Causal, "x", "before");
-        bed.begin_split();
+        let mut fixture = Fixture::new(coarse(2));
+        let away = fixture.nodes[2];
+        fixture.cluster.isolate(away);
+        fixture.put(away, Level::Causal, "x", "before");
+        fixture.begin_split();
         if by_snapshot {
-            bed.purge_log();
+            fixture.purge_log();
         }
-        bed.put(away, Level::Eventual, "y", "after");
-        bed.put(away, Level::Causal, "a", "after");
-        assert_eq!(bed.cluster.stream_rows(away, away).unwrap()[&bed.parent], 3);
-        let applied = bed.cluster.applied_rows(away).remove(&bed.parent);
-        bed.cluster.heal();
-        while bed.cluster.applied_rows(away).remove(&bed.parent) == applied {
-            assert!(bed.cluster.now() < 2 * WITHIN, "the node does not catch up");
-            bed.cluster.step().unwrap();
+        fixture.put(away, Level::Eventual, "y", "after");
+        fixture.put(away, Level::Causal, "a", "after");
+        assert_eq!(fixture.cluster.stream_rows(away, away).unwrap()[&fixture.parent], 3);
+        let applied = fixture.cluster.applied_rows(away).remove(&fixture.parent);
+        fixture.cluster.heal();
+        while fixture.cluster.applied_rows(away).remove(&fixture.parent) == applied {
+            assert!(fixture.cluster.now() < 2 * WITHIN, "the node does not catch up");
+            fixture.cluster.step().unwrap();
         }
-        assert_eq!(bed.cluster.holds(away, bed.child), !by_snapshot);
-        bed.cluster.crash(away, Crash::PowerLost);
-        bed.cluster.isolate(away);
-        bed.cluster.restart(away);
+        assert_eq!(fixture.cluster.holds(away, fixture.child), !by_snapshot);
+        fixture.cluster.crash(away, Crash::PowerLost);
+        fixture.cluster.isolate(away);
+        fixture.cluster.restart(away);
         // The retention task runs twice.
-        bed.wait(12);
-        bed.cluster.heal();
-        bed.wait(15);
-        bed.assert_rows("a=after x=before y=after");
-        assert_whole(&mut bed.cluster);
+        fixture.wait(12);
+        fixture.cluster.heal();
+        fixture.wait(15);
+        fixture.assert_rows("a=after x=before y=after");
+        assert_converged(&mut fixture.cluster);
     }
 }
 
 /// A node receives the directory from the meta range's leader, but nothing from the parent's leader.
 #[test]
-fn m33_a_session_that_met_the_child_does_not_read_a_parent_that_lags() {
-    let mut bed = Bed::new(coarse(6));
-    let leader = bed.nodes[0];
-    let ranges =
-        run_near(
-            &mut bed.cluster,
-            1,
-            |host| async move { Ok(host.client.admin().ranges("").await?) },
-        );
+fn m33_a_session_that_used_the_child_does_not_read_a_parent_that_lags() {
+    let mut fixture = Fixture::new(coarse(6));
+    let leader = fixture.nodes[0];
+    let ranges = run_near(&mut fixture.cluster, 1, |host| async move {
+        Ok(host.client.admin().ranges("").await?)
+    });
     let meta = ranges.iter().find(|range| RangeId(range.range_id) == RangeId::META).unwrap().leader;
     assert_ne!(meta, leader);
     let lags = 6 - meta - leader;
-    bed.cluster.partition(leader, lags);
-    bed.begin_split();
-    bed.wait(2);
-    let child = bed.child;
-    let reply = run_near(&mut bed.cluster, leader, |mut host| async move {
+    fixture.cluster.partition(leader, lags);
+    fixture.begin_split();
+    fixture.wait(2);
+    let child = fixture.child;
+    let reply = run_near(&mut fixture.cluster, leader, |mut host| async move {
         let token = things(&host, Level::Strict).put("x", "new").await?.token;
         host.restart_client(Some(lags - 1));
         ensure!(
@@ -320,7 +318,7 @@ fn m33_a_session_that_met_the_child_does_not_read_a_parent_that_lags() {
             .send(lags, wire::Command { token, no_forward: true, ..get_x(wire::Level::Causal) })
             .await)
     });
-    assert!(!bed.cluster.holds(lags, child));
+    assert!(!fixture.cluster.holds(lags, child));
     assert_eq!(reply.unwrap_err().reason, Reason::ReplicaBehind);
 }
 
@@ -337,10 +335,10 @@ fn get_x(level: wire::Level) -> wire::Command {
 
 #[test]
 fn a_split_without_a_quorum_names_the_silent_nodes() {
-    let mut bed = Bed::new(coarse(7));
-    [2, 3].into_iter().for_each(|node| bed.cluster.crash(node, Crash::PowerLost));
-    bed.wait(10);
-    let split = run_near(&mut bed.cluster, 1, |host| async move {
+    let mut fixture = Fixture::new(coarse(7));
+    [2, 3].into_iter().for_each(|node| fixture.cluster.crash(node, Crash::PowerLost));
+    fixture.wait(10);
+    let split = run_near(&mut fixture.cluster, 1, |host| async move {
         Ok(host.client.admin().split_range(THINGS, "m").await)
     });
     let error = split.unwrap_err();
@@ -351,36 +349,36 @@ fn a_split_without_a_quorum_names_the_silent_nodes() {
 /// Two of three nodes are up, and only one of them has the child.
 #[test]
 fn a_follower_creates_the_replica_that_a_child_needs_for_a_quorum() {
-    let mut bed = Bed::new(coarse(3));
-    let [leader, _, away] = bed.nodes;
-    bed.cluster.crash(away, Crash::Killed);
-    bed.begin_split();
-    bed.purge_log();
-    bed.put(leader, Level::Strict, "x", "new");
-    bed.cluster.crash(leader, Crash::PowerLost);
-    bed.cluster.restart(away);
-    bed.wait(15);
-    bed.assert_rows("a=old x=new");
+    let mut fixture = Fixture::new(coarse(3));
+    let [leader, _, away] = fixture.nodes;
+    fixture.cluster.crash(away, Crash::Killed);
+    fixture.begin_split();
+    fixture.purge_log();
+    fixture.put(leader, Level::Strict, "x", "new");
+    fixture.cluster.crash(leader, Crash::PowerLost);
+    fixture.cluster.restart(away);
+    fixture.wait(15);
+    fixture.assert_rows("a=old x=new");
 }
 
 /// The parent's leader has applied the split, and is cut off from the child's majority.
 #[test]
 fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
-    let mut bed = Bed::new(coarse(4).with_leases());
-    let [leader, other, _] = bed.nodes;
-    bed.begin_split();
-    bed.cluster.isolate(leader);
-    let reply = bed.cluster.run_client(WITHIN, |host| async move {
+    let mut fixture = Fixture::new(coarse(4).with_leases());
+    let [leader, other, _] = fixture.nodes;
+    fixture.begin_split();
+    fixture.cluster.isolate(leader);
+    let reply = fixture.cluster.run_client(WITHIN, |host| async move {
         host.send(leader, get_x(wire::Level::Strict)).await
     });
     assert!(reply.unwrap().unwrap_err().is_retryable());
     // Its child has neither a leader nor a record, and serves the local levels.
-    bed.put(leader, Level::Causal, "y", "local");
-    assert_eq!(bed.cluster.stream_rows(leader, leader).unwrap()[&bed.child], 1);
-    bed.put(other, Level::Strict, "x", "new");
-    bed.cluster.heal();
-    bed.wait(10);
-    bed.assert_rows("a=old x=new y=local");
+    fixture.put(leader, Level::Causal, "y", "local");
+    assert_eq!(fixture.cluster.stream_rows(leader, leader).unwrap()[&fixture.child], 1);
+    fixture.put(other, Level::Strict, "x", "new");
+    fixture.cluster.heal();
+    fixture.wait(10);
+    fixture.assert_rows("a=old x=new y=local");
 }
 
 /// In simulated time. Clients near the leader write keys that move, at every phase of a round trip.
@@ -388,12 +386,12 @@ fn m37_the_old_leader_answers_no_strict_read_of_a_key_that_moved() {
 fn a_split_delays_a_write_by_at_most_three_round_trips() {
     let tick = Duration::from_millis(1);
     let one_way = 75 * tick;
-    let mut bed = Bed::new(Layout {
+    let mut fixture = Fixture::new(Layout {
         near: (tick, tick),
         far: (one_way, one_way),
         ..Layout::three_regions(5)
     });
-    let took = run_near(&mut bed.cluster, bed.nodes[0], |host| async move {
+    let took = run_near(&mut fixture.cluster, fixture.nodes[0], |host| async move {
         let put = async |after: u32| {
             let keyspace = things(&host, Level::Strict).without_session();
             sleep(after * 10 * tick).await;
@@ -419,8 +417,8 @@ fn a_split_delays_a_write_by_at_most_three_round_trips() {
 #[test]
 fn followers_of_a_busy_range_apply_its_split_at_once() {
     let tick = Duration::from_millis(1);
-    let mut bed = Bed::new(Layout { near: (tick, tick), ..Layout::small(5) });
-    let longest = run_near(&mut bed.cluster, bed.nodes[0], |host| async move {
+    let mut fixture = Fixture::new(Layout { near: (tick, tick), ..Layout::small(5) });
+    let longest = run_near(&mut fixture.cluster, fixture.nodes[0], |host| async move {
         let keyspace = things(&host, Level::Strict).without_session();
         let (admin, mut longest) = (host.client.admin(), Vec::new());
         for (phase, at) in (0..).zip(["c", "f", "i", "l"]) {

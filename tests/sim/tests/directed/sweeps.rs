@@ -58,7 +58,7 @@ async fn find(host: &ClientHost) -> Result<()> {
 }
 
 #[test]
-fn what_was_deleted_stays_deleted_and_nothing_is_kept_of_it() {
+fn deleted_keys_stay_deleted_and_their_tombstones_are_swept() {
     let mut cluster = cluster(41);
     for other in [1, 2] {
         cluster.partition(3, other);

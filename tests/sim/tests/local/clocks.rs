@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, address_of, cluster, command, new_id, put};
+use crate::local::helpers::{KEYS, address_of, cluster, command, new_id, put};
 
 /// How far clocks may differ.
 const OFFSET_MAX: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const OFFSET_MAX: Duration = Duration::from_millis(500);
 /// After a restart, a node's clock is at its durable bound, seconds ahead, until real time has caught up. The
 /// other nodes reject writes whose ids have such a time.
 #[test]
-fn a_node_that_has_just_started_leads_no_client_into_the_future() {
+fn a_restarted_node_gives_no_client_a_timestamp_from_the_future() {
     let mut cluster = cluster(93);
     for _ in 0..2 {
         cluster.crash(1, Crash::Killed);
@@ -40,9 +40,9 @@ fn a_node_that_has_just_started_leads_no_client_into_the_future() {
 /// Pitfall 22: the other nodes fence the node, so it stops issuing timestamps. A birth from its clock would
 /// win for 10 s.
 #[test]
-fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_wins() {
+fn a_node_whose_clock_is_far_ahead_accepts_no_write_and_its_timestamps_never_win() {
     let mut cluster = cluster(92);
-    let liar = 3;
+    let skewed_node = 3;
     run_near(&mut cluster, 1, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
         for key in KEYS {
@@ -50,9 +50,9 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
         }
         Ok(())
     });
-    cluster.leap(liar, Duration::from_secs(10));
+    cluster.leap(skewed_node, Duration::from_secs(10));
     cluster.run_for(Duration::from_secs(3)).unwrap();
-    run_near(&mut cluster, liar, move |host| async move {
+    run_near(&mut cluster, skewed_node, move |host| async move {
         let mut sequence = 0;
         for level in [Level::Causal, Level::Eventual, Level::Strict, Level::Sequential] {
             for key in KEYS {
@@ -63,8 +63,9 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
                     let id = named.then(|| new_id(&host, sequence));
                     let command = command(KEYSPACE, level, put(key, "of the liar"));
                     let command = wire::Command { id, timeout_ms: 500, ..command };
-                    let Err(refused) = host.send(liar, command).await else {
-                        let nodes = host.client.status_of(&address_of(&host, liar).await?).await?;
+                    let Err(refused) = host.send(skewed_node, command).await else {
+                        let nodes =
+                            host.client.status_of(&address_of(&host, skewed_node).await?).await?;
                         bail!("{key} is written {level}, with an id: {named}; {nodes:?}");
                     };
                     ensure!(!refused.may_have_applied(), "{level}: {refused}");
@@ -85,14 +86,14 @@ fn a_node_whose_clock_is_far_ahead_takes_no_local_write_and_nothing_of_its_time_
             let level = [Level::Causal, Level::Strict][at % 2];
             let put = keyspace.clone().with_level(level).put(key, "of the others").await?;
             let receipt = put.receipt.context("the reply has no receipt")?;
-            ensure!(receipt.node != NodeId(liar), "{receipt}");
+            ensure!(receipt.node != NodeId(skewed_node), "{receipt}");
             let time = put.value.time.unix_ms();
             let ahead = Duration::from_millis(time.saturating_sub(host.unix_ms()));
             ensure!(ahead < OFFSET_MAX, "{level}: {ahead:?} ahead");
         }
         Ok(())
     });
-    cluster.set_clock_right(liar);
+    cluster.reset_clock(skewed_node);
     // It stays fenced until real time has passed the timestamps that it issued. Then it catches up.
     cluster.run_for(Duration::from_secs(40)).unwrap();
     for node in 1..=3 {
@@ -152,7 +153,7 @@ fn a_wall_clock_that_is_an_hour_ahead_for_a_moment_costs_nothing() {
     cluster.skew(3, HOUR_MS);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     writes_at(&mut cluster, 3);
-    cluster.set_clock_right(3);
+    cluster.reset_clock(3);
     cluster.run_for(Duration::from_secs(1)).unwrap();
     writes_at(&mut cluster, 3);
     restart(&mut cluster, &[3]);
@@ -160,7 +161,7 @@ fn a_wall_clock_that_is_an_hour_ahead_for_a_moment_costs_nothing() {
 }
 
 #[test]
-fn a_node_that_starts_with_a_wrong_clock_says_so_and_serves_once_it_is_right() {
+fn a_node_that_starts_with_a_wrong_clock_reports_it_and_serves_once_it_is_corrected() {
     for wrong in [HOUR_MS, -HOUR_MS] {
         let mut cluster = cluster(94);
         cluster.crash(3, Crash::Killed);
@@ -176,7 +177,7 @@ fn a_node_that_starts_with_a_wrong_clock_says_so_and_serves_once_it_is_right() {
             ensure!(status.not_serving.contains("those of most nodes"), "{status:?}");
             Ok(())
         });
-        cluster.set_clock_right(3);
+        cluster.reset_clock(3);
         cluster.run_for(Duration::from_secs(5)).unwrap();
         writes_at(&mut cluster, 3);
     }
@@ -209,11 +210,11 @@ fn a_node_alone_goes_on_from_a_bound_that_is_an_hour_ahead() {
 /// A single node has no peer to decide which of its clocks is correct: its machine may have slept, or its
 /// wall clock may be wrong for a moment.
 #[test]
-fn a_node_alone_follows_its_wall_clock_once_that_has_stood_for_a_minute() {
+fn a_single_node_follows_its_wall_clock_once_that_is_stable_for_a_minute() {
     let mut cluster = Cluster::new(Layout { nodes: 1, ..Layout::small(97) });
     cluster.skew(1, -HOUR_MS);
     cluster.init().unwrap();
-    cluster.set_clock_right(1);
+    cluster.reset_clock(1);
     let behind = |cluster: &mut Cluster| {
         run_near(cluster, 1, |host| async move {
             let put = host.client.keyspace("default").put("k", "v").await?;

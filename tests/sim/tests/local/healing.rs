@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, cluster};
+use crate::local::helpers::{KEYS, cluster};
 
 /// The time that the contract's tests allow after healing.
 const HEALED_WITHIN: Duration = Duration::from_secs(5);
@@ -19,29 +19,29 @@ const CUT_FOR: Duration = Duration::from_secs(8);
 
 /// A temporary fault of the network or of nodes.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum Fault {
     /// A node is partitioned from all others.
-    Alone(u32),
+    Isolated(u32),
     /// All nodes are partitioned from each other.
-    AllAlone,
+    AllIsolated,
     /// Two nodes are partitioned: only the third can relay.
-    Apart(u32, u32),
+    Partitioned(u32, u32),
     /// Messages from the first node to the second are lost.
     OneWay(u32, u32),
     /// All messages from the node are lost, but it receives messages.
-    Unheard(u32),
+    Muted(u32),
     /// A node accepts writes, loses power, and restarts when the network heals.
     Down(u32),
 }
 
-impl Trouble {
+impl Fault {
     fn begins(self, cluster: &mut Cluster) {
         match self {
-            Self::Alone(node) => cluster.isolate(node),
-            Self::AllAlone => (1..=3).for_each(|node| cluster.isolate(node)),
-            Self::Apart(one, other) => cluster.partition(one, other),
+            Self::Isolated(node) => cluster.isolate(node),
+            Self::AllIsolated => (1..=3).for_each(|node| cluster.isolate(node)),
+            Self::Partitioned(one, other) => cluster.partition(one, other),
             Self::OneWay(from, to) => cluster.cut(from, to),
-            Self::Unheard(from) => {
+            Self::Muted(from) => {
                 (1..=3).filter(|to| *to != from).for_each(|to| cluster.cut(from, to));
             }
             // It accepts writes first.
@@ -96,24 +96,24 @@ async fn await_all(host: ClientHost, level: Level, value: String, near: u32) -> 
 fn after_healing_local_writes_are_everywhere_within_5_s_and_in_the_log_an_election_later() {
     let mut cluster = cluster(61);
     let election = 2 * Layout::three_regions(0).settings().election_timeout_max;
-    let troubles = [
-        Trouble::Alone(1),
-        Trouble::AllAlone,
-        Trouble::Apart(1, 3),
-        Trouble::OneWay(2, 1),
-        Trouble::Unheard(3),
-        Trouble::Down(2),
-        Trouble::Alone(3),
+    let faults = [
+        Fault::Isolated(1),
+        Fault::AllIsolated,
+        Fault::Partitioned(1, 3),
+        Fault::OneWay(2, 1),
+        Fault::Muted(3),
+        Fault::Down(2),
+        Fault::Isolated(3),
     ];
-    for (turn, trouble) in troubles.into_iter().enumerate() {
+    for (turn, fault) in faults.into_iter().enumerate() {
         let value = format!("in turn {turn}");
-        trouble.begins(&mut cluster);
+        fault.begins(&mut cluster);
         cluster.run_for(CUT_FOR).unwrap();
         for node in 1..=3 {
             let value = value.clone();
             run_near(&mut cluster, node, move |host| write(host, node, value.clone()));
         }
-        trouble.ends(&mut cluster);
+        fault.ends(&mut cluster);
         let healed = cluster.now();
         for (level, within) in [
             (Level::Eventual, HEALED_WITHIN),
@@ -125,8 +125,8 @@ fn after_healing_local_writes_are_everywhere_within_5_s_and_in_the_log_an_electi
                 let all = move |host| await_all(host, level, value.clone(), node);
                 run_near(&mut cluster, node, all);
                 let took = cluster.now() - healed;
-                println!("{trouble:?}: {level} at {node} after {took:?}");
-                assert!(took <= within, "{trouble:?}: {level} at {node} took {took:?}");
+                println!("{fault:?}: {level} at {node} after {took:?}");
+                assert!(took <= within, "{fault:?}: {level} at {node} took {took:?}");
             }
         }
         cluster.run_for(Duration::from_secs(5)).unwrap();

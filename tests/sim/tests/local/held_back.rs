@@ -10,7 +10,7 @@ use latitude_sim::{ClientHost, Cluster};
 use tokio::time::sleep;
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, address_of, cluster, command, leader_of, new_id, others, put};
+use crate::local::helpers::{KEYS, address_of, cluster, command, leader_of, new_id, others, put};
 
 /// A node's report on its own unfolded writes in a range, if it has any.
 async fn own(
@@ -19,9 +19,9 @@ async fn own(
     node: u32,
     range: u64,
 ) -> Result<Option<UnfoldedDeltas>> {
-    let said = host.client.deltas_at(address, KEYSPACE).await?;
-    ensure!(said.node == node, "{said:?}");
-    let mut of_range = said.deltas.into_iter().filter(|of| of.range_id == range);
+    let reported = host.client.deltas_at(address, KEYSPACE).await?;
+    ensure!(reported.node == node, "{reported:?}");
+    let mut of_range = reported.deltas.into_iter().filter(|of| of.range_id == range);
     Ok(of_range.find(|of| of.origin == node))
 }
 
@@ -36,7 +36,7 @@ fn follow(cluster: &mut Cluster, node: u32, key: &'static str) -> Vec<(HeldBack,
         let put = wire::Command { id: Some(new_id(&host, 1)), ..put };
         let range =
             host.send(node, put).await?.receipt.context("the reply has no receipt")?.range_id;
-        let (mut said, began) = (Vec::new(), host.now());
+        let (mut reported, began) = (Vec::new(), host.now());
         while host.now() < began + Duration::from_secs(5) {
             let Some(of) = own(&host, &address, node, range).await? else { break };
             ensure!(of.count == 1 && of.bytes > 0 && of.keyspace == KEYSPACE, "{of:?}");
@@ -45,12 +45,12 @@ fn follow(cluster: &mut Cluster, node: u32, key: &'static str) -> Vec<(HeldBack,
             let mut named = of.held_back_by.clone();
             named.sort_unstable();
             let why = (of.held_back(), named);
-            if said.last() != Some(&why) {
-                said.push(why);
+            if reported.last() != Some(&why) {
+                reported.push(why);
             }
             sleep(Duration::from_millis(5)).await;
         }
-        Ok(said)
+        Ok(reported)
     })
 }
 
@@ -61,50 +61,50 @@ fn sorted(mut nodes: [u32; 2]) -> Vec<u32> {
 
 /// For pitfall 29: an operator who sees a quota fill up must learn which node does not fold.
 #[test]
-fn an_operator_is_told_why_local_writes_are_not_in_the_log_and_which_nodes_that_has_to_do_with() {
+fn the_report_of_unfolded_writes_has_the_reason_and_the_nodes_involved() {
     let mut cluster = cluster(91);
     let key = KEYS[0];
     let leader = leader_of(&mut cluster, KEYSPACE, key);
     let [x, _] = others(leader);
 
     assert_eq!(follow(&mut cluster, leader, key), [(HeldBack::BeingFolded, vec![])]);
-    let said = follow(&mut cluster, x, key);
+    let reported = follow(&mut cluster, x, key);
     let is_usual = |why: &(HeldBack, Vec<u32>)| {
         matches!(why.0, HeldBack::OnItsWay | HeldBack::AtLeader) && why.1 == [leader]
     };
-    assert!(!said.is_empty() && said.iter().all(is_usual), "{said:?}");
+    assert!(!reported.is_empty() && reported.iter().all(is_usual), "{reported:?}");
 
     cluster.isolate(x);
-    let said = follow(&mut cluster, x, key);
+    let reported = follow(&mut cluster, x, key);
     let noticed = [(HeldBack::OnItsWay, vec![leader]), (HeldBack::LeaderSilent, vec![leader])];
-    assert_eq!(said[..2], noticed);
+    assert_eq!(reported[..2], noticed);
     // An isolated node may keep reporting its last known leader.
     assert!(
-        said[2..].iter().all(|why| *why == (HeldBack::NoLeader, sorted(others(x)))),
-        "{said:?}"
+        reported[2..].iter().all(|why| *why == (HeldBack::NoLeader, sorted(others(x)))),
+        "{reported:?}"
     );
     cluster.heal();
     cluster.run_for(Duration::from_secs(10)).unwrap();
 
     let leader = leader_of(&mut cluster, KEYSPACE, key);
     cluster.isolate(leader);
-    let said = follow(&mut cluster, leader, key);
-    assert!(said.contains(&(HeldBack::NoQuorum, sorted(others(leader)))), "{said:?}");
+    let reported = follow(&mut cluster, leader, key);
+    assert!(reported.contains(&(HeldBack::NoQuorum, sorted(others(leader)))), "{reported:?}");
     let is_explained = |(why, named): &(HeldBack, Vec<u32>)| match why {
         // Until it detects the partition.
         HeldBack::BeingFolded => named.is_empty(),
         HeldBack::NoQuorum | HeldBack::NoLeader => !named.contains(&leader),
         _ => false,
     };
-    assert!(said.iter().all(is_explained), "{said:?}");
+    assert!(reported.iter().all(is_explained), "{reported:?}");
 
     cluster.heal();
     cluster.run_for(Duration::from_secs(5)).unwrap();
     for node in 1..=3 {
         run_near(&mut cluster, node, move |host| async move {
             let address = address_of(&host, node).await?;
-            let said = host.client.deltas_at(&address, "").await?;
-            ensure!(said.deltas.is_empty(), "{said:?}");
+            let reported = host.client.deltas_at(&address, "").await?;
+            ensure!(reported.deltas.is_empty(), "{reported:?}");
             let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
             let got = near.with_receipt(ReceiptDetail::Short).get(key).await?;
             ensure!(got.receipt.is_some_and(|receipt| receipt.node == NodeId(node)));

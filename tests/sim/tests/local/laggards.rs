@@ -8,7 +8,7 @@ use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, cluster_of};
+use crate::local::helpers::{KEYS, cluster_of};
 
 const WRITES: usize = 40;
 const VALUE_LEN: usize = 500;
@@ -18,7 +18,7 @@ fn key(at: usize) -> String {
 }
 
 #[test]
-fn a_node_that_lags_behind_more_than_is_kept_for_it_has_the_rest_by_the_log() {
+fn a_node_that_lags_beyond_the_retention_limit_catches_up_from_the_log() {
     for (kept_max, kept) in [(usize::MAX, WRITES), (WRITES * VALUE_LEN / 2, 0)] {
         let mut layout = Layout::three_regions(75);
         layout.limits.laggards_bytes_max = kept_max;

@@ -10,7 +10,9 @@ use latitude_sim::Layout;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, ONE_WAY, cluster_of, command, get_at, mend, new_id, others, put};
+use crate::local::helpers::{
+    KEYS, ONE_WAY, cluster_of, command, get_at, new_id, others, put, reconnect,
+};
 
 /// The quota for each range at each node.
 const QUOTA: usize = 16 << 10;
@@ -18,7 +20,7 @@ const VALUE_LEN: usize = 500;
 /// The latency of a nearby write that is not throttled.
 const AT_ONCE: Duration = Duration::from_millis(30);
 /// How long the client retries a rejected write.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn key(at: usize) -> String {
     format!("{}/{at:03}", KEYS[0])
@@ -38,16 +40,16 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
     cluster.run_for(Duration::from_secs(3)).unwrap();
     let took = run_near(&mut cluster, 3, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_receipt(ReceiptDetail::Full);
-        let near = keyspace.with_level(Level::Causal).with_timeout(PATIENCE);
+        let near = keyspace.with_level(Level::Causal).with_timeout(TIMEOUT);
         // The client discovers the nodes.
         near.get(key(0)).await?;
         let mut took = Vec::new();
         let refused = loop {
             let at = took.len();
             ensure!(at < 10 * QUOTA / VALUE_LEN, "the quota never fills");
-            let asked = host.now();
+            let sent = host.now();
             match near.put(key(at), value(at)).await {
-                Ok(_) => took.push(host.now() - asked),
+                Ok(_) => took.push(host.now() - sent),
                 Err(error) => break error,
             }
         };
@@ -56,11 +58,11 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
         ensure!(refused.retry_after.is_some(), "{refused}");
         // At both levels a single command is refused at once.
         for (level, sequence) in [(Level::Causal, 1), (Level::Eventual, 2)] {
-            let (key, asked) = (key(900 + sequence as usize), host.now());
+            let (key, sent) = (key(900 + sequence as usize), host.now());
             let id = Some(new_id(&host, sequence));
             let command = command(KEYSPACE, level, put(&key, &value(0)));
             let refused = host.send(3, wire::Command { id, ..command }).await.unwrap_err();
-            ensure!(host.now() - asked < 2 * AT_ONCE + SLOWED_MAX, "{level}: {refused}");
+            ensure!(host.now() - sent < 2 * AT_ONCE + SLOWED_MAX, "{level}: {refused}");
             ensure!(refused.reason == Reason::UnfoldedQuota, "{level}: {refused}");
             ensure!(!refused.may_have_applied(), "{level}: {refused}");
             ensure!(refused.retry_after.is_some(), "{level}: {refused}");
@@ -68,9 +70,9 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
         // Reads still work, and so do other ranges.
         for level in [Level::Causal, Level::Eventual] {
             for at in [0, took.len() / 2, took.len() - 1] {
-                let asked = host.now();
+                let sent = host.now();
                 let got = near.clone().with_level(level).get(key(at)).await?;
-                ensure!(host.now() - asked < ONE_WAY, "{level}: it took {:?}", host.now() - asked);
+                ensure!(host.now() - sent < ONE_WAY, "{level}: it took {:?}", host.now() - sent);
                 let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(3), "{level}: {receipt}");
                 let got = got.value.map(|value| value.bytes);
@@ -79,9 +81,9 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
             let got = near.clone().with_level(level).get(key(took.len())).await?;
             ensure!(got.value.is_none(), "{level}: it was refused");
         }
-        let asked = host.now();
+        let sent = host.now();
         near.put(KEYS[1], "elsewhere").await?;
-        ensure!(host.now() - asked < AT_ONCE, "it took {:?}", host.now() - asked);
+        ensure!(host.now() - sent < AT_ONCE, "it took {:?}", host.now() - sent);
         Ok(took)
     });
     let mean = |part: &[Duration]| part.iter().sum::<Duration>() / part.len() as u32;
@@ -92,7 +94,7 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
     assert!(took.last() > Some(&ms(70)), "{took:?}");
 
     // The log accepts its writes again before all nodes are connected.
-    mend(&mut cluster, 3, others(3)[0]);
+    reconnect(&mut cluster, 3, others(3)[0]);
     cluster.run_for(Duration::from_secs(5)).unwrap();
     cluster.heal();
     cluster.run_for(Duration::from_secs(5)).unwrap();
@@ -101,10 +103,10 @@ fn local_writes_that_are_not_folded_slow_down_then_are_refused_and_go_on_after_h
         let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
         near.get(key(0)).await?;
         for at in count..2 * count {
-            let asked = host.now();
+            let sent = host.now();
             near.put(key(at), value(at)).await?;
             // Some writes are not folded yet, so this one may be throttled.
-            let took = host.now() - asked;
+            let took = host.now() - sent;
             ensure!(took < SLOWED_MAX + 2 * AT_ONCE, "it took {took:?}");
         }
         Ok(())

@@ -17,7 +17,7 @@ use latitude_sim::{ClientHost, Cluster, Layout};
 use tokio::time::sleep;
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{KEYS, cluster, cluster_of, command, leader_of, others, put};
+use crate::local::helpers::{KEYS, cluster, cluster_of, command, leader_of, others, put};
 
 const AT_ONCE: Duration = Duration::from_millis(100);
 /// Long enough to detect an unreachable node.

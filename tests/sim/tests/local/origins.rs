@@ -12,10 +12,10 @@ use latitude_sim::{Cluster, Layout};
 use tokio::time::sleep;
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, cluster};
+use crate::local::helpers::{KEYS, cluster};
 
 /// The timeout of one admin call.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for all calls together.
 const WITHIN: Duration = Duration::from_secs(120);
 
@@ -34,7 +34,7 @@ async fn set_everywhere(host: ClientHost, node: u32, wanted: OriginState) -> Res
             match set {
                 Ok(origin) => {
                     ensure!(origin.state() == wanted, "{origin:?}");
-                    host.say(&format!("{node} is {:?} in {range}", origin.state()));
+                    host.log(&format!("{node} is {:?} in {range}", origin.state()));
                     break;
                 }
                 Err(error) if error.is_retryable() => sleep(Duration::from_millis(100)).await,
@@ -61,25 +61,25 @@ async fn ranges(host: &ClientHost, keyspace: &str) -> Result<Vec<RangeId>> {
 /// A node's report on an origin, for every range.
 async fn origins(host: &ClientHost, at: u32, of: u32) -> Result<Vec<OriginStatus>> {
     let nodes = host.client.admin().nodes().await?;
-    let asked =
+    let target =
         nodes.iter().find(|node| node.node == at).context("the node is not in the cluster")?;
-    let reply = host.client.origins_at(&asked.address, "").await?;
+    let reply = host.client.origins_at(&target.address, "").await?;
     Ok(reply.origins.into_iter().filter(|origin| origin.node == of).collect())
 }
 
 /// The node that accepts a causal write of each key, for a client near a node.
-fn taken_by(cluster: &mut Cluster, near: u32) -> Vec<NodeId> {
+fn accepted_by(cluster: &mut Cluster, near: u32) -> Vec<NodeId> {
     run_near(cluster, near, |host| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
         let keyspace = keyspace.with_receipt(ReceiptDetail::Full);
-        let mut taken_by = Vec::new();
+        let mut accepted_by = Vec::new();
         // The client discovers the nodes.
         keyspace.get(KEYS[0]).await?;
         for key in KEYS {
             let put = keyspace.put(key, "mine").await?;
-            taken_by.push(put.receipt.context("the reply has no receipt")?.node);
+            accepted_by.push(put.receipt.context("the reply has no receipt")?.node);
         }
-        Ok(taken_by)
+        Ok(accepted_by)
     })
 }
 
@@ -94,7 +94,7 @@ fn run_until(cluster: &mut Cluster, mut is_done: impl FnMut() -> bool) {
 /// Pitfall 17: clients continually write and read registers, counters and sets at every level. The leader is
 /// killed, and so is the node that is sealed. All of the simulation's checkers run.
 #[test]
-fn an_origin_takes_leave_and_comes_back_while_clients_write_and_nodes_are_killed() {
+fn an_origin_is_sealed_and_readmitted_while_clients_write_and_nodes_are_killed() {
     for (seed, first, second) in [(51, 1, 2), (52, 3, 1), (53, 2, 3)] {
         let mut cluster = Cluster::new(Layout::three_regions(seed));
         cluster.init().unwrap();
@@ -112,7 +112,7 @@ fn an_origin_takes_leave_and_comes_back_while_clients_write_and_nodes_are_killed
         let running = workload.start(&mut cluster);
         cluster.run_for(Duration::from_secs(3)).unwrap();
         for wanted in [OriginState::Sealed, OriginState::Active, OriginState::Sealed] {
-            let set = cluster.start_client(PATIENCE, |host| set_everywhere(host, 2, wanted));
+            let set = cluster.start_client(TIMEOUT, |host| set_everywhere(host, 2, wanted));
             for killed in [first, second] {
                 cluster.run_for(Duration::from_millis(400)).unwrap();
                 cluster.crash(killed, Crash::PowerLost);
@@ -140,24 +140,24 @@ fn an_origin_takes_leave_and_comes_back_while_clients_write_and_nodes_are_killed
 
 /// Writes go to another node while it is sealed; the leader, which admits new replicas, does not admit it again.
 #[test]
-fn a_sealed_node_passes_local_writes_on_until_it_is_admitted_again() {
+fn a_sealed_node_forwards_local_writes_until_it_is_admitted_again() {
     let mut cluster = cluster(54);
-    assert_eq!(taken_by(&mut cluster, 2), [NodeId(2); 4]);
+    assert_eq!(accepted_by(&mut cluster, 2), [NodeId(2); 4]);
     run_near(&mut cluster, 1, |host| set_everywhere(host, 2, OriginState::Sealed));
     for pause in [0, 30] {
         cluster.run_for(Duration::from_secs(pause)).unwrap();
-        let taken_by = taken_by(&mut cluster, 2);
-        assert!(!taken_by.contains(&NodeId(2)), "{taken_by:?}");
+        let accepted_by = accepted_by(&mut cluster, 2);
+        assert!(!accepted_by.contains(&NodeId(2)), "{accepted_by:?}");
     }
     run_near(&mut cluster, 3, |host| set_everywhere(host, 2, OriginState::Active));
     cluster.run_for(Duration::from_secs(1)).unwrap();
-    assert_eq!(taken_by(&mut cluster, 2), [NodeId(2); 4]);
+    assert_eq!(accepted_by(&mut cluster, 2), [NodeId(2); 4]);
 }
 
 /// Pitfall 17: writes that exist only on a node that is down are not lost. The seal waits for the node, and
 /// reports that.
 #[test]
-fn a_seal_waits_for_a_node_that_is_down_and_for_all_that_it_took() {
+fn a_seal_waits_for_a_node_that_is_down_and_for_all_its_writes() {
     let mut cluster = cluster(55);
     cluster.isolate(2);
     run_near(&mut cluster, 2, |host| async move {

@@ -29,7 +29,7 @@ async fn create(host: &ClientHost, name: &str, voters: &[&str], learners: &[&str
 /// A node restarts while it still has local writes of a keyspace that was just dropped. No other node pulls
 /// them, and they must not block the truncation of the stream forever.
 #[test]
-fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
+fn deltas_of_a_dropped_keyspace_do_not_block_stream_truncation() {
     let mut cluster = cluster(51);
     let dropped = run_near(&mut cluster, 1, |host| async move {
         create(&host, "dropped", &["ap", "eu", "us"], &[]).await?;
@@ -70,7 +70,7 @@ fn what_is_left_of_a_dropped_keyspace_keeps_no_other_local_write_on_the_disk() {
 /// The visible prefix of an origin is one timestamp for all ranges. So a range that the origin cannot open
 /// must not stall its stream at the other nodes.
 #[test]
-fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
+fn a_replica_that_cannot_be_opened_hides_no_local_write_of_its_node() {
     let mut cluster = cluster(52);
     let (broken, whole) = (KEYS[0], KEYS[1]);
     // No other node receives this write, but it survives: the damage is in the log, not in the stream.
@@ -124,7 +124,7 @@ fn a_replica_that_cannot_be_opened_hides_nothing_that_its_node_takes_or_took() {
 /// must include a new range's replicas before the range's first write. Otherwise a node that lacks the write
 /// would be assumed to have it.
 #[test]
-fn a_token_names_what_a_node_with_a_replica_of_a_new_range_does_not_show() {
+fn a_token_lists_writes_that_a_replica_of_a_new_range_lacks() {
     let regions = ["r1", "r2", "r3", "r4", "r5"].map(String::from).to_vec();
     let far = (Duration::from_millis(5), Duration::from_millis(5));
     let mut cluster = Cluster::new(Layout { nodes: 5, regions, far, ..Layout::small(53) });

@@ -12,7 +12,9 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::world::{ONE_WAY, cluster_of, command, create, leader_of, mend, new_id, others};
+use crate::local::helpers::{
+    ONE_WAY, cluster_of, command, create, leader_of, new_id, others, reconnect,
+};
 
 const COUNTERS: &str = "counters";
 const BASE: i64 = 100;
@@ -60,7 +62,7 @@ async fn added(
 /// The token must then depend on the entry that admitted that origin. Otherwise a node that has not applied
 /// the admission would not know that a write is missing.
 #[test]
-fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() {
+fn the_reply_to_a_retry_depends_on_the_admission_of_the_first_origin() {
     let mut cluster = cluster_of(Layout::three_regions(96));
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     let leader = leader_of(&mut cluster, COUNTERS, "c");
@@ -98,7 +100,7 @@ fn the_answer_to_a_copy_names_the_entry_that_admitted_the_origin_of_the_first() 
 
 /// With a short receipt a new put reads nothing. A retry of a folded one must still find it in the base.
 #[test]
-fn the_retry_of_a_folded_put_takes_no_delta_at_any_node() {
+fn the_retry_of_a_folded_put_creates_no_delta_at_any_node() {
     let mut cluster = cluster_of(Layout::three_regions(97));
     run_near(&mut cluster, 1, |host| async move {
         let put = wire::Put { key: "k".into(), value: "v".into(), ..wire::Put::default() };
@@ -164,7 +166,7 @@ fn play(cluster: &mut Cluster, turn: u32, x_first: bool, interlude: Interlude) {
         cluster.restart(x);
         cluster.run_for(Duration::from_secs(2)).unwrap();
     }
-    mend(cluster, leader, first);
+    reconnect(cluster, leader, first);
     cluster.run_for(Duration::from_secs(6)).unwrap();
     let of_key = key.clone();
     run_near(cluster, leader, move |host| {
@@ -242,7 +244,7 @@ fn find_everywhere(cluster: &mut Cluster, key: &str) {
 
 /// Pitfall 2: the copies of X and Y both get into the log.
 #[test]
-fn an_add_that_two_nodes_took_under_one_id_counts_once_whichever_is_back_first() {
+fn an_add_accepted_by_two_nodes_counts_once_whichever_reconnects_first() {
     let mut cluster = cluster_of(Layout::three_regions(72));
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     for (turn, interlude) in [Interlude::Nothing, Interlude::Restart].into_iter().enumerate() {
@@ -255,7 +257,7 @@ fn an_add_that_two_nodes_took_under_one_id_counts_once_whichever_is_back_first()
 /// Pitfalls 2 and 10: the id comes in a snapshot, and the copy in the overlay of the node that installs it
 /// does not count.
 #[test]
-fn an_add_that_two_nodes_took_under_one_id_counts_once_also_where_a_snapshot_brings_it() {
+fn an_add_accepted_by_two_nodes_counts_once_after_a_snapshot() {
     let mut layout = Layout::three_regions(73);
     layout.snapshots.log_bytes_max = 4 << 10;
     let mut cluster = cluster_of(layout);

@@ -10,14 +10,14 @@ use latitude_sim::Cluster;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::run_near;
-use crate::local::world::{
+use crate::local::helpers::{
     KEYS, ONE_WAY, cluster, command, create, decoded, get_at, leader_of, new_id, others, put,
 };
 
 /// Pitfall 19, and rule 4 of the contract: a strict operation has its session's local writes folded first, or
 /// fails. It never silently runs without them.
 #[test]
-fn a_strict_operation_without_its_sessions_local_writes_is_not_done_and_says_why() {
+fn a_strict_operation_fails_if_its_sessions_local_writes_cannot_be_folded() {
     let mut cluster = cluster(75);
     let key = KEYS[1];
     let leader = leader_of(&mut cluster, KEYSPACE, key);
@@ -84,7 +84,7 @@ fn a_strict_operation_without_its_sessions_local_writes_is_not_done_and_says_why
 /// adds, at any level and any node. A replica that lacks the add rejects the remove. An eventual add is
 /// accepted immediately, and its receipt reports that the session is not covered.
 #[test]
-fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
+fn an_eventual_remove_removes_its_sessions_adds_at_other_nodes() {
     const SETS: &str = "sets";
     let mut cluster = cluster(78);
     create(&mut cluster, SETS, wire::ValueType::Set);
@@ -154,7 +154,7 @@ fn an_eventual_remove_ends_what_its_session_has_added_elsewhere() {
 /// Pitfall 24: an eventual read returns the node's current state immediately. It reports that this does not
 /// cover its session, and adds no dependency to the session.
 #[test]
-fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() {
+fn an_eventual_read_reports_whether_it_covers_its_session_and_adds_no_dependency() {
     let mut cluster = cluster(76);
     let (x, y) = (3, 1);
     cluster.isolate(x);
@@ -177,9 +177,9 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
             let session = Session::from_token(&token)?;
             let of_session = eventual.with_session(session.clone());
             for (key, expected) in [(KEYS[0], None), (KEYS[1], Some(&b"theirs"[..]))] {
-                let asked = host.now();
+                let sent = host.now();
                 let got = of_session.get(key).await?;
-                ensure!(host.now() - asked < ONE_WAY, "it took {:?}", host.now() - asked);
+                ensure!(host.now() - sent < ONE_WAY, "it took {:?}", host.now() - sent);
                 let receipt = got.receipt.context("the reply has no receipt")?;
                 ensure!(receipt.node == NodeId(y), "{receipt}");
                 ensure!(!receipt.covers_session, "{key}: {receipt}");
@@ -230,7 +230,7 @@ fn an_eventual_read_says_whether_it_covers_its_session_and_adds_nothing_to_it() 
 /// Pitfall 4: a log write depends on its session's earlier writes and reads. A session that reads it at a
 /// node that lacks these dependencies makes no further read without them.
 #[test]
-fn who_reads_a_log_write_reads_on_only_where_its_causes_are() {
+fn a_session_that_reads_a_log_write_inherits_its_dependencies() {
     let mut cluster = cluster(77);
     let led: Vec<_> =
         KEYS.into_iter().map(|key| (key, leader_of(&mut cluster, KEYSPACE, key))).collect();

@@ -13,7 +13,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{Cluster, Layout};
 
 use crate::common::run_near;
-use crate::local::world::{KEYS, cluster, cluster_of, command, get_at, leader_of, new_id, put};
+use crate::local::helpers::{KEYS, cluster, cluster_of, command, get_at, leader_of, new_id, put};
 
 /// The round trip between two regions.
 const ROUND_TRIP: Duration = Duration::from_millis(80);
@@ -24,7 +24,7 @@ const LATE: Duration = Duration::from_millis(500);
 /// Pitfall 26: the leaders of some ranges cannot reach the writer or the reader. Only the third node can
 /// relay the writes.
 #[test]
-fn what_two_nodes_do_not_hear_of_each_other_comes_by_a_third() {
+fn a_third_node_relays_writes_between_two_partitioned_nodes() {
     let mut cluster = cluster(41);
     cluster.partition(1, 3);
     cluster.run_for(Duration::from_secs(2)).unwrap();
@@ -55,15 +55,15 @@ fn what_two_nodes_do_not_hear_of_each_other_comes_by_a_third() {
 /// If the log is faster than the writer's stream, the relay receives the fold first. It still stores the
 /// writes when the stream delivers them, and relays them.
 #[test]
-fn what_comes_by_a_third_goes_on_coming_while_the_log_is_ahead_of_the_stream() {
+fn a_relay_continues_while_the_log_is_ahead_of_the_stream() {
     let mut layout = Layout::three_regions(46);
     layout.nodes = 5;
     let mut cluster = cluster_of(layout);
     let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
     let others: Vec<u32> = (1..=5).filter(|node| *node != leader).collect();
     let [writer, relay, reader, fourth] = others[..] else { unreachable!("four are left") };
-    for unheard in [leader, writer, fourth] {
-        cluster.partition(reader, unheard);
+    for unreachable in [leader, writer, fourth] {
+        cluster.partition(reader, unreachable);
     }
     cluster.delay(writer, relay, LATE);
     cluster.run_for(Duration::from_secs(3)).unwrap();
@@ -93,7 +93,7 @@ fn what_comes_by_a_third_goes_on_coming_while_the_log_is_ahead_of_the_stream() {
 /// Two neighbouring nodes cannot reach a third. Each is the other's nearest relay, but neither has the
 /// missing writes.
 #[test]
-fn two_nodes_that_are_each_other_s_nearest_turn_to_one_that_hears_the_writer() {
+fn two_nodes_that_relay_for_each_other_switch_to_one_that_reaches_the_writer() {
     let mut layout = Layout::three_regions(47);
     layout.nodes = 5;
     let mut cluster = cluster_of(layout);
@@ -141,10 +141,10 @@ fn a_write_is_acknowledged_once_as_many_replicas_hold_it_as_its_client_wants() {
         keyspace.clone().with_level(Level::Causal).get(KEYS[0]).await?;
         for level in [Level::Causal, Level::Eventual, Level::Strict] {
             for replicas in [2, 3] {
-                let asked = host.now();
+                let sent = host.now();
                 let put = keyspace.clone().with_level(level).with_ack_replicas(replicas);
                 let put = put.put(KEYS[0], "held").await?;
-                ensure!(host.now() - asked > ROUND_TRIP / 2, "no other node can have it by then");
+                ensure!(host.now() - sent > ROUND_TRIP / 2, "no other node can have it by then");
                 let on = put.receipt.context("the reply has no receipt")?.durable_on;
                 ensure!(on.len() >= replicas as usize, "{level}: on {on:?}");
             }
@@ -218,7 +218,7 @@ fn a_bound_of_staleness_is_kept_at_every_level_or_refused() {
 
 /// Pitfall 30: a write falls back to another level only once it has certainly not happened.
 #[test]
-fn a_write_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
+fn a_write_without_a_quorum_falls_back_to_a_level_its_client_accepts() {
     let mut cluster = cluster(44);
     for node in 1..=3 {
         cluster.isolate(node);
@@ -249,7 +249,7 @@ fn a_write_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
 
 /// The same for reads, at the servers. A client that accepts no weaker level gets `NO_QUORUM`.
 #[test]
-fn a_read_that_finds_no_quorum_gives_way_to_a_level_its_client_accepts() {
+fn a_read_without_a_quorum_falls_back_to_a_level_its_client_accepts() {
     let mut cluster = cluster(47);
     run_near(&mut cluster, 3, |host| async move {
         host.client.keyspace(KEYSPACE).with_level(Level::Strict).put(KEYS[0], "before").await?;
@@ -338,7 +338,7 @@ fn a_node_that_restarts_while_cut_off_serves_the_sessions_it_served_before() {
 }
 
 #[test]
-fn a_token_forgets_what_every_node_shows() {
+fn a_token_omits_writes_that_are_visible_everywhere() {
     let mut cluster = cluster(45);
     let mut token = None;
     for node in 1..=3 {
@@ -369,7 +369,7 @@ fn a_token_forgets_what_every_node_shows() {
         }
     });
     assert_eq!(seen(&after), [], "all writes are visible everywhere: {after}");
-    assert_eq!(met(&after), 0, "every replica has applied it: {after}");
+    assert_eq!(log_deps(&after), 0, "every replica has applied it: {after}");
     // The token lists entries that one replica lacks.
     cluster.isolate(3);
     cluster.run_for(Duration::from_secs(3)).unwrap();
@@ -384,11 +384,11 @@ fn a_token_forgets_what_every_node_shows() {
             session.token().context("the session has no token")
         }
     });
-    assert_eq!(met(&after), 1, "{after}");
+    assert_eq!(log_deps(&after), 1, "{after}");
 }
 
 /// The number of log entries in a token.
-fn met(token: &str) -> usize {
+fn log_deps(token: &str) -> usize {
     let token = Token::decode(&BASE64.decode(token).unwrap()).unwrap();
     token.past().log.len()
 }

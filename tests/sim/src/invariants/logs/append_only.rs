@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_cuts_and_overwrites_nothing_and_a_follower_may() {
+    fn only_a_follower_may_truncate_or_overwrite_its_log() {
         let host: Arc<str> = "node-1".into();
         let (applied, none) = (AppliedEntries::default(), BTreeSet::new());
         let mut logs = log_of(&host, &[id(1, 1), id(1, 2), id(1, 3)]);

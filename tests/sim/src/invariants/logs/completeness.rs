@@ -22,8 +22,8 @@ pub(super) fn begins_to_lead(
         id.leader < leader && !purged && has != Some(*id)
     });
     lacks.map(|(_, id)| {
-        let what = format!("{range} is led by {leader:?}, which lacks the applied entry {id:?}");
-        Check::Leader.found(what)
+        let message = format!("{range} is led by {leader:?}, which lacks the applied entry {id:?}");
+        Check::Leader.found(message)
     })
 }
 
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_has_what_was_applied_before() {
+    fn a_leader_has_every_entry_that_was_applied_before() {
         let host: Arc<str> = "node-1".into();
         let applied = AppliedEntries::with(RANGE, &[id(1, 1), id(1, 2)]);
         let lead = |entries: &[EntryId], term| {

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_place_holds_one_entry_in_every_log_and_the_same_one_before_it() {
+    fn entries_with_the_same_id_have_the_same_bytes_and_predecessor() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());
         let mut logs = Logs::default();
         assert_eq!(append(&mut logs, &a, id(1, 1), 10), None);

@@ -11,7 +11,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster, Layout};
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{
+use crate::local::helpers::{
     KEYS, cluster, cluster_of, command, create, decoded, leader_of, new_id, others, put,
 };
 
@@ -19,7 +19,7 @@ const COUNTERS: &str = "counters";
 const ADDS: u64 = 120;
 
 /// A command that may be forwarded, with a timeout that allows an election.
-fn plain(keyspace: &str, operation: Operation) -> wire::Command {
+fn forwardable(keyspace: &str, operation: Operation) -> wire::Command {
     let command = command(keyspace, Level::Strict, operation);
     wire::Command { no_forward: false, timeout_ms: 20_000, ..command }
 }
@@ -34,7 +34,7 @@ async fn adds(host: ClientHost, node: u32) -> Result<()> {
         let key = b"c".to_vec().into();
         let add = Operation::CounterAdd(wire::CounterAdd { key, amount: 1, ..Default::default() });
         let id = (number % 2 == 0).then(|| new_id(&host, number));
-        let added = host.send(node, wire::Command { id, ..plain(COUNTERS, add) }).await;
+        let added = host.send(node, wire::Command { id, ..forwardable(COUNTERS, add) }).await;
         added.with_context(|| format!("add {number} at node {node}"))?;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -42,7 +42,7 @@ async fn adds(host: ClientHost, node: u32) -> Result<()> {
 }
 
 #[test]
-fn one_node_has_all_served_while_leaders_are_lost_and_nothing_happens_twice() {
+fn forwarded_commands_survive_lost_leaders_and_take_effect_once() {
     let mut cluster = cluster(121);
     create(&mut cluster, COUNTERS, wire::ValueType::Counter);
     for (round, how) in (1..).zip([Crash::PowerLost, Crash::Killed]) {
@@ -89,8 +89,10 @@ fn a_node_without_a_replica_finds_the_ones_that_are_left() {
     run_near(&mut cluster, outside, move |host| async move {
         for (value, level) in [("one", Level::Strict), ("two", Level::Causal)] {
             let level = level.to_wire();
-            host.send(outside, wire::Command { level, ..plain("spread", put("k", value)) }).await?;
-            let read = host.send(outside, wire::Command { level, ..plain("spread", get("k")) });
+            host.send(outside, wire::Command { level, ..forwardable("spread", put("k", value)) })
+                .await?;
+            let read =
+                host.send(outside, wire::Command { level, ..forwardable("spread", get("k")) });
             let Some(wire::reply::Result::Get(got)) = read.await?.result else {
                 bail!("the reply is not that of a get")
             };
@@ -118,7 +120,7 @@ fn an_operation_waits_until_the_local_writes_of_its_session_can_be_folded() {
     let reads = [leader, other].map(|node| {
         let token = decoded(&token).0;
         cluster.start_client(WITHIN, move |host| async move {
-            let command = wire::Command { token: token.into(), ..plain(KEYSPACE, get(key)) };
+            let command = wire::Command { token: token.into(), ..forwardable(KEYSPACE, get(key)) };
             host.send(node, command).await
         })
     });

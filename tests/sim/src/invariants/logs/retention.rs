@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_applied_anywhere_is_cut_off_only_by_a_purge_of_what_is_applied_here() {
+    fn an_applied_entry_is_deleted_only_by_a_purge_after_it_is_applied_locally() {
         let host: Arc<str> = "node-1".into();
         let applied = AppliedEntries::with(RANGE, &[id(1, 1)]);
         let check = |batch: &Batch, applied: &AppliedEntries| {

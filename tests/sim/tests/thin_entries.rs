@@ -28,7 +28,7 @@ fn write(cluster: &mut Cluster, node: u32, prefix: &'static str, per_ms: u64) {
 }
 
 #[test]
-fn folds_name_what_followers_hold_and_carry_what_they_lack() {
+fn folds_carry_only_the_deltas_that_a_follower_lacks() {
     let mut cluster = Cluster::new(Layout::three_regions(91));
     cluster.init().unwrap();
     let leader = run_near(&mut cluster, 1, |host| async move {

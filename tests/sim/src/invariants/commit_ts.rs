@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_below_the_last_one_is_a_violation() {
+    fn a_commit_timestamp_below_the_last_one_is_a_violation() {
         let range = |ms| {
             let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), KeySpan::all(), 1024, false);
             meta.last_stamp = CommitTimestamp { time: Timestamp::from_ms(ms), node: NodeId(1) };

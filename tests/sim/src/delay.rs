@@ -19,17 +19,17 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// The maximum size of one read, in bytes.
 const PIECE_MAX: usize = 16 << 10;
 /// How often a piece that is due checks whether its link is still held.
-const HELD_FOR: Duration = Duration::from_millis(5);
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Bytes that were received but are not readable yet.
 #[derive(Default)]
-pub(crate) struct Late {
+pub(crate) struct DelayBuffer {
     /// Each piece with its due time. An empty piece is the end of the stream.
     pieces: VecDeque<(Instant, Vec<u8>)>,
-    wakes: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Late {
+impl DelayBuffer {
     /// Whether all received bytes have been read.
     pub(crate) fn is_empty(&self) -> bool {
         self.pieces.is_empty()
@@ -44,14 +44,14 @@ impl Late {
         is_held: impl Fn() -> bool,
         from: &mut (impl AsyncRead + Unpin),
     ) -> Poll<io::Result<()>> {
-        if let Err(error) = self.take_in(cx, delay, from) {
+        if let Err(error) = self.receive(cx, delay, from) {
             return Poll::Ready(Err(error));
         }
         loop {
             // The stream was polled for more, so it wakes this task.
             let Some((due, piece)) = self.pieces.front_mut() else { return Poll::Pending };
             let now = Instant::now();
-            let due = if *due <= now && is_held() { now + HELD_FOR } else { *due };
+            let due = if *due <= now && is_held() { now + HOLD_POLL_INTERVAL } else { *due };
             if due <= now {
                 let some = piece.len().min(buf.remaining());
                 buf.put_slice(&piece[..some]);
@@ -63,15 +63,15 @@ impl Late {
                 }
                 return Poll::Ready(Ok(()));
             }
-            let wakes = self.wakes.get_or_insert_with(|| Box::pin(sleep_until(due)));
-            wakes.as_mut().reset(due);
-            if wakes.as_mut().poll(cx).is_pending() {
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+            timer.as_mut().reset(due);
+            if timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
         }
     }
 
-    fn take_in(
+    fn receive(
         &mut self,
         cx: &mut Context<'_>,
         delay: Duration,
@@ -106,42 +106,46 @@ mod tests {
 
     const DELAY: Duration = Duration::from_millis(100);
 
-    async fn read(late: &mut Late, from: &mut tokio::io::DuplexStream, delay: Duration) -> Vec<u8> {
+    async fn read(
+        delayed: &mut DelayBuffer,
+        from: &mut tokio::io::DuplexStream,
+        delay: Duration,
+    ) -> Vec<u8> {
         let mut bytes = [0; 4];
         let mut buf = ReadBuf::new(&mut bytes);
-        poll_fn(|cx| late.poll_read(cx, &mut buf, delay, || false, from)).await.unwrap();
+        poll_fn(|cx| delayed.poll_read(cx, &mut buf, delay, || false, from)).await.unwrap();
         buf.filled().to_vec()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_comes_is_read_later_in_its_order_and_then_its_end() {
+    async fn bytes_and_the_end_of_the_stream_are_delayed_in_order() {
         let (mut there, mut here) = tokio::io::duplex(64);
-        let (began, mut late) = (Instant::now(), Late::default());
+        let (began, mut delayed) = (Instant::now(), DelayBuffer::default());
         there.write_all(b"slowly").await.unwrap();
-        assert_eq!(read(&mut late, &mut here, DELAY).await, b"slow");
+        assert_eq!(read(&mut delayed, &mut here, DELAY).await, b"slow");
         assert_eq!(began.elapsed(), DELAY);
         there.write_all(b", late").await.unwrap();
         drop(there);
-        assert_eq!(read(&mut late, &mut here, DELAY).await, b"ly");
+        assert_eq!(read(&mut delayed, &mut here, DELAY).await, b"ly");
         assert_eq!(began.elapsed(), DELAY);
         // The delay has ended for new bytes, but not for those received before.
-        assert_eq!(read(&mut late, &mut here, Duration::ZERO).await, b", la");
-        assert_eq!(read(&mut late, &mut here, Duration::ZERO).await, b"te");
+        assert_eq!(read(&mut delayed, &mut here, Duration::ZERO).await, b", la");
+        assert_eq!(read(&mut delayed, &mut here, Duration::ZERO).await, b"te");
         assert_eq!(began.elapsed(), 2 * DELAY);
-        assert_eq!(read(&mut late, &mut here, Duration::ZERO).await, b"");
-        assert_eq!(read(&mut late, &mut here, Duration::ZERO).await, b"");
+        assert_eq!(read(&mut delayed, &mut here, Duration::ZERO).await, b"");
+        assert_eq!(read(&mut delayed, &mut here, Duration::ZERO).await, b"");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_due_waits_while_the_link_is_held() {
+    async fn due_bytes_wait_while_the_link_is_held() {
         let (mut there, mut here) = tokio::io::duplex(64);
-        let (began, mut late) = (Instant::now(), Late::default());
+        let (began, mut delayed) = (Instant::now(), DelayBuffer::default());
         there.write_all(b"held").await.unwrap();
         let mut bytes = [0; 4];
         let mut buf = ReadBuf::new(&mut bytes);
         let held = || began.elapsed() < 3 * DELAY;
-        poll_fn(|cx| late.poll_read(cx, &mut buf, DELAY, held, &mut here)).await.unwrap();
+        poll_fn(|cx| delayed.poll_read(cx, &mut buf, DELAY, held, &mut here)).await.unwrap();
         assert_eq!(buf.filled(), b"held");
-        assert!((3 * DELAY..3 * DELAY + HELD_FOR * 2).contains(&began.elapsed()));
+        assert!((3 * DELAY..3 * DELAY + HOLD_POLL_INTERVAL * 2).contains(&began.elapsed()));
     }
 }

@@ -13,7 +13,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_types::Timestamp;
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{command, leader_of, new_id, others, put};
+use crate::local::helpers::{command, leader_of, new_id, others, put};
 use crate::local::{KEYS, cluster};
 
 /// How far a session has seen the stream of a node.
@@ -26,7 +26,7 @@ fn seen_of(session: &Session, node: u32) -> anyhow::Result<Timestamp> {
 /// The result of a condition, met or not, and a returned sum are reads of the key. So is a read of the value
 /// that a conditional write stored. (Pitfall 4, with a comparison instead of a read.)
 #[test]
-fn who_writes_on_a_condition_follows_what_was_there() {
+fn a_conditional_write_depends_on_the_value_that_it_compared() {
     let mut cluster = cluster(61);
     counters(&mut cluster);
     // This keeps the second node's writes from being visible everywhere, so tokens must list them.
@@ -111,7 +111,7 @@ fn a_copy_of_a_folded_write_is_acknowledged_once_as_many_disks_have_it_as_its_cl
 /// Entries in flight when a leader loses its quorum stay in flight for as long as no other node leads. Later
 /// writes are refused before they are proposed, so they may fall back to another level.
 #[test]
-fn a_leader_that_is_cut_off_under_load_says_what_was_not_proposed() {
+fn an_isolated_leader_under_load_reports_unproposed_writes_as_not_applied() {
     let mut cluster = cluster(63);
     let leader = run_near(&mut cluster, 1, |host| async move {
         let strict = host.client.keyspace(KEYSPACE).with_level(Level::Strict);
@@ -149,7 +149,7 @@ fn a_leader_that_is_cut_off_under_load_says_what_was_not_proposed() {
 /// A node that forwards a command without an id assigns one, which the client does not know. So a retry by
 /// the client is a new write, and cannot be recognized as a duplicate.
 #[test]
-fn a_write_that_its_client_has_not_named_is_not_safe_to_repeat_wherever_it_was_done() {
+fn a_write_without_a_client_id_is_not_retry_safe_even_if_forwarded() {
     let mut cluster = cluster(64);
     let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
     for (named, node) in [(false, leader), (false, others(leader)[0]), (true, others(leader)[0])] {

@@ -8,7 +8,7 @@ use latitude_client::{Level, NodeId, Reason, ReceiptDetail, wire};
 use latitude_sim::{ClientHost, Layout};
 
 use crate::common::run_near;
-use crate::local::world::{cluster_of, leader_of, others};
+use crate::local::helpers::{cluster_of, leader_of, others};
 
 const MAPS: &str = "maps";
 const KEY: &str = "key";
@@ -50,8 +50,8 @@ fn a_key_that_outgrew_a_message_while_nodes_were_cut_off_is_folded_sent_and_made
     cluster.run_for(Duration::from_secs(2)).unwrap();
     for node in 1..=3 {
         run_near(&mut cluster, node, move |host| async move {
-            let taken_by = put(&host, Level::Causal, format!("of {node}")).await?;
-            ensure!(taken_by == NodeId(node), "{taken_by}");
+            let accepted_by = put(&host, Level::Causal, format!("of {node}")).await?;
+            ensure!(accepted_by == NodeId(node), "{accepted_by}");
             for level in [Level::Causal, Level::Eventual] {
                 let refused = put(&host, level, "one more".into()).await.unwrap_err();
                 ensure!(is_full(&refused), "{level}: {refused:#}");

@@ -22,14 +22,15 @@ impl Shared {
         let registers = (0..self.workload.keys).map(|at| (KEYSPACE, self.workload.key(at)));
         let typed = types::keys().filter(|_| self.workload.typed > 0);
         let others = others::keys().filter(|_| self.workload.typed > 0 && self.workload.others > 0);
-        try_join_all(registers.map(|(keyspace, key)| agree(host, nodes, keyspace, key))).await?;
+        try_join_all(registers.map(|(keyspace, key)| converged_value(host, nodes, keyspace, key)))
+            .await?;
         let typed = typed.map(|(keyspace, key)| async move {
-            let held = agree(host, nodes, keyspace, key.clone()).await?;
-            self.typed.ends_as(host, &key, &held)
+            let held = converged_value(host, nodes, keyspace, key.clone()).await?;
+            self.typed.check_final(host, &key, &held)
         });
         try_join_all(typed).await?;
         let others = others.map(|(keyspace, key)| async move {
-            self.others.ends_as(agree(host, nodes, keyspace, key).await?)
+            self.others.check_final(converged_value(host, nodes, keyspace, key).await?)
         });
         try_join_all(others).await?;
         Ok(())
@@ -37,7 +38,12 @@ impl Shared {
 }
 
 /// Checks that a key has the same value at every replica and level, and returns the value.
-async fn agree(host: &ClientHost, nodes: u32, keyspace: &str, key: String) -> Result<Held> {
+async fn converged_value(
+    host: &ClientHost,
+    nodes: u32,
+    keyspace: &str,
+    key: String,
+) -> Result<Held> {
     let strict = host.client.keyspace(keyspace).with_timeout(READ_WITHIN);
     let strict = strict.with_level(Level::Strict).get_any(&key).await;
     let unserved = |level: Level, error: &Error| {

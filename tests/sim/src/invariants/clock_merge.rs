@@ -12,32 +12,33 @@ use std::collections::BTreeMap;
 
 use latitude_types::Timestamp;
 
-use crate::net::Wire;
+use crate::net::ConnectionId;
 use crate::violation::{Check, Violation};
 
 /// The clocks of the pulls in flight.
 #[derive(Default)]
 pub(crate) struct Merged {
-    asked: BTreeMap<(Wire, u64), Timestamp>,
+    in_flight: BTreeMap<(ConnectionId, u64), Timestamp>,
 }
 
 impl Merged {
     /// A node sends a pull, in a frame with this clock.
-    pub(crate) fn asked(&mut self, (wire, call): (&Wire, u64), clock: Timestamp) {
-        self.asked.insert((wire.clone(), call), clock);
+    pub(crate) fn on_request(&mut self, (wire, call): (&ConnectionId, u64), clock: Timestamp) {
+        self.in_flight.insert((wire.clone(), call), clock);
     }
 
     /// A node replies to the pull, in a frame with this clock that reports this frontier.
-    pub(crate) fn answered(
+    pub(crate) fn on_reply(
         &mut self,
-        (wire, call): (&Wire, u64),
+        (wire, call): (&ConnectionId, u64),
         clock: Timestamp,
         frontier: Timestamp,
     ) -> Option<Violation> {
-        let asked = self.asked.remove(&(wire.clone(), call));
-        if let Some(asked) = asked.filter(|asked| *asked > clock) {
-            let what = format!("a reply has the clock {clock}, below its request's {asked}");
-            return Some(Check::Merged.found(what));
+        let request_clock = self.in_flight.remove(&(wire.clone(), call));
+        if let Some(request_clock) = request_clock.filter(|request_clock| *request_clock > clock) {
+            let message =
+                format!("a reply has the clock {clock}, below its request's {request_clock}");
+            return Some(Check::Merged.found(message));
         }
         (frontier > clock).then(|| {
             Check::Merged.found(format!("a frame has the clock {clock}, but reports {frontier}"))
@@ -49,9 +50,9 @@ impl Merged {
 /// `seen`.
 pub(crate) fn wrote(seen: Timestamp, written: Timestamp) -> Option<Violation> {
     (written <= seen).then(|| {
-        let what =
+        let message =
             format!("a write has the timestamp {written}, but its session had already seen {seen}");
-        Check::Merged.found(what)
+        Check::Merged.found(message)
     })
 }
 
@@ -66,13 +67,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_not_below_its_question_and_tells_of_nothing_above_itself() {
+    fn the_clock_of_a_reply_covers_its_request_and_its_frontier() {
         let wire = (Arc::from("node-1"), 7);
         let answer = |clock, frontier| {
             let mut merged = Merged::default();
-            merged.asked((&wire, 1), at(10));
-            merged.asked((&wire, 2), at(90));
-            merged.answered((&wire, 1), at(clock), at(frontier)).map(|found| found.check)
+            merged.on_request((&wire, 1), at(10));
+            merged.on_request((&wire, 2), at(90));
+            merged.on_reply((&wire, 1), at(clock), at(frontier)).map(|found| found.check)
         };
         assert_eq!(answer(10, 10), None, "a frame's clock need not advance");
         assert_eq!(answer(9, 5), Some(Check::Merged), "its clock was not merged");
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_above_what_its_session_had_seen() {
+    fn a_write_is_above_every_timestamp_of_its_session() {
         assert_eq!(wrote(at(10), at(11)), None);
         assert_eq!(wrote(at(10), at(10)).map(|found| found.check), Some(Check::Merged));
     }

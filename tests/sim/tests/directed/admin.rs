@@ -56,7 +56,7 @@ fn a_node_is_not_forgotten_while_a_range_has_no_quorum_without_it() {
 }
 
 #[test]
-fn a_node_that_is_to_stay_after_all_keeps_what_has_not_moved() {
+fn a_cancelled_decommission_keeps_the_remaining_replicas() {
     let mut cluster = five_nodes(96, true);
     let replicas = run_near(&mut cluster, 1, |host| async move {
         let admin = host.client.admin();
@@ -74,7 +74,7 @@ fn a_node_that_is_to_stay_after_all_keeps_what_has_not_moved() {
 }
 
 #[test]
-fn a_move_that_is_taken_back_leaves_the_replicas_where_they_were() {
+fn a_cancelled_move_leaves_the_replicas_where_they_were() {
     let mut cluster = five_nodes(97, false);
     let (range, before) =
         run_near(&mut cluster, 1, |host| async move { first_range(&host.client.admin()).await });
@@ -87,8 +87,8 @@ fn a_move_that_is_taken_back_leaves_the_replicas_where_they_were() {
         async move {
             let admin = host.client.admin();
             let within = Duration::from_secs(2);
-            let asked = admin.move_replica(range, NodeId(from), NodeId(target), within).await?;
-            ensure!(!asked.done, "{asked:?}");
+            let reply = admin.move_replica(range, NodeId(from), NodeId(target), within).await?;
+            ensure!(!reply.done, "{reply:?}");
             admin.cancel_move(range).await?;
             // The client times out if that never happens.
             while first_range(&admin).await?.1 != before {

@@ -16,16 +16,16 @@ use crate::violation::{Check, Violation};
 
 /// The watermarks of each host that have been checked since it started.
 #[derive(Default)]
-pub(crate) struct Held(BTreeMap<Arc<str>, BTreeMap<(RangeId, NodeId), Timestamp>>);
+pub(crate) struct Watermarks(BTreeMap<Arc<str>, BTreeMap<(RangeId, NodeId), Timestamp>>);
 
-impl Held {
+impl Watermarks {
     /// A host has started.
     pub(crate) fn opened(&mut self, host: &Arc<str>) {
         self.0.remove(host);
     }
 
     /// Checks the current watermarks of a host.
-    pub(crate) fn marks(
+    pub(crate) fn check_watermarks(
         &mut self,
         host: &Arc<str>,
         marks: &[(RangeId, NodeId, Timestamp)],
@@ -33,12 +33,12 @@ impl Held {
     ) -> Option<Violation> {
         let known = self.0.entry(Arc::clone(host)).or_default();
         let mut found = None;
-        for (range, origin, mark) in marks {
+        for (range, origin, watermark) in marks {
             let before = known.entry((*range, *origin)).or_default();
-            if *mark > *before {
-                let lacks = lacks(host, *range, *origin, (*before, *mark), deltas);
+            if *watermark > *before {
+                let lacks = lacks(host, *range, *origin, (*before, *watermark), deltas);
                 found = found.or(lacks);
-                *before = *mark;
+                *before = *watermark;
             }
         }
         found
@@ -48,7 +48,7 @@ impl Held {
     ///
     /// The replica may have been deleted while the message waited for its connection. Then the report has no
     /// effect: the next replica starts from a snapshot and reports its own watermark.
-    pub(crate) fn tells(
+    pub(crate) fn check_report(
         host: &Arc<str>,
         origin: NodeId,
         range: RangeId,
@@ -67,7 +67,7 @@ impl Held {
     ) -> Option<Violation> {
         let disk = deltas.disk(host)?;
         let before = Timestamp(position.0.saturating_sub(1));
-        let delta = deltas.taken(origin, before, position).next()?;
+        let delta = deltas.accepted(origin, before, position).next()?;
         let is_lost = disk.base(disk.range_of(delta)?).is_some() && !disk.has_folded(delta);
         is_lost.then(|| {
             Check::Held.found(format!(
@@ -87,7 +87,7 @@ fn lacks(
 ) -> Option<Violation> {
     let disk = deltas.disk(host)?;
     let mut of_range =
-        deltas.taken(origin, from, to).filter(|delta| disk.range_of(delta) == Some(range));
+        deltas.accepted(origin, from, to).filter(|delta| disk.range_of(delta) == Some(range));
     let lacked = of_range.find(|delta| !disk.has(delta))?;
     Some(Check::Held.found(format!(
         "the watermark of {origin} in {range} is {to}, but the node lacks the local write at {}",
@@ -102,41 +102,42 @@ mod tests {
 
     /// Pitfall 10: the watermark of a remote origin covers only deltas that are synced or in the base.
     #[test]
-    fn a_mark_is_over_what_is_held_or_folded() {
+    fn a_watermark_covers_only_stored_or_folded_deltas() {
         let (a, b): (Arc<str>, Arc<str>) = ("node-1".into(), "node-2".into());
         let mut deltas = Deltas::default();
         for at in [10, 20, 30] {
             store(&mut deltas, &a, &delta(1, at));
         }
-        let mut held = Held::default();
-        let check = |mark, held: &mut Held, deltas: &Deltas| {
-            let marks = [(RANGE, NodeId(1), Timestamp(mark))];
-            held.marks(&b, &marks, deltas).map(|found| found.check)
+        let mut watermarks = Watermarks::default();
+        let check = |watermark, watermarks: &mut Watermarks, deltas: &Deltas| {
+            let marks = [(RANGE, NodeId(1), Timestamp(watermark))];
+            watermarks.check_watermarks(&b, &marks, deltas).map(|found| found.check)
         };
         deltas.applies(&b, &meta(&[(1, 10)]));
-        assert_eq!(check(15, &mut held, &deltas), None, "10 is in the base");
+        assert_eq!(check(15, &mut watermarks, &deltas), None, "10 is in the base");
         deltas.writes(&b, &row(&delta(1, 20)));
-        assert_eq!(check(20, &mut held, &deltas), Some(Check::Held), "not synced");
-        held.opened(&b);
+        assert_eq!(check(20, &mut watermarks, &deltas), Some(Check::Held), "not synced");
+        watermarks.opened(&b);
         deltas.synced(&b);
-        assert_eq!(check(29, &mut held, &deltas), None);
-        assert_eq!(check(30, &mut held, &deltas), Some(Check::Held));
-        let tells = |up_to| {
-            Held::tells(&b, NodeId(1), RANGE, Timestamp(up_to), &deltas).map(|found| found.check)
+        assert_eq!(check(29, &mut watermarks, &deltas), None);
+        assert_eq!(check(30, &mut watermarks, &deltas), Some(Check::Held));
+        let check_report = |up_to| {
+            Watermarks::check_report(&b, NodeId(1), RANGE, Timestamp(up_to), &deltas)
+                .map(|found| found.check)
         };
-        assert_eq!(tells(29), None);
-        assert_eq!(tells(30), Some(Check::Held));
+        assert_eq!(check_report(29), None);
+        assert_eq!(check_report(30), Some(Check::Held));
     }
 
     #[test]
-    fn only_what_is_folded_is_dropped() {
+    fn only_folded_deltas_are_dropped() {
         let host: Arc<str> = "node-1".into();
         let mut deltas = Deltas::default();
         store(&mut deltas, &host, &delta(1, 10));
         deltas.applies(&host, &meta(&[(1, 9)]));
         let row = (NodeId(1), Timestamp(10));
-        assert!(Held::drops(&host, row, &deltas).is_some());
+        assert!(Watermarks::drops(&host, row, &deltas).is_some());
         deltas.applies(&host, &meta(&[(1, 10)]));
-        assert!(Held::drops(&host, row, &deltas).is_none());
+        assert!(Watermarks::drops(&host, row, &deltas).is_none());
     }
 }

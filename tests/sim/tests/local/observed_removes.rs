@@ -9,14 +9,14 @@ use latitude_client::{
 };
 
 use crate::common::run_near;
-use crate::local::world::{cluster, create, leader_of, others};
+use crate::local::helpers::{cluster, create, leader_of, others};
 
 /// The delay of all messages from the node that accepted the write.
 const LATE: Duration = Duration::from_millis(300);
 
 /// A base value, an unfolded addition, the operation that removes it, and the expected reads before and after
 /// that.
-struct Story {
+struct Case {
     keyspace: &'static str,
     key: &'static str,
     base: Operation,
@@ -26,14 +26,14 @@ struct Story {
     left: TypedValue,
 }
 
-fn stories() -> Vec<Story> {
+fn cases() -> Vec<Case> {
     let set = |elements: &[&'static str]| {
         TypedValue::Set(elements.iter().map(|element| (*element).into()).collect())
     };
     let map = |fields: &[(&'static str, &'static str)]| {
         TypedValue::Map(fields.iter().map(|(field, of)| ((*field).into(), (*of).into())).collect())
     };
-    let counter = |key, end| Story {
+    let counter = |key, end| Case {
         keyspace: "counters",
         key,
         base: Operation::add(key, 100),
@@ -42,7 +42,7 @@ fn stories() -> Vec<Story> {
         seen: TypedValue::Counter(105),
         left: TypedValue::Counter(0),
     };
-    let of_set = |key, end, left| Story {
+    let of_set = |key, end, left| Case {
         keyspace: "sets",
         key,
         base: Operation::set_add(key, "old"),
@@ -51,7 +51,7 @@ fn stories() -> Vec<Story> {
         seen: set(&["new", "old"]),
         left,
     };
-    let of_map = |key, end, left| Story {
+    let of_map = |key, end, left| Case {
         keyspace: "maps",
         key,
         base: Operation::map_put(key, "old", "1"),
@@ -67,7 +67,7 @@ fn stories() -> Vec<Story> {
         of_set("delete", Operation::delete("delete"), set(&[])),
         of_map("remove", Operation::map_remove("remove", "new"), map(&[("old", "1")])),
         of_map("delete", Operation::delete("delete"), map(&[])),
-        Story {
+        Case {
             keyspace: "flags",
             key: "disable",
             base: Operation::disable("disable"),
@@ -89,7 +89,7 @@ async fn operate(keyspace: &Keyspace, operation: Operation) -> Result<()> {
 /// Pitfall B9: the leader does not have the write that the session has read, and would receive it after the
 /// write that removes it.
 #[test]
-fn what_a_session_saw_and_ended_does_not_come_back_when_it_is_folded() {
+fn a_write_that_a_session_read_and_removed_stays_removed_after_its_fold() {
     let mut cluster = cluster(74);
     for (name, of) in [
         ("counters", wire::ValueType::Counter),
@@ -99,20 +99,20 @@ fn what_a_session_saw_and_ended_does_not_come_back_when_it_is_folded() {
     ] {
         create(&mut cluster, name, of);
     }
-    for at in 0..stories().len() {
-        let Story { keyspace, key, .. } = stories().swap_remove(at);
+    for at in 0..cases().len() {
+        let Case { keyspace, key, .. } = cases().swap_remove(at);
         let leader = leader_of(&mut cluster, keyspace, key);
         let [x, other] = others(leader);
         run_near(&mut cluster, leader, move |host| async move {
             let strict = host.client.keyspace(keyspace).with_level(Level::Strict);
-            operate(&strict, stories().swap_remove(at).base).await
+            operate(&strict, cases().swap_remove(at).base).await
         });
         for to in [leader, other] {
             cluster.delay(x, to, LATE);
         }
         cluster.run_for(Duration::from_secs(2)).unwrap();
         let took = run_near(&mut cluster, x, move |host| async move {
-            let Story { added, end, seen, .. } = stories().swap_remove(at);
+            let Case { added, end, seen, .. } = cases().swap_remove(at);
             let session = Session::new();
             let all = host.client.keyspace(keyspace).with_receipt(ReceiptDetail::Full);
             let near = all.clone().with_level(Level::Causal);
@@ -125,20 +125,20 @@ fn what_a_session_saw_and_ended_does_not_come_back_when_it_is_folded() {
             let receipt = got.receipt.context("the reply has no receipt")?;
             let unfolded: Vec<_> = receipt.unfolded.iter().map(|of| of.node).collect();
             ensure!(unfolded == [NodeId(x)], "{receipt}");
-            let asked = host.now();
+            let sent = host.now();
             let strict = all.with_level(Level::Strict).with_session(session);
             operate(&strict, end).await?;
-            let took = host.now() - asked;
+            let took = host.now() - sent;
             let got = strict.get_any(key).await?.value.value;
-            let left = stories().swap_remove(at).left;
+            let left = cases().swap_remove(at).left;
             ensure!(got == left, "its own session sees {got:?}");
             Ok(took)
         });
-        cluster.hasten_all();
+        cluster.remove_all_delays();
         cluster.run_for(Duration::from_secs(4)).unwrap();
         for node in 1..=3 {
             run_near(&mut cluster, node, move |host| async move {
-                let left = stories().swap_remove(at).left;
+                let left = cases().swap_remove(at).left;
                 for level in Level::ALL {
                     let got = host.client.keyspace(keyspace).with_level(level).get_any(key).await?;
                     let got = got.value.value;

@@ -10,10 +10,10 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Cluster};
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{KEYS, ONE_WAY, cluster, leader_of};
+use crate::local::helpers::{KEYS, ONE_WAY, cluster, leader_of};
 
 /// The number of clients that generate background load.
-const CROWD: usize = 24;
+const BACKGROUND_CLIENTS: usize = 24;
 /// Bytes of each value.
 const SIZE: usize = 8 << 10;
 /// The duration of the background load.
@@ -24,7 +24,7 @@ const MEASURED: usize = 20;
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 
 /// Starts the background clients in all regions. Each returns the number of its puts.
-fn crowd(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
+fn background(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
     let until = cluster.now() + LASTS;
     let client = move |host: ClientHost| async move {
         let keyspace = host.client.keyspace(KEYSPACE).with_level(level);
@@ -35,17 +35,20 @@ fn crowd(cluster: &mut Cluster, level: Level) -> Vec<Pending<Result<usize>>> {
         }
         Ok(done)
     };
-    (0..CROWD).map(|_| cluster.start_client(WITHIN, client)).collect()
+    (0..BACKGROUND_CLIENTS).map(|_| cluster.start_client(WITHIN, client)).collect()
 }
 
 /// The total number of background puts. The clients must still be running, or the measurement had no load.
-fn done(cluster: &mut Cluster, crowd: Vec<Pending<Result<usize>>>) -> usize {
+fn done(cluster: &mut Cluster, background: Vec<Pending<Result<usize>>>) -> usize {
     assert!(
-        crowd.iter().all(|client| !client.is_ready()),
+        background.iter().all(|client| !client.is_ready()),
         "the background load ended before the measurement"
     );
     cluster.run_for(2 * LASTS).unwrap();
-    crowd.into_iter().map(|client| client.take().expect("the client has finished").unwrap()).sum()
+    background
+        .into_iter()
+        .map(|client| client.take().expect("the client has finished").unwrap())
+        .sum()
 }
 
 /// The highest latency of some strict puts from near the leader.
@@ -55,9 +58,9 @@ async fn strict_puts(host: ClientHost) -> Result<Duration> {
     // The first put finds the leader.
     strict.put(KEYS[0], "first").await?;
     for at in 0..MEASURED {
-        let asked = host.now();
+        let sent = host.now();
         strict.put(KEYS[0], format!("{at}")).await?;
-        longest = longest.max(host.now() - asked);
+        longest = longest.max(host.now() - sent);
     }
     Ok(longest)
 }
@@ -93,23 +96,23 @@ fn measured<F: Future<Output = Result<Duration>> + 'static>(
     let mut cluster = cluster(seed);
     let leader = leader_of(&mut cluster, KEYSPACE, KEYS[0]);
     let alone = run_near(&mut cluster, leader, &measure);
-    let crowd = crowd(&mut cluster, level);
+    let background = background(&mut cluster, level);
     cluster.run_for(LASTS / 4).unwrap();
     let beside = run_near(&mut cluster, leader, &measure);
-    let done = done(&mut cluster, crowd);
-    assert!(done > 10 * CROWD, "too few background puts: {done}");
+    let done = done(&mut cluster, background);
+    assert!(done > 10 * BACKGROUND_CLIENTS, "too few background puts: {done}");
     (alone, beside, done)
 }
 
 #[test]
-fn a_crowd_of_local_writes_does_not_keep_strict_ones_waiting() {
+fn many_local_writes_do_not_starve_strict_writes() {
     let (alone, beside, done) = measured(73, Level::Causal, strict_puts);
     println!("{alone:?} alone, {beside:?} beside {done} local writes");
     assert!(beside <= alone + 2 * ONE_WAY, "{beside:?}, {alone:?} alone");
 }
 
 #[test]
-fn a_crowd_of_strict_writes_does_not_keep_local_ones_from_the_log() {
+fn many_strict_writes_do_not_starve_folds() {
     let (alone, beside, done) = measured(74, Level::Strict, folds);
     println!("folded within {alone:?} alone, {beside:?} beside {done} strict writes");
     assert!(beside <= FOLDED_WITHIN + 2 * ONE_WAY, "{beside:?}");

@@ -20,15 +20,15 @@ use crate::violation::{Check, Violation};
 /// The visible prefixes of each host since it started, and the ranges and origins that it served at the last
 /// step.
 #[derive(Default)]
-pub(crate) struct Shown(BTreeMap<Arc<str>, Showing>);
+pub(crate) struct Visibility(BTreeMap<Arc<str>, Visible>);
 
 #[derive(Default)]
-struct Showing {
+struct Visible {
     up_to: BTreeMap<NodeId, Timestamp>,
     streams: BTreeSet<(RangeId, NodeId)>,
 }
 
-impl Shown {
+impl Visibility {
     /// A host has started.
     pub(crate) fn opened(&mut self, host: &Arc<str>) {
         self.0.remove(host);
@@ -36,12 +36,12 @@ impl Shown {
 
     /// Checks the watermarks of a host. `last_commit_ts` returns the highest commit timestamp, up to a floor,
     /// that any host has applied in a range.
-    pub(crate) fn marks(
+    pub(crate) fn check_watermarks(
         &mut self,
         host: &Arc<str>,
         marks: &LocalMarks,
         deltas: &Deltas,
-        stamps: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
+        last_commit_ts: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
     ) -> Option<Violation> {
         let (here, disk) = (node_of(host)?, deltas.disk(host)?);
         let before = self.0.entry(Arc::clone(host)).or_default();
@@ -51,31 +51,31 @@ impl Shown {
         // An origin is added by the entry that admits it. A delta that depends on its writes also depends on
         // this entry, and reads wait for the entry.
         let served: BTreeSet<_> = streams.intersection(&before.streams).copied().collect();
-        let look = Look { disk, now: &now, served: &served, deltas };
+        let state = HostState { disk, now: &now, served: &served, deltas };
         let mut found = None;
         for (origin, up_to) in &now {
             let from = before.up_to.get(origin).copied().unwrap_or_default();
             if *origin == here || *up_to <= from {
                 continue;
             }
-            let new = deltas.taken(*origin, from, *up_to);
-            let mut new = new.filter(|d| look.serves(d) && !disk.has_folded(d));
-            found = found.or_else(|| new.find_map(|delta| look.unmet(delta, &stamps)));
+            let new = deltas.accepted(*origin, from, *up_to);
+            let mut new = new.filter(|d| state.serves(d) && !disk.has_folded(d));
+            found = found.or_else(|| new.find_map(|delta| state.unmet(delta, &last_commit_ts)));
         }
-        *before = Showing { up_to: now, streams };
+        *before = Visible { up_to: now, streams };
         found
     }
 }
 
 /// The state of a host at the end of a step.
-struct Look<'a> {
+struct HostState<'a> {
     disk: &'a Disk,
     now: &'a BTreeMap<NodeId, Timestamp>,
     served: &'a BTreeSet<(RangeId, NodeId)>,
     deltas: &'a Deltas,
 }
 
-impl Look<'_> {
+impl HostState<'_> {
     fn serves(&self, delta: &Delta) -> bool {
         self.disk.range_of(delta).is_some_and(|range| self.served.contains(&(range, delta.origin)))
     }
@@ -83,7 +83,7 @@ impl Look<'_> {
     fn unmet(
         &self,
         delta: &Delta,
-        stamps: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
+        last_commit_ts: impl Fn(RangeId, CommitTimestamp) -> Option<CommitTimestamp>,
     ) -> Option<Violation> {
         let Self { disk, now, served, deltas } = self;
         let found = |cause: String| {
@@ -95,8 +95,8 @@ impl Look<'_> {
         if !disk.has(delta) {
             return Some(found("the node does not store it".into()));
         }
-        for (origin, shown) in *now {
-            let mut causes = deltas.taken(*origin, *shown, delta.past.seen.of(*origin));
+        for (origin, visible) in *now {
+            let mut causes = deltas.accepted(*origin, *visible, delta.past.seen.of(*origin));
             let is_before = |d: &Delta| d.origin == delta.origin && d.position <= delta.position;
             let hidden = causes
                 .find(|cause| self.serves(cause) && !disk.has_folded(cause) && !is_before(cause));
@@ -111,7 +111,8 @@ impl Look<'_> {
         ranges.into_iter().find_map(|range| {
             let exact = delta.past.log.iter().find(|(of, ..)| of == range);
             let exact = exact.map(|(.., stamp)| *stamp).unwrap_or_default();
-            let needed = stamps(*range, delta.past.log_floor).unwrap_or_default().max(exact);
+            let needed =
+                last_commit_ts(*range, delta.past.log_floor).unwrap_or_default().max(exact);
             let applied = disk.base(*range)?.last_stamp;
             (applied < needed).then(|| {
                 found(format!("it depends on entry {needed} of {range}, which is at {applied}"))
@@ -153,15 +154,20 @@ mod tests {
         let mut base = meta(&[(1, 0), (2, 0)]);
         base.last_stamp = CommitTimestamp { time: Timestamp(last), node: X };
         deltas.applies(&hosts[2], &base);
-        let mut shown = Shown::default();
+        let mut visible = Visibility::default();
         let floor = CommitTimestamp { time: Timestamp(6), node: X };
-        let stamps = |_, up_to| (up_to >= floor).then_some(floor);
-        assert_eq!(shown.marks(&hosts[2], &marks(0, 0), &deltas, stamps), None);
-        shown.marks(&hosts[2], &marks(x, y), &deltas, stamps).map(|found| found.check)
+        let last_commit_ts = |_, up_to| (up_to >= floor).then_some(floor);
+        assert_eq!(
+            visible.check_watermarks(&hosts[2], &marks(0, 0), &deltas, last_commit_ts),
+            None
+        );
+        visible
+            .check_watermarks(&hosts[2], &marks(x, y), &deltas, last_commit_ts)
+            .map(|found| found.check)
     }
 
     #[test]
-    fn a_delta_is_shown_with_the_local_writes_it_follows() {
+    fn a_delta_is_visible_only_with_the_local_writes_it_depends_on() {
         let after_x = |effect: &mut Delta| effect.past.seen.raise(X, Timestamp(10));
         assert_eq!(shows(0, 19, after_x, 0), None, "not visible yet");
         assert_eq!(shows(9, 20, after_x, 0), Some(Check::Shown));
@@ -170,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_is_shown_with_the_entries_it_follows() {
+    fn a_delta_is_visible_only_with_the_entries_it_depends_on() {
         let stamp = |at| CommitTimestamp { time: Timestamp(at), node: X };
         let after = |effect: &mut Delta| effect.past.add_log(RANGE, Epoch(1), stamp(7));
         assert_eq!(shows(0, 20, after, 6), Some(Check::Shown));

@@ -14,7 +14,7 @@ use latitude_types::Reason;
 use tokio::time::sleep;
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{command, decoded, new_id};
+use crate::local::helpers::{command, decoded, new_id};
 
 const COUNTERS: &str = "counters";
 const KEY: &str = "k";
@@ -86,7 +86,7 @@ fn sessions(cluster: &mut Cluster) -> (String, String) {
 }
 
 /// Retries at the nearest voter until it or another voter has served the operation.
-async fn insist(
+async fn retry(
     host: ClientHost,
     operation: Operation,
     token: String,
@@ -125,7 +125,7 @@ fn heal_during(cluster: &mut Cluster, operation: &Operation, token: &str) -> wir
         .iter()
         .map(|_| {
             let (operation, token, done) = (operation.clone(), token.into(), Rc::clone(&done));
-            cluster.start_client(WITHIN, |host| insist(host, operation, token, done))
+            cluster.start_client(WITHIN, |host| retry(host, operation, token, done))
         })
         .collect();
     cluster.run_for(Duration::from_secs(1)).unwrap();
@@ -143,7 +143,7 @@ fn heal_during(cluster: &mut Cluster, operation: &Operation, token: &str) -> wir
 /// session's own write, because "visible everywhere" does not mean "folded": the first strict read that is
 /// served includes it.
 #[test]
-fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
+fn a_token_keeps_its_own_write_although_it_is_visible_everywhere() {
     for seed in [78, 79] {
         let mut cluster = cluster(seed);
         let (token, _) = sessions(&mut cluster);
@@ -161,7 +161,7 @@ fn a_session_goes_on_naming_its_own_write_although_every_node_shows_it() {
 
 /// Pitfalls B9 and B1: a reset removes every add that its session saw, including those that its token omits.
 #[test]
-fn a_reset_ends_also_what_its_session_need_not_say_that_it_saw() {
+fn a_reset_also_removes_observed_adds_that_its_token_omits() {
     for seed in [82, 83] {
         let mut cluster = cluster(seed);
         let (_, token) = sessions(&mut cluster);

@@ -10,14 +10,15 @@ use latitude_sim::cluster::Crash;
 use latitude_sim::workload::KEYSPACE;
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{
-    KEYS, address_of, cluster, cluster_of, command, get_at, leader_of, mend, new_id, others, put,
+use crate::local::helpers::{
+    KEYS, address_of, cluster, cluster_of, command, get_at, leader_of, new_id, others, put,
+    reconnect,
 };
 
 /// Receipts report each step of a local write: one node has it, reads there include it, the log has it. Its
 /// version stays the same.
 #[test]
-fn receipts_tell_where_a_local_write_is() {
+fn receipts_report_where_a_local_write_is() {
     let mut cluster = cluster(87);
     let (key, x, elsewhere) = (KEYS[0], 3, 1);
     cluster.isolate(x);
@@ -156,7 +157,7 @@ fn a_snapshot_that_is_installed_touches_no_local_write_that_it_does_not_have() {
 /// Pitfall 26: two nodes of a minority reach each other. One relays folded writes to the other while it
 /// retains them for lagging nodes: its own writes, and those of nodes that neither reaches.
 #[test]
-fn a_laggard_gets_from_another_what_that_one_has_folded() {
+fn a_lagging_node_receives_folded_writes_from_a_relay() {
     let mut cluster = cluster_of(Layout { nodes: 5, ..Layout::three_regions(90) });
     let key = KEYS[0];
     let leader = leader_of(&mut cluster, KEYSPACE, key);
@@ -178,7 +179,7 @@ fn a_laggard_gets_from_another_what_that_one_has_folded() {
     for other in (1..=5).filter(|node| ![x, y].contains(node)) {
         cluster.partition(x, other);
     }
-    mend(&mut cluster, x, y);
+    reconnect(&mut cluster, x, y);
     cluster.run_for(Duration::from_secs(4)).unwrap();
     run_near(&mut cluster, 1, move |host| async move {
         for of in [x, z] {

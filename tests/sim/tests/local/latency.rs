@@ -10,7 +10,7 @@ use latitude_sim::workload::KEYSPACE;
 use latitude_sim::{ClientHost, Layout};
 
 use crate::common::{WITHIN, run_near};
-use crate::local::world::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
+use crate::local::helpers::{KEYS, ONE_WAY, cluster, cluster_of, leader_of};
 
 /// The limit for the 99th percentile, in addition to one round trip.
 const FOLDED_WITHIN: Duration = Duration::from_millis(250);
@@ -19,19 +19,23 @@ const FOLDED_WITHIN: Duration = Duration::from_millis(250);
 const WRITES: usize = 80;
 
 /// An acknowledged local write, its time, and the leader of its range.
-struct Taken {
+struct Accepted {
     key: String,
     leader: u32,
     at: Duration,
 }
 
-async fn write(host: &ClientHost, leaders: [u32; 4], taken: &Mutex<Vec<Taken>>) -> Result<()> {
+async fn write(
+    host: &ClientHost,
+    leaders: [u32; 4],
+    accepted: &Mutex<Vec<Accepted>>,
+) -> Result<()> {
     let near = host.client.keyspace(KEYSPACE).with_level(Level::Causal);
     for at in 0..WRITES {
         let (key, leader) = (KEYS[at % KEYS.len()], leaders[at % KEYS.len()]);
         let key = format!("{key}/{}/{at}", host.region);
         near.put(&key, "here").await?;
-        taken.lock().unwrap().push(Taken { key, leader, at: host.now() });
+        accepted.lock().unwrap().push(Accepted { key, leader, at: host.now() });
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -43,27 +47,27 @@ async fn watch(
     host: &ClientHost,
     node: u32,
     wanted: usize,
-    taken: &Mutex<Vec<Taken>>,
+    accepted: &Mutex<Vec<Accepted>>,
 ) -> Result<Vec<Duration>> {
     let near = host.client.keyspace(KEYSPACE).with_level(Level::Eventual);
     let near = near.with_receipt(ReceiptDetail::Full);
     let (mut open, mut lags) = (Vec::new(), Vec::new());
     while lags.len() < wanted {
-        open.extend(taken.lock().unwrap().extract_if(.., |taken| taken.leader == node));
-        let looked_at = host.now();
+        open.extend(accepted.lock().unwrap().extract_if(.., |accepted| accepted.leader == node));
+        let polled_at = host.now();
         let mut left = Vec::new();
-        for Taken { key, leader, at } in open {
+        for Accepted { key, leader, at } in open {
             let got = near.get(&key).await?;
             let receipt = got.receipt.context("the reply has no receipt")?;
             ensure!(receipt.node == NodeId(node), "{receipt}");
             match got.value.is_some() && receipt.unfolded.is_empty() {
                 true => lags.push(host.now() - at),
-                false => left.push(Taken { key, leader, at }),
+                false => left.push(Accepted { key, leader, at }),
             }
         }
         open = left;
         tokio::time::sleep(Duration::from_millis(2)).await;
-        ensure!(host.now() - looked_at < FOLDED_WITHIN, "the polling is too slow");
+        ensure!(host.now() - polled_at < FOLDED_WITHIN, "the polling is too slow");
     }
     Ok(lags)
 }
@@ -73,17 +77,19 @@ fn a_local_write_is_folded_within_a_quarter_of_a_second_and_a_round_trip() {
     let mut cluster = cluster(71);
     let leaders = KEYS.map(|key| leader_of(&mut cluster, KEYSPACE, key));
     let regions = cluster.layout().regions.clone();
-    let taken: Arc<Mutex<Vec<Taken>>> = Arc::default();
+    let accepted: Arc<Mutex<Vec<Accepted>>> = Arc::default();
     let clients: Vec<_> = (0..regions.len())
         .map(|_| {
-            let (regions, taken) = (regions.clone(), Arc::clone(&taken));
+            let (regions, accepted) = (regions.clone(), Arc::clone(&accepted));
             cluster.start_client(WITHIN, move |host| async move {
                 let place = regions.iter().position(|region| *region == host.region);
                 let node = place.context("the client's region has no node")? as u32 + 1;
                 let led = leaders.iter().filter(|leader| **leader == node).count();
                 let wanted = led * regions.len() * WRITES / KEYS.len();
-                let (_, lags) =
-                    try_join!(write(&host, leaders, &taken), watch(&host, node, wanted, &taken))?;
+                let (_, lags) = try_join!(
+                    write(&host, leaders, &accepted),
+                    watch(&host, node, wanted, &accepted)
+                )?;
                 Result::<_>::Ok(lags)
             })
         })
@@ -113,11 +119,11 @@ fn a_strict_read_after_a_local_write_of_its_session_takes_no_second_round_trip()
                 if writes {
                     keyspace.clone().with_level(Level::Causal).put(key, "mine").await?;
                 }
-                let asked = host.now();
+                let sent = host.now();
                 let got = keyspace.with_level(Level::Strict).get(key).await?;
                 let is_mine = got.value.is_some_and(|got| &got.bytes[..] == b"mine");
                 ensure!(is_mine || !writes, "the session misses its own write");
-                Result::<Duration>::Ok(host.now() - asked)
+                Result::<Duration>::Ok(host.now() - sent)
             })
         };
         took(&mut cluster, false);
@@ -138,9 +144,9 @@ fn a_causal_read_that_must_be_fresh_waits_for_round_trips_and_for_no_timer() {
         let fresh = near.with_max_staleness(ms(20));
         let mut took = Vec::new();
         for at in 0..400 {
-            let asked = host.now();
+            let sent = host.now();
             fresh.get(KEYS[at % KEYS.len()]).await?;
-            took.push(host.now() - asked);
+            took.push(host.now() - sent);
             tokio::time::sleep(ms(at as u64 * 7 % 60)).await;
         }
         Ok(took)

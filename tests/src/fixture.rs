@@ -11,7 +11,7 @@ use latitude_testbed::{AP, Cluster, ClusterBuilder, EU, RoundTrips, US};
 use tokio::sync::{Mutex, MutexGuard};
 
 /// The time limit for every wait, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The clusters of one test executable run one after the other: two at once would slow each other down.
 static TURN: Mutex<()> = Mutex::const_new(());
@@ -43,13 +43,13 @@ pub fn binary() -> Result<PathBuf> {
 }
 
 /// A cluster under test.
-pub struct Bed {
+pub struct Fixture {
     cluster: Cluster,
     dir: Kept,
     _turn: MutexGuard<'static, ()>,
 }
 
-impl Bed {
+impl Fixture {
     /// Starts three nodes in three regions that are `round_trip` apart, with short election timeouts.
     ///
     /// # Errors
@@ -70,12 +70,12 @@ impl Bed {
     /// If the cluster does not start.
     pub async fn start(
         name: &str,
-        shape: impl FnOnce(ClusterBuilder) -> ClusterBuilder,
+        configure: impl FnOnce(ClusterBuilder) -> ClusterBuilder,
     ) -> Result<Self> {
         let turn = TURN.lock().await;
         let dir = Kept::new(name)?;
         let builder = ClusterBuilder::new(binary()?, dir.path());
-        let cluster = shape(builder).start().await?;
+        let cluster = configure(builder).start().await?;
         Ok(Self { cluster, dir, _turn: turn })
     }
 
@@ -93,7 +93,7 @@ impl Bed {
     pub fn client(&self, region: &str) -> Client {
         let seeds =
             self.cluster.client_addresses(region).into_iter().map(|address| address.to_string());
-        Client::builder().seeds(seeds).region(region).timeout(PATIENCE).build()
+        Client::builder().seeds(seeds).region(region).timeout(TIMEOUT).build()
     }
 
     /// The id that the cluster has assigned to the node with this index, counted from 0. The cluster and the
@@ -190,7 +190,7 @@ impl Bed {
     /// # Errors
     /// If that does not happen in time.
     pub async fn live(&self) -> Result<()> {
-        self.cluster.live_within(PATIENCE).await
+        self.cluster.live_within(TIMEOUT).await
     }
 
     /// Stops the cluster and removes its directory, after a test that passed.
@@ -206,5 +206,5 @@ impl Bed {
 /// # Errors
 /// The last failure, if it does not succeed in time.
 pub async fn eventually<T>(what: &str, attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    latitude_jepsen::target::eventually(what, PATIENCE, attempt).await
+    latitude_jepsen::target::eventually(what, TIMEOUT, attempt).await
 }

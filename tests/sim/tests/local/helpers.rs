@@ -65,10 +65,10 @@ pub(crate) fn others(node: u32) -> [u32; 2] {
 }
 
 /// Removes one cut in both directions between two nodes.
-pub(crate) fn mend(cluster: &mut Cluster, a: u32, b: u32) {
+pub(crate) fn reconnect(cluster: &mut Cluster, a: u32, b: u32) {
     let [a, b]: [Arc<str>; 2] = [a, b].map(|node| format!("node-{node}").into());
-    cluster.mend_hosts(&a, &b);
-    cluster.mend_hosts(&b, &a);
+    cluster.heal_hosts(&a, &b);
+    cluster.heal_hosts(&b, &a);
 }
 
 /// A command that must not be forwarded, with a full receipt.
