@@ -1,4 +1,4 @@
-//! Runs the Python program of `docs/guide/grpc.md` with Python's gRPC library.
+//! Runs the Python program of `docs/guide/grpc.md` with Python's gRPC library, with and without `--adversary`.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,17 @@ use latitude_tests::single::Single;
 const PAGE: &str = include_str!("../../docs/guide/grpc.md");
 const PROTO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto");
 
+/// `--adversary` makes the outcome of one write in fifty unknown, which the page's four writes rarely show. Each
+/// of these writes must succeed. A retry with a new id would find the key taken.
+const MANY_WRITES: &str = "
+import os, sys
+from client import Session, pb
+session = Session(sys.argv[1])
+for _ in range(500):
+    claim = pb.CompareAndSet(key=os.urandom(8), absent=True, new_value=b'mine')
+    assert session.execute(compare_and_set=claim, id=session.new_id()).compare_and_set.applied
+";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> {
     let dir = Kept::new("grpc")?;
@@ -20,27 +31,32 @@ async fn the_python_program_of_the_page_does_what_the_page_says() -> Result<()> 
         Err(error) if std::env::var_os("CI").is_some_and(|ci| ci == "true") => return Err(error),
         Err(error) => {
             // Not with `eprintln!`, because the output of a test that passes is not shown.
-            writeln!(std::io::stderr(), "docs/guide/grpc.md is not tried out: {error:#}")?;
+            writeln!(std::io::stderr(), "docs/guide/grpc.md is not tested: {error:#}")?;
             dir.discard();
             return Ok(());
         }
     };
-    let node = Single::start(&dir.path().join("store"), Single::free_address()?, &[])?;
-    node.serves().await?;
     let (_, program) = PAGE.split_once("```python\n").context("the page has a program")?;
     let (program, after) = program.split_once("```").context("it ends")?;
     std::fs::write(dir.path().join("client.py"), program)?;
     let protoc = ["-m", "grpc_tools.protoc", "-I", PROTO, "--python_out=.", "--grpc_python_out=."];
     let files = ["types", "latitude"].map(|file| format!("{PROTO}/latitude/v1/{file}.proto"));
     run(Command::new(&python).current_dir(dir.path()).args(protoc).args(files))?;
-    let address = node.address().to_string();
-    let program = ["client.py", &address];
-    let printed = run(Command::new(&python).current_dir(dir.path()).args(program))?;
-    let printed: Vec<_> = printed.lines().map(|line| format!("`{line}`")).collect();
-    let (last, first) = printed.split_last().context("it prints something")?;
-    let told = format!("It prints {} and {last}.", first.join(", "));
-    ensure!(after.contains(&told), "the page does not say: {told}");
-    node.stop().await?;
+    for (store, flags) in [("plain", &[][..]), ("adversary", &["--adversary"])] {
+        let node = Single::start(&dir.path().join(store), Single::free_address()?, flags)?;
+        node.serves().await?;
+        let address = node.address().to_string();
+        let run_python = |args: &[&str]| {
+            run(Command::new(&python).current_dir(dir.path()).args(args).arg(&address))
+        };
+        let printed = run_python(&["client.py"])?;
+        let printed: Vec<_> = printed.lines().map(|line| format!("`{line}`")).collect();
+        let (last, first) = printed.split_last().context("it prints something")?;
+        let sentence = format!("It prints {} and {last}.", first.join(", "));
+        ensure!(after.contains(&sentence), "{store}: the page does not say: {sentence}");
+        run_python(&["-c", MANY_WRITES])?;
+        node.stop().await?;
+    }
     dir.discard();
     Ok(())
 }
