@@ -15,10 +15,11 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The files that name metrics.
-const NAMING: [(&str, &str); 3] = [
+const NAMING: [(&str, &str); 4] = [
     ("docs/grafana.json", include_str!("../../docs/grafana.json")),
     ("docs/alerts.yml", include_str!("../../docs/alerts.yml")),
     ("docs/operating/monitoring.md", include_str!("../../docs/operating/monitoring.md")),
+    ("docs/reference/metrics.md", include_str!("../../docs/reference/metrics.md")),
 ];
 /// The metrics of released versions, which external dashboards may use.
 const RELEASED: &str = "
