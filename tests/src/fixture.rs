@@ -16,6 +16,11 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The clusters of one test executable run one after the other: two at once would slow each other down.
 static TURN: Mutex<()> = Mutex::const_new(());
 
+/// Waits until no other cluster of this executable runs. Hold the guard while the cluster runs.
+pub async fn turn() -> MutexGuard<'static, ()> {
+    TURN.lock().await
+}
+
 /// The regions of a cluster of three, in the order of its nodes.
 pub fn regions() -> [&'static str; 3] {
     [EU, US, AP]
@@ -72,7 +77,7 @@ impl Fixture {
         name: &str,
         configure: impl FnOnce(ClusterBuilder) -> ClusterBuilder,
     ) -> Result<Self> {
-        let turn = TURN.lock().await;
+        let turn = turn().await;
         let dir = Kept::new(name)?;
         let builder = ClusterBuilder::new(binary()?, dir.path());
         let cluster = configure(builder).start().await?;

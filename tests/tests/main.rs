@@ -10,6 +10,7 @@ mod encryption;
 mod exactly_once;
 mod files;
 mod grpc;
+mod guide;
 mod histories;
 mod import;
 mod levels;

@@ -1,0 +1,188 @@
+//! Runs the Rust examples of `docs/guide/rust-sdk.md`. Each `rust` block of the page quotes this file.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use latitude_client::{
+    Client, Credentials, Expected, FileError, Keyspace, Level, Operation, Proof, Reason,
+    ReceiptDetail, Result, Scan, Session, Tls,
+};
+use latitude_tests::fixture::turn;
+
+use super::addresses::DEFAULT;
+use super::shell::Shell;
+use super::{ROOT, run_page};
+
+const PAGE: &str = "docs/guide/rust-sdk.md";
+
+/// Starts a node with TLS, and creates the user of [`log_in`].
+const WITH_TLS: [&str; 7] = [
+    "latitude certs init && latitude certs node 127.0.0.1 && latitude certs client root",
+    "latitude certs client ada",
+    "latitude start --certs certs --store encrypted --listen 127.0.0.1:7401 &",
+    "export LATITUDE_TO=127.0.0.1:7401 LATITUDE_CA=certs/ca.crt LATITUDE_CERT=certs/client.root.crt",
+    "latitude admin status --wait 1m",
+    "latitude admin role create app --allow read,write",
+    "echo 'correct horse' | latitude admin user create ada --role app --password",
+];
+
+#[test]
+fn the_page_quotes_this_file() -> anyhow::Result<()> {
+    let compact = |text: &str| text.split_whitespace().collect::<String>();
+    let source = compact(include_str!("sdk.rs"));
+    let page = fs::read_to_string(Path::new(ROOT).join(PAGE))?;
+    let blocks = page.split("```rust\n").skip(1).filter_map(|after| after.split("```").next());
+    let blocks: Vec<_> = blocks.collect();
+    ensure!(!blocks.is_empty(), "{PAGE} has no Rust block");
+    for block in blocks {
+        ensure!(source.contains(&compact(block)), "this block of {PAGE} is not here:\n{block}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_examples_run() -> anyhow::Result<()> {
+    let _turn = turn().await;
+    let mut shell = Shell::start().await?;
+    run_page(PAGE, &mut shell).await?;
+    let (client, zones) = connect(&shell.address(DEFAULT)?.to_string()).await?;
+    levels(&zones).await?;
+    receipts(&zones).await?;
+    sessions(&client).await?;
+    conditional_writes(&zones).await?;
+    types(&client).await?;
+    batches(&zones).await?;
+    scans(&zones).await?;
+    errors(&client).await?;
+
+    for command in WITH_TLS {
+        shell.run(command).await?;
+    }
+    let address = shell.address("127.0.0.1:7401")?.to_string();
+    for client in log_in(&address, &shell.home().join("certs"), "correct horse".into())? {
+        client.keyspace("default").put("greeting", "hello").await?;
+    }
+    shell.passed();
+    Ok(())
+}
+
+async fn connect(address: &str) -> Result<(Client, Keyspace)> {
+    let client = Client::builder().seeds([address]).region("eu").build();
+    let zones = client.keyspace("default");
+
+    let written = zones.put("zone/berlin", "UTC+1").await?;
+    let berlin = zones.get("zone/berlin").await?.value.expect("the key exists");
+    assert_eq!(berlin.bytes, "UTC+1");
+    assert_eq!(berlin.version, written.value);
+    Ok((client, zones))
+}
+
+async fn levels(zones: &Keyspace) -> Result<()> {
+    // The nearest replica acknowledges this write.
+    let causal = zones.clone().with_level(Level::Causal);
+    causal.put("zone/oslo", "UTC+1").await?;
+
+    // The nearest replica serves this read, if its state is at most 500 ms old.
+    let nearby = zones.clone().with_level(Level::Sequential);
+    let nearby = nearby.with_max_staleness(Duration::from_millis(500));
+    assert!(nearby.get("zone/oslo").await?.value.is_some());
+    Ok(())
+}
+
+async fn receipts(zones: &Keyspace) -> Result<()> {
+    let answer = zones.clone().with_receipt(ReceiptDetail::Full).get("zone/berlin").await?;
+    let receipt = answer.receipt.expect("a receipt was requested");
+    assert_eq!(receipt.level_given, Some(Level::Strict));
+    assert_eq!(receipt.proof, Some(Proof::ReadIndex));
+    Ok(())
+}
+
+async fn sessions(client: &Client) -> Result<()> {
+    // The user's first request writes, and returns the token in a cookie.
+    let session = Session::new();
+    let posts = client.with_session(session.clone()).keyspace("default");
+    posts.with_level(Level::Causal).put("post/1", "hello").await?;
+    let cookie = session.token().expect("the session has a write");
+
+    // The next request may reach another process in another region. It sees the write.
+    let posts = client.with_session(Session::from_token(&cookie)?).keyspace("default");
+    assert!(posts.with_level(Level::Causal).get("post/1").await?.value.is_some());
+    Ok(())
+}
+
+async fn conditional_writes(zones: &Keyspace) -> Result<()> {
+    let expected = match zones.get("zone/berlin").await?.value {
+        Some(value) => Expected::Version(value.version),
+        None => Expected::Absent,
+    };
+    let answer = zones.compare_and_set("zone/berlin", expected, Some("UTC+2".into())).await?;
+    assert!(answer.value.is_applied());
+    Ok(())
+}
+
+async fn types(client: &Client) -> Result<()> {
+    let stock = client.keyspace("stock");
+    stock.add("bicycle", 3).await?;
+    let taken = stock.add_within("bicycle", -4, Some(0), None).await?;
+    assert!(!taken.value.is_applied());
+    assert_eq!(stock.counter("bicycle").await?.value, 3);
+
+    let carts = client.keyspace("carts");
+    carts.set_add("anna", "milk").await?;
+    assert_eq!(carts.members("anna").await?.value, ["milk"]);
+    Ok(())
+}
+
+async fn batches(zones: &Keyspace) -> Result<()> {
+    let operations = vec![Operation::put("zone/lima", "UTC-5"), Operation::delete("zone/oslo")];
+    for result in zones.batch(operations).await {
+        result?;
+    }
+    Ok(())
+}
+
+async fn scans(zones: &Keyspace) -> Result<()> {
+    let mut keys = Vec::new();
+    let mut next = Some(Scan::prefix("zone/").limit(100));
+    while let Some(scan) = next {
+        let page = zones.scan(scan).await?.value;
+        keys.extend(page.rows.into_iter().map(|row| row.key));
+        next = page.next;
+    }
+    assert_eq!(keys, ["zone/berlin", "zone/lima"]);
+    Ok(())
+}
+
+async fn errors(client: &Client) -> Result<()> {
+    let missing = client.keyspace("nowhere").get("key").await;
+    assert!(missing.is_err_and(|error| error.reason == Reason::KeyspaceUnknown));
+
+    let seats = client.keyspace("default");
+    if let Err(error) = seats.put_if_absent("seat-12", "anna").await {
+        if !error.may_have_applied() {
+            return Err(error);
+        }
+        // Repeating this write is safe: only one of the two can find the seat free.
+        seats.put_if_absent("seat-12", "anna").await?;
+    }
+    let holder = seats.get("seat-12").await?.value;
+    assert!(holder.is_some_and(|holder| holder.bytes == "anna"));
+    Ok(())
+}
+
+fn log_in(
+    address: &str,
+    certs: &Path,
+    password: String,
+) -> std::result::Result<[Client; 2], FileError> {
+    let own = (certs.join("client.ada.crt"), certs.join("client.ada.key"));
+    let tls = Tls::client(certs.join("ca.crt"), Some(own))?;
+    let with_certificate = Client::builder().seeds([address]).tls(tls).build();
+
+    let tls = Tls::client(certs.join("ca.crt"), None)?;
+    let login = Credentials::Password { user: "ada".into(), password };
+    let with_password = Client::builder().seeds([address]).tls(tls).credentials(login).build();
+    Ok([with_certificate, with_password])
+}
