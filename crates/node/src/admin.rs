@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod explain;
+pub(crate) mod forward;
 pub(crate) mod load;
 pub(crate) mod origins;
 pub(crate) mod prefer;
@@ -33,14 +34,14 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use steer::{alter_keyspace, set_node, set_rebalancer};
 
+use crate::admin::forward;
 use crate::auth::access::{self, Asker};
 use crate::cluster::liveness::{self, is_live};
 use crate::control::bootstrap::put_if_absent;
-use crate::control::condition;
-use crate::control::others;
+use crate::control::health;
 use crate::kv::lookup;
 use crate::kv::router;
-use crate::kv::typed;
+use crate::kv::values;
 use crate::shared::{Beginning, NO_PANIC, Shared};
 
 /// How long an operator's command may take on the server.
@@ -111,7 +112,7 @@ pub(crate) async fn create_keyspace(
     shared.node()?;
     check_name(&request.name)?;
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
-    let value_type = typed::value_type_from_wire(request.r#type)?;
+    let value_type = values::value_type_from_wire(request.r#type)?;
     let default_level =
         Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
     let value_len_max = value_len_max(request.value_len_max)?;
@@ -407,7 +408,7 @@ fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStat
     v1::KeyspaceStatus {
         keyspace_id: record.id.0,
         name: record.name.clone(),
-        r#type: typed::value_type_to_wire(record.value_type),
+        r#type: values::value_type_to_wire(record.value_type),
         ranges: ranges as u32,
         place: record.place.iter().map(to_wire).collect(),
         learners: record.learners.iter().map(to_wire).collect(),
@@ -526,7 +527,7 @@ fn place_of(shared: &Shared, record: &NodeRecord) -> latitude_directory::Address
 }
 
 pub(crate) async fn status(shared: &Shared) -> v1::StatusReply {
-    let health = condition::of_cluster(shared, Duration::ZERO).await;
+    let health = health::of_cluster(shared, Duration::ZERO).await;
     let membership = shared.membership();
     let ranges = shared.all_ranges();
     let identity = shared.identity.lock().expect(NO_PANIC).clone();
@@ -643,14 +644,14 @@ pub(crate) async fn transfer_leader(
         }
         _ => {
             let pass_on = |node| async move {
-                let reply = others::admin_of(shared, node)?
-                    .transfer_leader(others::passed_on(request))
+                let reply = forward::admin_of(shared, node)?
+                    .transfer_leader(forward::passed_on(request))
                     .await;
                 reply
                     .map(tonic::Response::into_inner)
                     .map_err(|status| latitude_rpc::error_from_status(&status))
             };
-            others::at_leader(shared, record, passed_on, pass_on).await
+            forward::at_leader(shared, record, passed_on, pass_on).await
         }
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod catalog;
 pub(crate) mod identity;
+pub(crate) mod incarnations;
 pub(crate) mod leases;
 pub(crate) mod liveness;
-pub(crate) mod lives;
 pub(crate) mod peers;
 pub(crate) mod wall_clock;

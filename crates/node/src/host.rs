@@ -2,10 +2,10 @@
 
 pub mod adapters;
 pub(crate) mod adversary;
-pub(crate) mod clock_keeper;
+pub(crate) mod clock;
 pub(crate) mod config;
-pub(crate) mod disk_watch;
+pub(crate) mod disk;
 pub(crate) mod frames;
+pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
-pub(crate) mod repeated;

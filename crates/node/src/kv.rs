@@ -2,7 +2,11 @@
 
 pub(crate) mod lookup;
 pub(crate) mod meters;
+pub(crate) mod own_writes;
+pub(crate) mod quorum;
+pub(crate) mod read;
 pub(crate) mod request;
 pub(crate) mod router;
 pub(crate) mod serve;
-pub(crate) mod typed;
+pub(crate) mod values;
+pub(crate) mod write;

@@ -26,24 +26,25 @@ use crate::auth::limiter::Limiter;
 use crate::auth::login::Logins;
 use crate::cluster::catalog::{self, Catalog};
 use crate::cluster::identity::{Identity, IdentityError, Membership};
+use crate::cluster::incarnations::{self, History, Incarnations, REPLACE_STORE};
 use crate::cluster::leases::{Leases, Promise};
-use crate::cluster::lives::{History, Incarnations, REPLACE_STORE};
 use crate::cluster::peers::{Peers, PeersConfig, region_addresses};
-use crate::cluster::{liveness, lives, wall_clock};
-use crate::control::controller;
-use crate::control::planner;
-use crate::control::{balancer, bootstrap, condition, loads, narrator, reconciler, succession};
+use crate::cluster::{liveness, wall_clock};
+use crate::control::{
+    announce, balancer, bootstrap, controller, events, failover, health, loads, planner,
+    reconciler, split,
+};
 use crate::host::adversary::Late;
-use crate::host::clock_keeper::{self, Clock};
+use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
-use crate::host::disk_watch;
+use crate::host::disk;
+use crate::host::log_throttle::Repeated;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
-use crate::host::repeated::Repeated;
-use crate::replica::{awake, closing};
+use crate::kv::meters;
+use crate::replica::{closed_timestamps, quiescence};
 use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
-use crate::streams;
-use crate::streams::{Local, LocalMarks};
+use crate::streams::{self, Local, LocalMarks};
 
 /// How long a stopping node waits for others to take over its ranges.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
@@ -116,7 +117,7 @@ impl Node {
         tokio::spawn(run_committer);
         let hybrid = HybridClock::start(
             Arc::clone(&physical),
-            clock_keeper::durable_bound(&*engine)?,
+            clock::durable_bound(&*engine)?,
             config.max_clock_offset,
         );
         first_batch(&*engine, &committer, &identity, &history, &promise).await?;
@@ -139,7 +140,7 @@ impl Node {
             admission: Arc::new(Semaphore::new(config.limits.requests_in_flight_max)),
             logins: Logins::new(secrets),
             limiter: Limiter::default(),
-            meters: loads::Meters::default(),
+            meters: meters::Meters::default(),
             permissions_confirmed: Mutex::default(),
             refusals: Repeated::default(),
             address,
@@ -163,7 +164,7 @@ impl Node {
             ranges: RwLock::default(),
             progress: Mutex::default(),
             quarantined: Mutex::default(),
-            evidence: condition::Evidence::default(),
+            evidence: health::Evidence::default(),
             stopping: CancellationToken::new(),
             disk_full: watch::Sender::new(false),
             draining: watch::Sender::new(false),
@@ -177,7 +178,7 @@ impl Node {
         });
         tokio::spawn(Arc::clone(&shared.connections).keep(shared.stop.clone()));
         tokio::spawn(watch_committer(Arc::clone(&shared)));
-        tokio::spawn(disk_watch::keep(Arc::clone(&shared)));
+        tokio::spawn(disk::keep(Arc::clone(&shared)));
         tokio::spawn(forget_former_promise(Arc::clone(&shared)));
         let server = serve(&shared, incoming)?;
         tokio::spawn(begin(Arc::clone(&shared)));
@@ -440,22 +441,22 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(streams::keep_showing(Arc::clone(shared)));
     tokio::spawn(streams::keep_standing(Arc::clone(shared)));
     tokio::spawn(reconciler::keep(Arc::clone(shared)));
-    tokio::spawn(lives::keep(Arc::clone(shared)));
+    tokio::spawn(incarnations::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep_noted(Arc::clone(shared)));
     tokio::spawn(liveness::keep(Arc::clone(shared)));
-    tokio::spawn(condition::keep(Arc::clone(shared)));
-    tokio::spawn(awake::keep(Arc::clone(shared)));
-    tokio::spawn(succession::keep(Arc::clone(shared)));
-    tokio::spawn(narrator::keep(Arc::clone(shared)));
-    tokio::spawn(closing::keep(Arc::clone(shared)));
+    tokio::spawn(health::keep(Arc::clone(shared)));
+    tokio::spawn(quiescence::keep(Arc::clone(shared)));
+    tokio::spawn(failover::keep(Arc::clone(shared)));
+    tokio::spawn(events::keep(Arc::clone(shared)));
+    tokio::spawn(closed_timestamps::keep(Arc::clone(shared)));
     tokio::spawn(balancer::keep(Arc::clone(shared)));
     tokio::spawn(controller::keep(Arc::clone(shared)));
-    tokio::spawn(crate::control::split::keep(Arc::clone(shared)));
+    tokio::spawn(split::keep(Arc::clone(shared)));
     tokio::spawn(planner::keep(Arc::clone(shared)));
     tokio::spawn(loads::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
-    tokio::spawn(crate::control::announce::keep(Arc::clone(shared)));
+    tokio::spawn(announce::keep(Arc::clone(shared)));
     tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));
     if shared.net.is_encrypted() {
         tokio::spawn(access::expiry::keep_confirmed(Arc::clone(shared)));

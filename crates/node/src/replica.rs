@@ -1,8 +1,8 @@
 //! The node's open replicas.
 
-pub(crate) mod awake;
-pub(crate) mod closing;
+pub(crate) mod closed_timestamps;
+pub(crate) mod handle;
 pub(crate) mod proposer;
-pub(crate) mod questions;
-pub(crate) mod range_handle;
-pub(crate) mod replicas;
+pub(crate) mod quiescence;
+pub(crate) mod single_flight;
+pub(crate) mod stored;

@@ -23,18 +23,18 @@ use crate::auth::limiter::Limiter;
 use crate::auth::login::Logins;
 use crate::cluster::catalog::Catalog;
 use crate::cluster::identity::{Identity, Membership};
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
-use crate::cluster::lives::Incarnations;
 use crate::cluster::peers::Peers;
 use crate::cluster::{liveness, wall_clock};
-use crate::control::condition::Evidence;
-use crate::control::loads::Meters;
-use crate::host::clock_keeper::Clock;
+use crate::control::health::Evidence;
+use crate::host::clock::Clock;
 use crate::host::config::NodeConfig;
+use crate::host::log_throttle::Repeated;
 use crate::host::metrics::Metrics;
-use crate::host::repeated::Repeated;
+use crate::kv::meters::Meters;
 use crate::kv::request::WriteId;
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
 use crate::streams::{Local, WithStreams};
 
 /// What the tasks of a node share.

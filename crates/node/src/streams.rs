@@ -18,29 +18,29 @@
 //! One lock for all of it: an origin timestamp and its place in the queue, the frontier and what is shown, an overlay
 //! and its watermark must not be seen apart.
 
+mod applied;
 mod batching;
-mod causes;
-mod folder;
+mod checkpoint;
+mod dependencies;
+mod folding;
 mod freshness;
 #[cfg(test)]
 mod fuzz;
-mod keeper;
-mod keys;
-mod logs;
-mod marks;
-mod naming;
 mod overlays;
+mod ownership;
 mod receiving;
-pub(crate) mod report;
+mod retention;
 mod runs;
 mod seal;
 mod sending;
 mod sequencer;
-mod standing;
 mod sweeper;
 mod tail;
 #[cfg(test)]
 mod testing;
+mod thin;
+pub(crate) mod unfolded;
+mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -59,27 +59,26 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
-use self::keys::{Owner, Unclaimed};
 use self::overlays::Overlays;
-use crate::host::clock_keeper::Clock;
+use self::ownership::{Owner, Unclaimed};
+use crate::host::clock::Clock;
 use crate::host::config::Limits;
 use crate::kv::request::RoutingKey;
 use crate::shared::NO_PANIC;
 
-pub(crate) use crate::streams::report::{Unfolded, unfolded as report_unfolded, unfolded_in_all};
-pub(crate) use causes::{
+pub(crate) use checkpoint::keep as keep_standing;
+pub(crate) use dependencies::{
     behind_told, demand_of, follow_base, has_logs, keep as keep_showing, unmet_logs,
 };
-pub(crate) use folder::Folder;
-pub(crate) use keeper::keep as keep_little;
-pub use marks::LocalMarks;
-pub(crate) use naming::WithStreams;
+pub(crate) use folding::Folder;
 pub(crate) use receiving::keep as keep_streams;
+pub(crate) use retention::keep as keep_little;
 pub(crate) use seal::keep as keep_sealed;
 pub(crate) use sending::serve as serve_pull;
 pub(crate) use sequencer::Draft;
-pub(crate) use standing::keep as keep_standing;
 pub(crate) use sweeper::keep as keep_swept;
+pub(crate) use thin::WithStreams;
+pub use watermarks::LocalMarks;
 
 /// For so long after the last local write streams are lifted often.
 const ACTIVE: Duration = Duration::from_secs(5);
@@ -122,7 +121,7 @@ struct Inner {
     /// span must not take along a row that arrives in between.
     storing: tokio::sync::Mutex<()>,
     /// To the folder.
-    needs: mpsc::UnboundedSender<folder::Need>,
+    needs: mpsc::UnboundedSender<folding::Need>,
     /// By subscriber and origin.
     subscribers: Mutex<BTreeMap<(NodeId, NodeId), Arc<sending::Subscriber>>>,
 }
@@ -152,7 +151,7 @@ struct State {
     /// Origins that have left the cluster for ever: nothing more comes from themselves.
     cut_off: BTreeSet<NodeId>,
     /// How far this node stands with others' streams, as noted.
-    standing: standing::Standing,
+    standing: checkpoint::Standing,
     /// What others have told of this node's stream.
     followers: Followers,
     /// The keys of the ranges that each of them has reported on.
@@ -169,7 +168,7 @@ struct State {
     refused_below: BTreeMap<(NodeId, RangeId), Timestamp>,
     unclaimed: Unclaimed,
     /// Where the rows of streams begin in the store.
-    kept: keeper::Kept,
+    kept: retention::Kept,
     tail: tail::Tail,
     /// The origin timestamp of this node's last local write.
     last_write: Timestamp,
@@ -194,7 +193,7 @@ impl Local {
         limits: &Limits,
         folded_after: Histogram,
     ) -> Result<(Self, Folder), String> {
-        let (mut unclaimed, mut kept) = (Unclaimed::default(), keeper::Kept::default());
+        let (mut unclaimed, mut kept) = (Unclaimed::default(), retention::Kept::default());
         let (mut last_write, mut own_bytes) = (Timestamp::ZERO, 0);
 
         let everything = key::stream::everything();
@@ -231,7 +230,7 @@ impl Local {
             removed: BTreeSet::new(),
             stopped: seal::Stopped::default(),
             cut_off: BTreeSet::new(),
-            standing: standing::Standing::load(&*engine, node)?,
+            standing: checkpoint::Standing::load(&*engine, node)?,
             followers: Followers::default(),
             followed: BTreeMap::new(),
             fresh: freshness::Fresh::new(clock.hybrid().peek()),

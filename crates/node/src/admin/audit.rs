@@ -19,13 +19,13 @@ use latitude_consensus::AuditOutcome;
 use latitude_directory::RangeRecord;
 use latitude_range::{Audited, differing};
 use latitude_rpc::pb::peer::audit_answer::Outcome;
-use latitude_rpc::pb::peer::{self as pb};
-use latitude_rpc::pb::v1;
+use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{Error, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::control::others::likely_leaders;
+use crate::admin::forward::likely_leaders;
+use crate::control::reconciler;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How long an audit may take unless the operator says.
@@ -108,7 +108,7 @@ async fn answer_here(
             Some(Outcome::Sum(pb::AuditSum { checksum, rows, keys }))
         }
         Some(AuditOutcome::Unreadable(why)) => {
-            crate::control::reconciler::report_damage(shared, &handle, &why);
+            reconciler::report_damage(shared, &handle, &why);
             Some(Outcome::Unreadable(why))
         }
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),

@@ -9,9 +9,9 @@ use latitude_placement::load::{Kind, Rate, Traffic};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, RangeId};
 
+use crate::admin::preview::name_of_keyspace;
 use crate::auth::access::{Asker, may_see};
 use crate::control::loads::{Loads, add_traffic};
-use crate::control::planner::name_of_keyspace;
 use crate::kv::lookup;
 use crate::shared::Shared;
 

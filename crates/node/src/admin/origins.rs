@@ -11,11 +11,11 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::admin::forward::{admin_of, at_leader, passed_on};
 use crate::cluster::liveness::is_live;
-use crate::control::others::{admin_of, at_leader, passed_on};
 use crate::kv::lookup;
+use crate::replica::handle::RangeHandle;
 use crate::replica::proposer::not_leader;
-use crate::replica::range_handle::RangeHandle;
 use crate::shared::Shared;
 
 /// How long a command waits unless it says.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use latitude_rpc::pb::v1;
 use latitude_types::Error;
 
-use crate::control::others::{ask_all, passed_on};
+use crate::admin::forward::{ask_all, passed_on};
 use crate::kv::lookup;
 use crate::kv::router::DEFAULT;
 use crate::shared::Shared;

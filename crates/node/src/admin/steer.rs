@@ -13,7 +13,7 @@ use super::{done_but, from_wire, node_status, nodes_with_load, per_region, value
 use crate::admin::prefer;
 use crate::cluster::catalog;
 use crate::cluster::liveness::{is_live, patience, ping_interval, silence, unheard};
-use crate::control::condition::{self, has_damaged_store};
+use crate::control::health::{self, has_damaged_store};
 use crate::control::moves;
 use crate::shared::Shared;
 
@@ -50,7 +50,7 @@ pub(crate) async fn set_node(
                  to move its replicas away"
             )));
         }
-        v1::NodeState::Gone => match condition::needs(shared, &directory, id) {
+        v1::NodeState::Gone => match health::needs(shared, &directory, id) {
             None => record.forget(level),
             Some(range) => {
                 return Err(invalid(format!(

@@ -11,10 +11,10 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KEY_LEN_MAX, Level, Rate, Reason};
 use tokio::time::Instant;
 
+use crate::admin::forward::ask_all;
 use crate::auth::login::{token_hash, token_id};
 use crate::cluster::catalog;
 use crate::control::moves;
-use crate::control::others::ask_all;
 use crate::shared::Shared;
 
 const NAME_LEN_MAX: usize = 64;

@@ -30,7 +30,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-use crate::api::unsent::{Room, Unsent};
+use crate::api::backpressure::{Room, Unsent};
 use crate::auth::login::Remembered;
 use crate::shared::NO_PANIC;
 

@@ -8,14 +8,14 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use latitude_types::Level;
 
-use crate::api::health;
+use crate::api::metrics::format::Format;
+use crate::api::readiness;
 use crate::auth::access::Asker;
-use crate::control::condition;
-use crate::host::metrics::Format;
+use crate::control::health;
 use crate::shared::Shared;
 
 pub(crate) fn healthz(shared: &Shared) -> Response {
-    match health::ails(shared) {
+    match readiness::ails(shared) {
         None => "alive\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
@@ -32,10 +32,10 @@ pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
         let levels = Level::ALL.map(Level::name).join(", ");
         return (StatusCode::BAD_REQUEST, format!("the levels are {levels}\n")).into_response();
     };
-    let mut problems = health::obstacles(&shared, level);
+    let mut problems = readiness::obstacles(&shared, level);
     match parameter("scope") {
         None | Some("node") => {}
-        Some("cluster") => problems.extend(health::cluster_problems(&shared).await),
+        Some("cluster") => problems.extend(readiness::cluster_problems(&shared).await),
         Some(_) => {
             return (StatusCode::BAD_REQUEST, "the scopes are node, cluster\n").into_response();
         }
@@ -51,7 +51,7 @@ pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
 pub(crate) async fn metrics(shared: Arc<Shared>, request: Parts) -> Response {
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let health = condition::of_cluster(&shared, condition::FOR_PROBES).await;
+    let health = health::of_cluster(&shared, health::FOR_PROBES).await;
     let text = shared.metrics.render(&shared, request.extensions.get::<Asker>(), health.as_ref());
     ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()
 }

@@ -31,9 +31,9 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::admin;
+use crate::api::backpressure::{Held, HeldBody, Unsent};
 use crate::api::connections::{Caller, Line};
-use crate::api::unsent::{Held, HeldBody, Unsent};
-use crate::api::{health, http};
+use crate::api::{http, readiness};
 use crate::auth::access::{self, Asker};
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
@@ -67,7 +67,7 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
         .add_service(peer)
         .add_service(reflection)
         .add_service(reflection_alpha)
-        .add_service(health::service(shared));
+        .add_service(readiness::service(shared));
     let clock = shared.clock.clone();
     // The date of an answer is this node's clock's, like every other time it tells: the HTTP library would
     // take the system's, which a simulation cannot replay.

@@ -9,8 +9,8 @@
 //!
 //! A command is checked once, at the node that gets it from its client. Nodes that it is passed on to trust that one.
 
-mod asker;
 pub(crate) mod expiry;
+mod principal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use latitude_directory::{Directory, Intent, Right};
 use latitude_range::Op;
 use latitude_types::{Error, Key, KeySpan, Level, Reason};
 
-pub(crate) use self::asker::Asker;
+pub(crate) use self::principal::Asker;
 use crate::api::connections::Line;
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
@@ -251,7 +251,7 @@ mod tests {
     use prost::Message;
     use prost_types::FileDescriptorSet;
 
-    use super::asker::Proof;
+    use super::principal::Proof;
     use super::*;
 
     /// The path of every call that the descriptors have.

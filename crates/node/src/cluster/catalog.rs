@@ -4,7 +4,7 @@
 //! other asks those nodes, all of them, because none knows whether it has the latest. Either way it may be a
 //! little old: who acts on it is told so by the range he reaches, and asks for a newer one. Right after a
 //! start it may be very old, older than what an earlier incarnation of the node has acted on: see
-//! [`replicas`](crate::replica::replicas).
+//! [`replicas`](crate::replica::stored).
 
 use std::future::{pending, ready};
 use std::pin::pin;
@@ -133,7 +133,7 @@ impl Catalog {
 }
 
 /// The meta range's rows and the index they stand for, from one snapshot of this node's replica.
-fn read(shared: &Shared, group: &Group) -> Result<(u64, MetaRows), Error> {
+pub(crate) fn read(shared: &Shared, group: &Group) -> Result<(u64, MetaRows), Error> {
     let snapshot = shared.engine.snapshot();
     let version = group.applied_in(&*snapshot);
     let version = version.map_err(|error| Error::new(Reason::Internal, error.to_string()))?.index;

@@ -20,7 +20,7 @@ use latitude_storage::{Batch, Column, Engine, Kind, key};
 use latitude_types::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::host::clock_keeper::Clock;
+use crate::host::clock::Clock;
 use crate::host::config::{NodeConfig, ReadMode};
 use crate::shared::NO_PANIC;
 

@@ -33,11 +33,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::cluster::catalog::Catalog;
+use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
-use crate::cluster::lives::Incarnations;
-use crate::host::clock_keeper::Clock;
+use crate::host::clock::Clock;
 use crate::host::frames::{FRAME_BYTES_MAX, first_of};
-use crate::host::repeated::Repeated;
+use crate::host::log_throttle::Repeated;
 
 /// Pause before a broken connection is made again: doubles up to the last.
 const RECONNECT_PAUSE: (Duration, Duration) =

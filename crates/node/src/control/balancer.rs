@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::node_info;
 use crate::cluster::liveness::{is_live, patience};
-use crate::control::condition::is_short_of_disk;
-use crate::replica::range_handle::RangeHandle;
+use crate::control::health::is_short_of_disk;
+use crate::replica::handle::RangeHandle;
 use crate::shared::{NO_PANIC, Shared};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -29,17 +29,14 @@ use latitude_types::{
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::admin;
-use crate::cluster::identity::{Membership, Plan};
-use crate::cluster::liveness;
-use crate::cluster::lives;
+use crate::cluster::identity::{self, Membership, Plan};
 use crate::cluster::peers::{address_from, region_addresses};
-use crate::cluster::wall_clock;
+use crate::cluster::{incarnations, liveness, wall_clock};
 use crate::control::moves;
-use crate::host::repeated::Repeated;
+use crate::host::log_throttle::Repeated;
 use crate::kv::router::execute_meta;
-use crate::node;
 use crate::shared::{Beginning, NO_PANIC, Shared};
+use crate::{admin, node};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -332,10 +329,7 @@ async fn become_member(shared: &Arc<Shared>, membership: Membership) -> Result<(
 }
 
 /// Changes the store's record of its node, durably.
-pub(crate) async fn save(
-    shared: &Shared,
-    identity: crate::cluster::identity::Identity,
-) -> Result<(), Error> {
+pub(crate) async fn save(shared: &Shared, identity: identity::Identity) -> Result<(), Error> {
     let internal = |message: String| Error::new(Reason::Internal, message);
     let mut batch = Batch::new();
     identity.stage(&mut batch);
@@ -447,7 +441,7 @@ pub(crate) async fn admit(
     let directory = shared.catalog.current();
     let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
     if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
-        return Err(Error::new(Reason::AlreadyInitialized, lives::has_left(gone)));
+        return Err(Error::new(Reason::AlreadyInitialized, incarnations::has_left(gone)));
     }
     let founder =
         membership.founders.iter().find(|founder| founder.store == store).map(|founder| founder.id);

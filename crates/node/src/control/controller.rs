@@ -29,8 +29,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::catalog;
 use crate::cluster::liveness::is_live;
 use crate::control::members;
-use crate::replica::awake::Visits;
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
+use crate::replica::quiescence::Visits;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How often the ranges are compared with their records.

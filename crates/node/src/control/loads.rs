@@ -5,7 +5,7 @@
 //!                      └─▶ report ─ from every node ─▶ Loads ─▶ planner, `admin hot`, `top`
 //! ```
 
-mod relief;
+mod hot_ranges;
 mod report;
 
 use std::collections::BTreeMap;
@@ -18,8 +18,7 @@ use latitude_rpc::pb::v1::Heat;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::timeout;
 
-pub(crate) use crate::kv::meters::{Meters, count, region_of};
-pub(crate) use relief::why_no_split;
+pub(crate) use hot_ranges::why_no_split;
 pub(crate) use report::{add_traffic, own};
 
 use crate::cluster::liveness::{self, is_live};
@@ -28,7 +27,7 @@ use crate::shared::Shared;
 
 /// Measures load and acts on it, for as long as the node runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
-    let both = join(meters::keep(&shared), relief::keep(&shared));
+    let both = join(meters::keep(&shared), hot_ranges::keep(&shared));
     shared.stop.run_until_cancelled(Box::pin(both)).await;
 }
 

@@ -12,12 +12,12 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, NodeId, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::admin::forward::{ask_all, passed_on};
+use crate::admin::preview::name_of_keyspace;
 use crate::cluster::catalog;
 use crate::cluster::liveness::{is_live, unheard};
-use crate::control::journal::{self, Why};
 use crate::control::loads::Loads;
-use crate::control::others::{ask_all, passed_on};
-use crate::control::planner::name_of_keyspace;
+use crate::control::move_history::{self, Why};
 use crate::kv::router;
 use crate::shared::{NO_PANIC, Shared};
 
@@ -115,12 +115,12 @@ pub(crate) async fn begin(
     let range = record.id;
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
     let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
-    let noted = journal::begin(shared, changed, why).await?;
+    let noted = move_history::begin(shared, changed, why).await?;
     let written = write_record(shared, record, changed).await;
     match &written {
         Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
         // If it was written after all, the note is missing, and nothing else.
-        Err(error) if !error.may_have_applied() => drop(journal::forget(shared, &noted).await),
+        Err(error) if !error.may_have_applied() => drop(move_history::forget(shared, &noted).await),
         Err(_) => {}
     }
     written
@@ -245,7 +245,7 @@ pub(crate) async fn list(shared: &Shared, passed_on: bool) -> Result<v1::ListMov
     Ok(v1::ListMovesReply {
         moves: moves.collect(),
         paused: directory.is_paused(),
-        now_unix_ms: journal::now_ms(shared),
+        now_unix_ms: move_history::now_ms(shared),
     })
 }
 

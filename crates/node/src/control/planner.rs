@@ -21,14 +21,12 @@ use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use crate::admin::explain::explain;
-pub(crate) use crate::admin::preview::{answer, name_of_keyspace};
 use departures::Departures;
 use view::cluster;
 
 use crate::cluster::liveness::{is_live, silence};
-use crate::control::journal::{self, Why};
 use crate::control::loads::Loads;
+use crate::control::move_history::{self, Why};
 use crate::control::moves;
 use crate::shared::Shared;
 
@@ -106,7 +104,7 @@ async fn follow_nodes(
     if level.min(LEVEL) > directory.level() {
         moves::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
     }
-    journal::keep(shared, directory).await?;
+    move_history::keep(shared, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
     for node in directory.nodes() {
         let changed = if node.state.is_leaving() {

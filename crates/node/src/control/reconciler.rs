@@ -8,7 +8,7 @@
 //!
 //! Every replica of a new range begins with the same rows, so it does not matter which comes first, nor
 //! whether one comes much later. Once the replicas of a range have changed, a new one begins with a snapshot.
-//! What an old directory may not change is told in [`replicas`](crate::replica::replicas). A damaged replica is replaced in
+//! What an old directory may not change is told in [`replicas`](crate::replica::stored). A damaged replica is replaced in
 //! place: see [`rebuild`].
 
 mod rebuild;
@@ -27,11 +27,11 @@ use self::rebuild::is_quarantined;
 pub(crate) use self::rebuild::report_damage;
 use crate::control::split;
 use crate::kv::request::RoutingKey;
-use crate::replica::closing::{Closing, gone};
+use crate::replica::closed_timestamps::{Closing, gone};
+use crate::replica::handle::{RangeHandle, RangeParts};
 use crate::replica::proposer::Proposer;
-use crate::replica::questions::Questions;
-use crate::replica::range_handle::{RangeHandle, RangeParts};
-use crate::replica::replicas::{Replicas, stage_replica};
+use crate::replica::single_flight::Questions;
+use crate::replica::stored::{Replicas, stage_replica};
 use crate::shared::{NO_PANIC, Shared};
 use crate::streams;
 
@@ -189,7 +189,7 @@ async fn give_up_expected(shared: &Shared, node: NodeId, directory: &Directory) 
 }
 
 /// Lets the leader of a range make a replica here, in the place of the stored one if there is one.
-fn expect(
+pub(crate) fn expect(
     shared: &Arc<Shared>,
     replicas: &Replicas,
     directory: &Directory,

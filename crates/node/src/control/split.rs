@@ -23,15 +23,15 @@ use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin;
+use crate::admin::forward;
 use crate::cluster::{catalog, liveness};
 use crate::control::bootstrap::put_if_absent;
 use crate::control::controller;
 use crate::control::moves::{self, WRITE_WITHIN};
-use crate::control::others;
 use crate::kv::request::RoutingKey;
 use crate::kv::router::{DEFAULT, find_range};
-use crate::replica::closing::gone;
-use crate::replica::range_handle::{RangeHandle, no_quorum};
+use crate::replica::closed_timestamps::gone;
+use crate::replica::handle::{RangeHandle, no_quorum};
 use crate::shared::Shared;
 
 pub(crate) use repair::keep;
@@ -68,10 +68,10 @@ pub(crate) async fn answer(
     }
     let pass_on = |node| async move {
         let reply =
-            others::admin_of(shared, node)?.split_range(others::passed_on(request.clone())).await;
+            forward::admin_of(shared, node)?.split_range(forward::passed_on(request.clone())).await;
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
-    let reply = others::at_leader(shared, &left, passed_on, pass_on).await?;
+    let reply = forward::at_leader(shared, &left, passed_on, pass_on).await?;
     // The operator's next question to this node must find the new range.
     catalog::refresh(shared).await;
     Ok(reply)

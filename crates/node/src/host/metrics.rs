@@ -2,10 +2,7 @@
 //!
 //! `docs/operating/monitoring.md` lists them all. A name that was released stays.
 
-mod certificates;
 mod elections;
-mod format;
-mod process;
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -25,12 +22,11 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use self::certificates::Certificates;
 use self::elections::Elections;
-pub(crate) use self::format::Format;
-use self::process::Process;
-use crate::api::heat::Heat;
-use crate::api::readings::Readings;
+use crate::api::metrics::certificates::Certificates;
+use crate::api::metrics::gauges::Readings;
+use crate::api::metrics::hot_keys::Heat;
+use crate::api::metrics::process::Process;
 use crate::auth::access::Asker;
 use crate::shared::{NO_PANIC, Shared};
 

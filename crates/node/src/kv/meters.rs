@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::kv::request::{Operation, Request};
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
 use crate::shared::{NO_PANIC, Shared};
 
 const TICK: Duration = Duration::from_secs(1);

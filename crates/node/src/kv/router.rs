@@ -5,7 +5,7 @@
 //!                                                └─ no ─▶ NOT_LEADER with a hint, or passed on (search.rs)
 //! ```
 
-mod here;
+mod local_replica;
 mod search;
 
 use std::sync::Arc;
@@ -24,19 +24,20 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
-use self::here::serve;
+use self::local_replica::serve;
 use self::search::{Next, Search};
 use crate::auth::access::{self, Asker};
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
 use crate::cluster::catalog::meta_keyspace;
-use crate::host::clock_keeper::in_time;
+use crate::host::clock::in_time;
 use crate::host::metrics::Asked;
-use crate::kv::lookup;
+use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Request, RoutingKey, WriteId, timeout_of};
-use crate::kv::serve::{Answer, give_up_at, session_of_own_writes};
+use crate::kv::serve::{Answer, give_up_at};
+use crate::kv::{lookup, meters};
+use crate::replica::handle::RangeHandle;
 use crate::replica::proposer::not_leader;
-use crate::replica::range_handle::RangeHandle;
 use crate::shared::{OwnId, Shared};
 
 /// How long a request waits for the end of an election at a node that does not lead.
@@ -251,8 +252,9 @@ async fn route(
         .await;
     }
     let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())?;
-    here::check_route(&record, request)?;
-    let here = here::replica(shared, &record, request).ok_or_else(|| elsewhere(&record))?;
+    local_replica::check_route(&record, request)?;
+    let here =
+        local_replica::replica(shared, &record, request).ok_or_else(|| elsewhere(&record))?;
     let served = serve(shared, &here, request, started).await;
     let served = match served {
         Err(error) if error.reason == Reason::NoLeader => {
@@ -300,8 +302,8 @@ async fn route_anywhere(
     loop {
         let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())
             .map_err(|error| search.sealed(error))?;
-        here::check_route(&record, &request).map_err(|error| search.sealed(error))?;
-        let here = here::replica(shared, &record, &request);
+        local_replica::check_route(&record, &request).map_err(|error| search.sealed(error))?;
+        let here = local_replica::replica(shared, &record, &request);
         let attempt = match (search.next(&record, here.as_ref()), &here) {
             (Next::Here, Some(handle)) => {
                 serve(shared, handle, &request, began).await.map(Answer::into_reply)
@@ -435,8 +437,7 @@ async fn passed_to(
     let left = deadline.saturating_duration_since(now);
     let command = v1::Command {
         no_forward: true,
-        region: crate::control::loads::region_of(shared, &command.region, command.no_forward)
-            .into(),
+        region: meters::region_of(shared, &command.region, command.no_forward).into(),
         timeout_ms: (left.as_millis() as u32).max(1),
         ..command.clone()
     };

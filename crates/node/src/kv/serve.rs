@@ -8,18 +8,6 @@
 //!   Causal-, EventualRead ─▶ base and overlay ────┘
 //! ```
 
-mod causal;
-mod durable;
-mod fold;
-mod fresh;
-mod local;
-pub(crate) mod quorum;
-mod read;
-mod sequential;
-mod write;
-
-pub(crate) use self::fold::session_of_own_writes;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,9 +17,11 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Outcome, Reason};
 use tokio::time::Instant;
 
+use crate::control::reconciler;
 use crate::kv::request::Request;
+use crate::kv::{meters, quorum};
+use crate::replica::handle::RangeHandle;
 use crate::replica::proposer::not_leader;
-use crate::replica::range_handle::RangeHandle;
 use crate::shared::Shared;
 
 /// How long a replica waits for what may come soon, on top of round trips.
@@ -39,17 +29,17 @@ const BRIEFLY: Duration = Duration::from_millis(400);
 
 /// An answer, before it becomes a message.
 pub(crate) struct Answer {
-    result: v1::reply::Result,
-    receipt: v1::Receipt,
-    session: Option<Token>,
+    pub(super) result: v1::reply::Result,
+    pub(super) receipt: v1::Receipt,
+    pub(super) session: Option<Token>,
 }
 
 /// A request being served here.
-struct Serving<'a> {
-    shared: &'a Arc<Shared>,
-    handle: &'a RangeHandle,
-    request: &'a Request,
-    started: Instant,
+pub(super) struct Serving<'a> {
+    pub(super) shared: &'a Arc<Shared>,
+    pub(super) handle: &'a RangeHandle,
+    pub(super) request: &'a Request,
+    pub(super) started: Instant,
 }
 
 /// Serves a request from this node's replica.
@@ -75,13 +65,13 @@ pub(crate) async fn serve(
     if let Err(error) = &served
         && error.reason == Reason::ReplicaQuarantined
     {
-        crate::control::reconciler::report_damage(shared, handle, &error.message);
+        reconciler::report_damage(shared, handle, &error.message);
     }
     let mut answer = served.map_err(|error| explained(shared, handle, error))?;
     if is_write {
         shared.maybe_unanswered(handle.id())?;
     }
-    crate::control::loads::count(shared, handle, request);
+    meters::count(shared, handle, request);
     if let Some(session) = &mut answer.session {
         let here = shared.local();
         let replicas = here.applied_by_all();
@@ -92,7 +82,7 @@ pub(crate) async fn serve(
 
 impl Serving<'_> {
     /// The session that the answer continues, if the client will look at it.
-    fn session(&self) -> Option<Token> {
+    pub(super) fn session(&self) -> Option<Token> {
         let has_one = self.request.session.is_some() && !self.request.session_is_ours;
         let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
         let cluster = self.shared.cluster().filter(|_| wanted)?;
@@ -100,7 +90,7 @@ impl Serving<'_> {
     }
 
     /// What a write of the session follows, without what need not be said.
-    fn past(&self) -> Dependencies {
+    pub(super) fn past(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
         let here = self.shared.local();
@@ -111,19 +101,19 @@ impl Serving<'_> {
 
     /// The instant at which waiting makes no more sense: a round trip before the deadline, so that the
     /// error that says why is there in time.
-    fn give_up_at(&self) -> Instant {
+    pub(super) fn give_up_at(&self) -> Instant {
         give_up_at(self.shared, self.request.deadline, self.started)
     }
 
     /// The instant up to which a replica waits for what may come soon, before it says that it is not there: the client
     /// may ask again, here or elsewhere.
-    fn soon(&self) -> Instant {
+    pub(super) fn soon(&self) -> Instant {
         let round_trips = 4 * self.shared.peers().round_trip_max();
         self.give_up_at().min(Instant::now() + round_trips + BRIEFLY)
     }
 
     /// The part of the receipt that every answer has.
-    fn receipt(&self) -> v1::Receipt {
+    pub(super) fn receipt(&self) -> v1::Receipt {
         let Self { shared, handle, request, .. } = self;
         if request.receipt == v1::ReceiptDetail::None {
             return v1::Receipt::default();
@@ -144,16 +134,16 @@ impl Serving<'_> {
     }
 
     /// The `NO_QUORUM` error, if the range is known to have no quorum.
-    fn missing_quorum(&self) -> Option<Error> {
+    pub(super) fn missing_quorum(&self) -> Option<Error> {
         quorum::missing(self.shared, self.handle)
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.request.receipt == v1::ReceiptDetail::Full
     }
 
     /// The error of a request whose time is up, with the nodes that are silent.
-    fn late(&self) -> Error {
+    pub(super) fn late(&self) -> Error {
         let handle = self.handle;
         let status = handle.group.status();
         let needed = status.voters.len() / 2 + 1;
@@ -193,7 +183,7 @@ fn explained(shared: &Shared, handle: &RangeHandle, error: Error) -> Error {
 }
 
 /// A fault of the store, or of ours; or the replica has left this node while it was asked.
-fn internal(error: latitude_range::ApplyError) -> Error {
+pub(super) fn internal(error: latitude_range::ApplyError) -> Error {
     let reason = match &error {
         latitude_range::ApplyError::Missing(_) => Reason::RangeNotHere,
         latitude_range::ApplyError::Storage(error)

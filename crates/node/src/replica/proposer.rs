@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::peers::Peers;
-use crate::host::clock_keeper::Clock;
+use crate::host::clock::Clock;
 use crate::host::metrics::Metrics;
 
 /// One entry carries at most this many operations ...

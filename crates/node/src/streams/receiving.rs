@@ -25,7 +25,7 @@ use latitude_types::{Dependencies, Epoch, Error, NodeId, RangeId, Reason, Timest
 use rand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::keeper::RELAYED_MS;
+use super::retention::RELAYED_MS;
 use super::{Local, State};
 use crate::cluster::liveness::is_live;
 use crate::shared::{NO_PANIC, Shared};

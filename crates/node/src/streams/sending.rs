@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::batching::STRETCHES;
-use super::keys::Owner;
+use super::ownership::Owner;
 use super::{Local, State};
 use crate::shared::NO_PANIC;
 

@@ -19,8 +19,8 @@ use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
-use crate::replica::awake::Visits;
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
+use crate::replica::quiescence::Visits;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How often to see whether there is something to sweep.

@@ -14,7 +14,7 @@ use latitude_types::{
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::Local;
-use crate::host::clock_keeper::Clock;
+use crate::host::clock::Clock;
 use crate::host::config::Limits;
 
 /// The node.

@@ -9,11 +9,11 @@ use latitude_types::RangeId;
 use tonic::{Request, Response, Status};
 
 use super::{Doors, asker, status};
-use crate::admin::{self, audit, origins};
+use crate::admin::{self, audit, explain, forward, origins, preview};
 use crate::auth::access_log;
-use crate::control::{bootstrap, moves, planner};
-use crate::kv::serve::quorum;
-use crate::streams;
+use crate::control::{bootstrap, moves, split};
+use crate::kv::quorum;
+use crate::streams::unfolded;
 
 /// The arguments of a call that changes the cluster, once they are in the access log.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
@@ -64,7 +64,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::ListDeltasRequest>,
     ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        let reply = streams::report_unfolded(&self.shared, &request.into_inner()).await;
+        let reply = unfolded::unfolded(&self.shared, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -79,7 +79,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::SetOriginRequest>,
     ) -> Result<Response<v1::SetOriginReply>, Status> {
-        let passed_on = crate::control::others::is_passed_on(&request);
+        let passed_on = forward::is_passed_on(&request);
         let reply = origins::set(&self.shared, logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
@@ -89,7 +89,7 @@ impl Admin for Doors {
         request: Request<v1::ListRangesRequest>,
     ) -> Result<Response<v1::ListRangesReply>, Status> {
         self.shared.begun().await;
-        let passed_on = crate::control::others::is_passed_on(&request);
+        let passed_on = forward::is_passed_on(&request);
         let reply = admin::ranges::list(&self.shared, request.into_inner(), passed_on).await;
         reply.map(Response::new).map_err(status)
     }
@@ -144,7 +144,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::ListMovesRequest>,
     ) -> Result<Response<v1::ListMovesReply>, Status> {
-        let passed_on = crate::control::others::is_passed_on(&request);
+        let passed_on = forward::is_passed_on(&request);
         moves::list(&self.shared, passed_on).await.map(Response::new).map_err(status)
     }
 
@@ -152,8 +152,8 @@ impl Admin for Doors {
         &self,
         request: Request<v1::SplitRangeRequest>,
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
-        let passed_on = crate::control::others::is_passed_on(&request);
-        let reply = crate::control::split::answer(&self.shared, &logged(request)?, passed_on).await;
+        let passed_on = forward::is_passed_on(&request);
+        let reply = split::answer(&self.shared, &logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -169,7 +169,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::PlanReply>, Status> {
-        let reply = planner::answer(&self.shared, &request.into_inner()).await;
+        let reply = preview::answer(&self.shared, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -185,7 +185,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::ExplainRangeRequest>,
     ) -> Result<Response<v1::ExplainRangeReply>, Status> {
-        let reply = planner::explain(&self.shared, RangeId(request.get_ref().range_id)).await;
+        let reply = explain::explain(&self.shared, RangeId(request.get_ref().range_id)).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -250,7 +250,7 @@ impl Admin for Doors {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
-        let passed_on = crate::control::others::is_passed_on(&request);
+        let passed_on = forward::is_passed_on(&request);
         let reply = admin::transfer_leader(&self.shared, logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }

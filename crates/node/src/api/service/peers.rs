@@ -27,11 +27,11 @@ use crate::auth::access::Asker;
 use crate::auth::limiter;
 use crate::cluster::identity::Membership;
 use crate::cluster::peers::CLOCK_REFUSED;
-use crate::cluster::{catalog, lives};
-use crate::control::{bootstrap, condition, loads, members};
+use crate::cluster::{catalog, incarnations};
+use crate::control::{bootstrap, health, loads, members};
 use crate::host::frames::first_of;
 use crate::kv::router;
-use crate::replica::closing;
+use crate::replica::closed_timestamps;
 use crate::shared::Shared;
 use crate::streams;
 
@@ -138,7 +138,7 @@ fn check_greeting(
     // A node whose disk was emptied, or copied, is not the node it was.
     let directory = shared.catalog.current();
     if directory.is_gone(from) {
-        return refuse(lives::has_left(from));
+        return refuse(incarnations::has_left(from));
     }
     if let Some(known) = directory.node(from)
         && known.store != store
@@ -180,7 +180,7 @@ async fn serve_peer(
             frame = incoming.next(), if open => match frame {
                 Some(Ok(frame)) => {
                     let heard = match shared.catalog.current().is_gone(from) {
-                        true => Err(lives::has_left(from)),
+                        true => Err(incarnations::has_left(from)),
                         false => shared.lives.hear(from, &frame),
                     };
                     if let Err(why) = heard {
@@ -238,7 +238,7 @@ async fn take_frame(
             ready.push(answer(loads::own(shared).encode_to_vec().into(), String::new()));
         } else if kind == pb::MessageKind::Health {
             let request = pb::HealthRequest::decode(body).unwrap_or_default();
-            let report = condition::report(shared, request);
+            let report = health::report(shared, request);
             ready.push(answer(report.encode_to_vec().into(), String::new()));
         } else if kind == pb::MessageKind::Tokens {
             ready.push(match limiter::answer(shared, body) {
@@ -280,7 +280,7 @@ async fn take_frame(
             let shared = Arc::clone(shared);
             in_hand.push(
                 async move {
-                    match closing::close_here(&shared, RangeId(range_id)).await {
+                    match closed_timestamps::close_here(&shared, RangeId(range_id)).await {
                         Ok((at, time)) => {
                             let closed =
                                 pb::Closed { term: at.term, index: at.index, time: time.0 };

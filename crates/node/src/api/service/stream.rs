@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{Answered, execute, malformed, too_many_commands};
-use crate::api::unsent::{Held, Unsent};
+use crate::api::backpressure::{Held, Unsent};
 use crate::auth::access::Asker;
 use crate::host::frames::first_of;
 use crate::shared::Shared;

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
 use crate::control::moves;
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
 use crate::shared::Shared;
 
 /// How long origins are waited for before a node is admitted. Then it is tried again.

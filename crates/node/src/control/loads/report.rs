@@ -8,9 +8,9 @@ use latitude_rpc::pb::peer::{KeyLoad, LoadAnswer, RangeLoad, RegionRates};
 use latitude_rpc::pb::v1::Heat;
 use latitude_storage::{Column, key};
 
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
 use crate::shared::{NO_PANIC, Shared};
-use crate::streams::unfolded_in_all;
+use crate::streams::unfolded::unfolded_in_all;
 
 const KEYS_MAX: usize = 16;
 

@@ -12,9 +12,9 @@ use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
 use crate::admin::prefer::FOLLOW_LOAD;
 use crate::cluster::liveness::{is_live, silence};
-use crate::control::condition::{damaged_replicas, has_damaged_store};
-use crate::control::journal::now_ms;
+use crate::control::health::{damaged_replicas, has_damaged_store};
 use crate::control::loads::Loads;
+use crate::control::move_history::now_ms;
 use crate::shared::Shared;
 
 /// A range is left alone for so long after its replicas have changed.

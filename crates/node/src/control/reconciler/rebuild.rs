@@ -14,8 +14,8 @@ use latitude_storage::Kind;
 use latitude_types::{RangeId, ReplicaId};
 
 use super::expect;
-use crate::replica::range_handle::RangeHandle;
-use crate::replica::replicas::{Replicas, is_kept};
+use crate::replica::handle::RangeHandle;
+use crate::replica::stored::{Replicas, is_kept};
 use crate::shared::{NO_PANIC, Shared};
 
 pub(super) fn is_quarantined(shared: &Shared, range: RangeId) -> bool {

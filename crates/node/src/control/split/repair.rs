@@ -14,8 +14,8 @@ use latitude_types::{Epoch, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::liveness::is_live;
-use crate::replica::awake::Visits;
-use crate::replica::range_handle::RangeHandle;
+use crate::replica::handle::RangeHandle;
+use crate::replica::quiescence::Visits;
 use crate::shared::Shared;
 
 /// How often the replicas are checked. Work begins when two checks in a row find it.

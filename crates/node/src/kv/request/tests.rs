@@ -6,7 +6,7 @@ use v1::command::Operation as Wire;
 
 use super::*;
 use crate::cluster::catalog::meta_keyspace;
-use crate::kv::typed;
+use crate::kv::values;
 
 pub(super) fn keyspace(value_type: ValueType) -> KeyspaceRecord {
     KeyspaceRecord {
@@ -211,7 +211,7 @@ fn only_siblings_take_a_context_and_only_one_that_a_read_gave() {
         latitude_range::Sibling { id, time, value: bytes("v") }
     };
     let id = read.id;
-    let got = typed::get_result(Value::Siblings(vec![read]), None);
+    let got = values::get_result(Value::Siblings(vec![read]), None);
     let Some(v1::typed_value::Value::Siblings(siblings)) = got.typed.unwrap().value else {
         panic!("they are siblings")
     };

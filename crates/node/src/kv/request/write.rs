@@ -9,7 +9,7 @@ use latitude_rpc::pb::v1::command::Operation as Wire;
 use latitude_types::{Error, Key, OperationKind, Reason, WriteTime};
 
 use super::Operation;
-use crate::kv::typed;
+use crate::kv::values;
 
 /// The longest set element or map field: as long as a key may be.
 const NAME_LEN_MAX: usize = 4096;
@@ -48,7 +48,7 @@ pub(super) fn parse_write(wire: &Wire, keyspace: &KeyspaceRecord) -> Result<Oper
         return Err(Error::new(Reason::TypeMismatch, message));
     }
     check_sizes(&op, keyspace)?;
-    let context = typed::context_from_wire(context)?;
+    let context = values::context_from_wire(context)?;
     Ok(Operation::Write { key, op, context })
 }
 

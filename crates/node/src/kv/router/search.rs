@@ -19,9 +19,10 @@ use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::cluster::liveness::{self, is_live, is_mute};
+use crate::kv::quorum;
 use crate::kv::request::Request;
-use crate::kv::serve::{give_up_at, quorum};
-use crate::replica::range_handle::{RangeHandle, no_quorum};
+use crate::kv::serve::give_up_at;
+use crate::replica::handle::{RangeHandle, no_quorum};
 use crate::shared::Shared;
 
 /// Pause before all are asked again: doubles up to the last.

@@ -1,0 +1,235 @@
+//! Numbers that are read when the metrics are asked for, not counted as things happen.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use latitude_directory::Directory;
+use latitude_rpc::pb::v1::ClusterHealth;
+use latitude_storage::Usage;
+use latitude_types::{Level, NodeId};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::api::readiness;
+use crate::cluster::catalog::read;
+use crate::cluster::liveness::is_live;
+use crate::replica::handle::RangeHandle;
+use crate::shared::{NO_PANIC, Shared};
+use crate::streams::unfolded::{Unfolded, unfolded_in_all};
+
+type Seconds = Gauge<f64, AtomicU64>;
+
+/// The node at one moment.
+struct Sight<'a> {
+    shared: &'a Shared,
+    directory: Arc<Directory>,
+    ranges: Vec<RangeHandle>,
+    unfolded: Unfolded,
+    usage: Usage,
+    health: Option<&'a ClusterHealth>,
+}
+
+impl Sight<'_> {
+    fn ranges_that(&self, is_so: impl Fn(&RangeHandle) -> bool) -> u64 {
+        self.ranges.iter().filter(|handle| is_so(handle)).count() as u64
+    }
+}
+
+type Reading = (&'static str, &'static str, fn(&Sight<'_>) -> u64);
+
+/// What rises and falls.
+const LEVELS: &[Reading] = &[
+    ("replicas", "Replicas on this node", |at| at.ranges.len() as u64),
+    ("leaders", "Replicas on this node that lead their range", |at| {
+        at.ranges_that(|handle| handle.group.leadership().token.is_some())
+    }),
+    (
+        "leaderless_replicas",
+        "Replicas on this node without a live leader that has a quorum",
+        |at| at.ranges_that(|handle| !readiness::is_led(at.shared, handle)),
+    ),
+    ("healthy", "1: the cluster is healthy, as `admin status` at this node says", |at| {
+        u64::from(at.health.is_some_and(ClusterHealth::healthy))
+    }),
+    ("ranges", "Ranges of the cluster", |at| at.directory.ranges().count() as u64),
+    ("ranges_without_quorum", "Ranges of which this node reaches no majority of voters", |at| {
+        at.health.map_or(0, |health| health.without_quorum.len() as u64)
+    }),
+    ("under_replicated_ranges", "Ranges that lack live, caught-up and undamaged replicas", |at| {
+        at.health.map_or(0, |health| health.under_replicated.len() as u64)
+    }),
+    ("quarantined_replicas", "Replicas on this node that neither vote nor serve", |at| {
+        let of_store = at.shared.quarantine().is_some();
+        let own = at.shared.node().unwrap_or_default();
+        match of_store {
+            true => at.directory.replicas_on(own).count() as u64,
+            false => at.shared.quarantined.lock().expect(NO_PANIC).len() as u64,
+        }
+    }),
+    ("store_free_bytes", "Bytes free where the store lives", |at| {
+        at.shared.engine.free_space().unwrap_or(0)
+    }),
+    ("store_bytes", "Bytes of the store's tables and journal", |at| at.usage.data_bytes),
+    ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
+        at.usage.compaction_pending_bytes
+    }),
+    ("memory_budget_bytes", "The memory that the node is sized for, by --memory", |at| {
+        at.shared.config.limits.memory_bytes
+    }),
+    ("writes_refused", "1: the disk has too little free space, and writes are refused", |at| {
+        u64::from(*at.shared.disk_full.borrow())
+    }),
+    ("requests_in_flight", "Requests in hand", |at| {
+        let most = at.shared.config.limits.requests_in_flight_max;
+        most.saturating_sub(at.shared.admission.available_permits()) as u64
+    }),
+    ("unsent_bytes", "Bytes of answers that clients have not taken yet", |at| {
+        at.shared.connections.unsent_bytes() as u64
+    }),
+    ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),
+    ("live_nodes", "Nodes this one hears from, itself among them", |at| {
+        at.directory.nodes().filter(|node| is_live(at.shared, node.id)).count() as u64
+    }),
+    ("ready", "1: the node is ready, as /readyz says", |at| {
+        u64::from(readiness::obstacles(at.shared, Level::Strict).is_empty())
+    }),
+    ("clock_unsynced", "1: the node's clock differs from those of most nodes", |at| {
+        u64::from(at.shared.joined.borrow().is_some() && at.shared.peers().is_unsynced())
+    }),
+    ("log_bytes", "Bytes in the logs of this node's replicas", |at| {
+        at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
+    }),
+    ("unfolded_writes", "Local writes held here that are not in their range's log yet", |at| {
+        at.unfolded.count as u64
+    }),
+    ("unfolded_bytes", "The memory they take", |at| at.unfolded.bytes as u64),
+];
+
+/// What only rises, since the start.
+const TOTALS: &[Reading] = &[
+    ("syncs", "Syncs of the store", |at| at.shared.committer.stats().syncs()),
+    ("synced_writes", "Writes that syncs of the store made durable", |at| {
+        at.shared.committer.stats().completions()
+    }),
+    ("shortened_logs", "Times that a log was shortened", |at| at.shared.snapshots.stats().purges()),
+    ("sent_snapshots", "Snapshots that others have taken whole", |at| {
+        at.shared.snapshots.stats().sent()
+    }),
+    ("received_snapshots", "Snapshots received whole", |at| at.shared.snapshots.stats().received()),
+    ("installed_snapshots", "Snapshots installed", |at| at.shared.snapshots.stats().installed()),
+    ("broken_snapshots", "Transfers of snapshots, to or from here, that broke", |at| {
+        at.shared.snapshots.stats().broken()
+    }),
+    ("sent_snapshot_bytes", "Bytes of snapshots sent", |at| {
+        at.shared.snapshots.stats().bytes_sent()
+    }),
+    ("received_snapshot_bytes", "Bytes of snapshots received", |at| {
+        at.shared.snapshots.stats().bytes_received()
+    }),
+];
+
+/// Totals under the names, and with the type, that they had at first: an old name and the total it equals.
+const FORMER: &[(&str, &str)] = &[
+    ("store_syncs", "syncs"),
+    ("store_sync_completions", "synced_writes"),
+    ("log_purges", "shortened_logs"),
+    ("snapshots_sent", "sent_snapshots"),
+    ("snapshots_received", "received_snapshots"),
+    ("snapshots_installed", "installed_snapshots"),
+    ("snapshots_broken", "broken_snapshots"),
+    ("snapshot_bytes_sent", "sent_snapshot_bytes"),
+    ("snapshot_bytes_received", "received_snapshot_bytes"),
+];
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct PeerLabels {
+    peer: u32,
+}
+
+/// The metrics that hold what was read last.
+pub(crate) struct Readings {
+    levels: Vec<Gauge>,
+    totals: Vec<Counter>,
+    former: Vec<Gauge>,
+    unfolded_age: Seconds,
+    clock_offset: Family<PeerLabels, Seconds>,
+    round_trip: Family<PeerLabels, Seconds>,
+}
+
+impl Readings {
+    pub(crate) fn register(registry: &mut Registry) -> Self {
+        let levels = LEVELS.iter().map(|(name, help, _)| {
+            let gauge = Gauge::default();
+            registry.register(*name, *help, gauge.clone());
+            gauge
+        });
+        let levels = levels.collect();
+        let totals = TOTALS.iter().map(|(name, help, _)| {
+            let counter = Counter::default();
+            registry.register(*name, *help, counter.clone());
+            counter
+        });
+        let totals = totals.collect();
+        let former = FORMER.iter().map(|(name, total)| {
+            let gauge = Gauge::default();
+            let help = format!("The former name of latitude_{total}_total");
+            registry.register(*name, help, gauge.clone());
+            gauge
+        });
+        let former = former.collect();
+        let (unfolded_age, clock_offset, round_trip) =
+            (Seconds::default(), Family::default(), Family::default());
+        registry.register(
+            "unfolded_age_seconds",
+            "How long ago the oldest local write was taken that is not in its range's log yet; 0: there is none",
+            unfolded_age.clone(),
+        );
+        registry.register(
+            "clock_offset_seconds",
+            "How far a peer's clock is ahead of this node's",
+            clock_offset.clone(),
+        );
+        registry.register(
+            "round_trip_seconds",
+            "The smallest recent round trip to a peer",
+            round_trip.clone(),
+        );
+        Self { levels, totals, former, unfolded_age, clock_offset, round_trip }
+    }
+
+    /// Reads everything again.
+    pub(crate) fn refresh(&self, shared: &Shared, health: Option<&ClusterHealth>) {
+        let at = Sight {
+            shared,
+            directory: shared.catalog.current(),
+            ranges: shared.all_ranges(),
+            unfolded: unfolded_in_all(shared),
+            usage: shared.engine.usage(),
+            health,
+        };
+        for (gauge, (_, _, read)) in self.levels.iter().zip(LEVELS) {
+            gauge.set(read(&at) as i64);
+        }
+        for (counter, (name, _, read)) in self.totals.iter().zip(TOTALS) {
+            let total = read(&at);
+            counter.inner().store(total, Ordering::Relaxed);
+            for (gauge, _) in self.former.iter().zip(FORMER).filter(|(_, (_, of))| of == name) {
+                gauge.set(total as i64);
+            }
+        }
+        self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
+        self.clock_offset.clear();
+        self.round_trip.clear();
+        let Ok(own) = shared.node() else { return };
+        for NodeId(peer) in at.directory.nodes().map(|node| node.id).filter(|node| *node != own) {
+            let Some(round_trip) = shared.peers().state(NodeId(peer)).round_trip else { continue };
+            let labels = PeerLabels { peer };
+            self.round_trip.get_or_create(&labels).set(round_trip.as_secs_f64());
+            let offset_ms = shared.peers().clock_offset_ms(NodeId(peer));
+            self.clock_offset.get_or_create(&labels).set(offset_ms as f64 / 1e3);
+        }
+    }
+}

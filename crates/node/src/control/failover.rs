@@ -1,0 +1,138 @@
+//! Replaces leaders that are lost, without waiting for their leases to end.
+//!
+//! ```text
+//!   signs of life ─▶ silent nodes ─┐ with each answer to a ping
+//!   reports of other nodes ────────┴─▶ most voters miss the leader? ─▶ the first voter that is left campaigns at once
+//! ```
+//!
+//! Raft alone finds a dead leader twice as late: a follower campaigns only after the lease and an election timeout,
+//! which are made for the longest distance. That stays as it is, for what is not noticed here, and for ranges in which
+//! a voter promises a lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use latitude_types::{NodeId, RangeId, ReplicaId};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::liveness;
+use crate::replica::handle::RangeHandle;
+use crate::replica::quiescence;
+use crate::shared::Shared;
+
+/// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
+/// If this task runs so much later than it should, the whole machine may have stood still: then silence proves nothing.
+const LATE: Duration = Duration::from_millis(150);
+/// The next voter in line waits for so long, and two round trips.
+const NEXT_AFTER: Duration = Duration::from_millis(200);
+/// It waits this much longer for each lost range: the voter before it has many elections to win.
+const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
+/// The voters of a range without a write for so long do not compare their logs: thousands may be lost at once.
+const WRITTEN_WITHIN_MS: u64 = 10_000;
+
+/// Looks for lost leaders for as long as the node runs.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    let every = liveness::ping_interval(&shared);
+    let mut awake_since = Instant::now();
+    let mut lost: BTreeMap<RangeId, (ReplicaId, Instant)> = BTreeMap::new();
+    loop {
+        let due = Instant::now() + every;
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(every) => {}
+        }
+        if due.elapsed() > LATE {
+            awake_since = Instant::now();
+        }
+        report(&shared, awake_since);
+        quiescence::follow_nodes(&shared);
+        if *shared.draining.borrow() {
+            continue;
+        }
+        if shared.peers().silences().is_empty() {
+            lost.clear();
+            continue;
+        }
+        let ranges = shared.awake_ranges();
+        lost.retain(|range, _| ranges.binary_search_by_key(range, RangeHandle::id).is_ok());
+        let turn =
+            NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * shared.peers().round_trip_max();
+        let mut campaigns = Vec::new();
+        for handle in &ranges {
+            let leader = lost_leader(&shared, handle).filter(|_| !may_be_leased(&shared, handle));
+            let Some(leader) = leader else {
+                lost.remove(&handle.id());
+                continue;
+            };
+            let (known, since) = lost.entry(handle.id()).or_insert((leader, Instant::now()));
+            if *known != leader {
+                (*known, *since) = (leader, Instant::now());
+            }
+            let Some(place) = place_in_line(&shared, handle) else { continue };
+            if since.elapsed() >= turn * place {
+                // If it fails, Raft's own timeouts find the next leader.
+                *since = Instant::now() + Duration::from_secs(1);
+                campaigns.push(succeed(&shared, handle, leader));
+            }
+        }
+        join_all(campaigns).await;
+    }
+}
+
+async fn succeed(shared: &Shared, handle: &RangeHandle, lost: ReplicaId) {
+    let (now, written) = (shared.clock.hybrid().peek(), handle.group.stamp_max().time);
+    let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
+    if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
+        tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
+    }
+}
+
+/// Reports the nodes that have given no sign of life, and drops what they have reported.
+fn report(shared: &Shared, awake_since: Instant) {
+    let Ok(own) = shared.node() else { return };
+    let is_silent = |node: &NodeId| {
+        let state = shared.peers().state(*node);
+        let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
+        match state.seen() {
+            Some(seen) => seen.max(awake_since).elapsed() > patience,
+            // Never heard since the start, or its process has ended.
+            None => state.heard.is_some() || awake_since.elapsed() > patience,
+        }
+    };
+    let silent: BTreeSet<_> = liveness::others(shared).into_iter().filter(is_silent).collect();
+    let mut silences = shared.peers().silences();
+    silent.iter().for_each(|node| silences.forget(*node));
+    silences.report(own, silent);
+}
+
+/// The leader of a range, if most of the voters do not hear it: of each set, while the configuration is joint.
+fn lost_leader(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
+    let leadership = handle.group.leadership();
+    let leader = leadership.leader.filter(|_| leadership.token.is_none())?;
+    let configuration = Arc::clone(&handle.group.configuration().borrow());
+    let silences = shared.peers().silences();
+    let nodes = |set: &BTreeSet<ReplicaId>| set.iter().map(|voter| voter.node).collect();
+    let is_lost = configuration.voters.iter().all(|set| silences.is_lost(leader.node, &nodes(set)));
+    (is_lost && !configuration.voters.is_empty()).then_some(leader)
+}
+
+/// Whether any voter promises a lease. One is enough: the leader may not know that the others have withdrawn theirs.
+fn may_be_leased(shared: &Shared, handle: &RangeHandle) -> bool {
+    shared.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
+}
+
+/// How many voters that are heard come before this node: the preferred leader is the first.
+fn place_in_line(shared: &Shared, handle: &RangeHandle) -> Option<u32> {
+    let own = handle.group.replica();
+    let directory = shared.catalog.current();
+    let record = directory.range(handle.id()).unwrap_or(&handle.record);
+    let voters = handle.group.voters();
+    let silent = shared.peers().silences().reported_by(own.node);
+    let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
+    let mut in_line = in_line.filter(|voter| !silent.contains(&voter.node));
+    in_line.position(|voter| *voter == own).map(|place| place as u32)
+}

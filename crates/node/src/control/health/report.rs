@@ -1,0 +1,73 @@
+//! The evidence that one node gives about itself.
+
+use latitude_rpc::pb::peer::{
+    DamagedReplica, HealthReport, HealthRequest, LeaderView, LoadAnswer, RunningReplica,
+};
+use latitude_types::{RangeId, ReplicaId};
+
+use crate::replica::handle::RangeHandle;
+use crate::replica::stored::Replicas;
+use crate::shared::{NO_PANIC, Shared};
+
+/// This node's report.
+pub(crate) fn report(shared: &Shared, request: HealthRequest) -> HealthReport {
+    let running = if request.replicas { shared.all_ranges() } else { Vec::new() };
+    let damaged = damaged(shared).into_iter().map(|(range, replica)| DamagedReplica {
+        range_id: range.0,
+        generation: replica.generation.0,
+    });
+    let store_damaged = shared.identity.lock().expect(NO_PANIC).quarantine.is_some();
+    HealthReport {
+        store_damaged,
+        quarantine: shared.quarantine().unwrap_or_default(),
+        damaged: damaged.collect(),
+        disk_full: *shared.disk_full.borrow(),
+        stopping: shared.stopping.is_cancelled(),
+        clock_unsynced: shared.peers().is_unsynced(),
+        directory_version: shared.catalog.current().version(),
+        replicas: running.iter().map(|handle| replica(shared, handle)).collect(),
+    }
+}
+
+/// The replicas that are quarantined on their own.
+fn damaged(shared: &Shared) -> Vec<(RangeId, ReplicaId)> {
+    let Ok(own) = shared.node() else { return Vec::new() };
+    let ranges: Vec<_> = shared.quarantined.lock().expect(NO_PANIC).keys().copied().collect();
+    if ranges.is_empty() {
+        return Vec::new();
+    }
+    // The generation comes from the store: the directory may name the replacement already.
+    let Ok(stored) = Replicas::load(&*shared.engine, own) else { return Vec::new() };
+    ranges.into_iter().filter_map(|range| Some((range, stored.of(range)?))).collect()
+}
+
+fn replica(shared: &Shared, handle: &RangeHandle) -> RunningReplica {
+    let group = &handle.group;
+    let leader = group.leadership().token.map(|token| {
+        let status = group.status();
+        LeaderView {
+            term: token.term,
+            voters: status.voters.iter().map(|voter| voter.node.0).collect(),
+            silent: status.silent.iter().map(|member| member.node.0).collect(),
+        }
+    });
+    RunningReplica {
+        range_id: handle.id().0,
+        generation: group.replica().generation.0,
+        applied: group.applied_position().0.index,
+        leader,
+        deposed: shared.metrics.times_deposed(handle.id()),
+    }
+}
+
+/// The evidence in the load report of a node whose version sends no health report. A rolling upgrade needs it.
+pub(super) fn from_load(load: &LoadAnswer) -> HealthReport {
+    let running = load.ranges.iter().filter(|range| range.applied > 0);
+    let replicas = running.map(|range| RunningReplica {
+        range_id: range.range_id,
+        applied: range.applied,
+        leader: range.leads.then(LeaderView::default),
+        ..RunningReplica::default()
+    });
+    HealthReport { replicas: replicas.collect(), ..HealthReport::default() }
+}

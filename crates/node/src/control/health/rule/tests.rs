@@ -1,0 +1,176 @@
+use latitude_directory::{Address, Change, LEVEL, NodeRecord, NodeState, Placement};
+use latitude_range::ValueType;
+use latitude_rpc::pb::peer::DamagedReplica;
+use latitude_rpc::pb::v1::ClusterHealth;
+use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, StoreId};
+
+use super::*;
+use crate::control::health::advice::explain;
+
+type Reports = BTreeMap<NodeId, HealthReport>;
+
+/// A cluster with the meta range on some of its nodes.
+fn cluster(nodes: u32, voters: &[u32]) -> Directory {
+    let replica = |node: &u32| ReplicaId { node: NodeId(*node), generation: Generation(1) };
+    let meta = RangeRecord {
+        id: RangeId::META,
+        epoch: Epoch(1),
+        keyspace: KeyspaceId::META,
+        span: KeySpan::all(),
+        voters: voters.iter().map(replica).collect(),
+        learners: Vec::new(),
+        value_type: ValueType::Register,
+        value_len_max: 1,
+        log_only: true,
+        change: Change::default(),
+    };
+    let node = |id| NodeRecord {
+        id: NodeId(id),
+        store: StoreId([id as u8; 16]),
+        region: "eu".into(),
+        zone: "a".into(),
+        address: Address::default(),
+        state: NodeState::Up,
+    };
+    Directory::of_meta(meta, (1..=nodes).map(node))
+}
+
+/// The reports of that cluster without a fault. n1 leads.
+fn reports(nodes: u32, voters: &[u32]) -> Reports {
+    let replica = |node| RunningReplica {
+        range_id: RangeId::META.0,
+        generation: 1,
+        applied: 10,
+        leader: (node == 1).then(|| LeaderView { term: 2, voters: voters.into(), silent: vec![] }),
+        deposed: 0,
+    };
+    let report = |node| HealthReport {
+        replicas: voters.contains(&node).then(|| replica(node)).into_iter().collect(),
+        ..HealthReport::default()
+    };
+    (1..=nodes).map(|node| (NodeId(node), report(node))).collect()
+}
+
+fn health(nodes: u32, voters: &[u32], fault: impl FnOnce(&mut Reports)) -> ClusterHealth {
+    let mut reports = reports(nodes, voters);
+    fault(&mut reports);
+    explain(Survey::new(reports).judge(&cluster(nodes, voters)))
+}
+
+fn node(reports: &mut Reports, node: u32) -> &mut HealthReport {
+    reports.get_mut(&NodeId(node)).unwrap()
+}
+
+fn needed(health: &ClusterHealth) -> Vec<u32> {
+    health.needed.iter().map(|needed| needed.node).collect()
+}
+
+#[test]
+fn a_range_needs_as_many_voters_as_the_size_of_the_cluster_asks_for() {
+    let is_healthy = |nodes, voters: &[u32]| health(nodes, voters, |_| {}).healthy();
+    assert!(is_healthy(1, &[1]) && is_healthy(2, &[1]) && is_healthy(4, &[1, 2, 3]));
+    assert!(!is_healthy(3, &[1]) && !is_healthy(5, &[1, 2, 3]));
+    assert_eq!(needed(&health(3, &[1, 2, 3], |_| {})), [0; 0]);
+    assert_eq!(needed(&health(2, &[1], |_| {})), [1], "healthy, but its only voter");
+}
+
+#[test]
+fn after_any_fault_of_one_node_only_that_node_may_stop() {
+    type Fault = fn(&mut Reports);
+    let faults: [(&str, Fault); 10] = [
+        ("n3 does not answer", |all| drop(all.remove(&NodeId(3)))),
+        ("1 of 1 range lacks replicas", |all| node(all, 3).replicas.clear()),
+        ("1 of 1 range lacks replicas", |all| node(all, 3).replicas[0].generation = 2),
+        ("n3 is behind", |all| node(all, 3).replicas[0].applied = 9),
+        ("n3 is behind", |all| node(all, 1).replicas[0].leader.as_mut().unwrap().silent.push(3)),
+        ("n3 is short of disk space", |all| node(all, 3).disk_full = true),
+        ("n3 is stopping", |all| node(all, 3).stopping = true),
+        ("n3 has a wrong clock", |all| node(all, 3).clock_unsynced = true),
+        ("n3 is quarantined", |all| node(all, 3).quarantine = "a gap".into()),
+        ("n3 has quarantined replicas", |all| {
+            node(all, 3).damaged.push(DamagedReplica { range_id: 1, generation: 1 });
+        }),
+    ];
+    for (problem, fault) in faults {
+        let health = health(3, &[1, 2, 3], fault);
+        assert!(!health.healthy() && health.problems[0] == problem, "{problem}: {health:?}");
+        assert_eq!(
+            (needed(&health), &health.under_replicated),
+            (vec![1, 2], &vec![1]),
+            "{problem}"
+        );
+        assert!(health.without_quorum.is_empty() && health.without_leader.is_empty(), "{problem}");
+    }
+}
+
+#[test]
+fn no_node_may_stop_without_a_steady_leader_or_a_current_directory() {
+    type Fault = fn(&mut Reports);
+    let faults: [(&str, Fault); 4] = [
+        ("r1 has no leader", |all| node(all, 1).replicas[0].leader = None),
+        ("r1 has no leader", |all| {
+            node(all, 1).replicas[0].leader.as_mut().unwrap().silent.extend([2, 3]);
+        }),
+        ("r1 keeps losing its leader", |all| {
+            all.values_mut().for_each(|report| report.replicas[0].deposed = 1);
+        }),
+        ("this node's list of ranges is out of date", |all| node(all, 2).directory_version = 9),
+    ];
+    for (problem, fault) in faults {
+        let health = health(3, &[1, 2, 3], fault);
+        assert!(health.problems.iter().any(|found| found == problem), "{problem}: {health:?}");
+        assert_eq!(needed(&health), [1, 2, 3], "{problem}");
+    }
+}
+
+#[test]
+fn a_follower_of_a_busy_range_is_caught_up_once_it_has_reached_the_first_reports() {
+    let mut first = reports(3, &[1, 2, 3]);
+    node(&mut first, 3).replicas[0].applied = 7;
+    let mut survey = Survey::new(first);
+    assert_eq!(survey.lagging(), [NodeId(3)].into());
+    let mut later = reports(3, &[1, 2, 3]);
+    node(&mut later, 1).replicas[0].applied = 20;
+    survey.update(later);
+    assert!(explain(survey.judge(&cluster(3, &[1, 2, 3]))).healthy());
+}
+
+#[test]
+fn a_replica_that_is_being_rebuilt_is_no_voter_even_if_its_leader_does_not_say_so() {
+    let before = cluster(3, &[1, 2, 3]);
+    let meta = before.range(RangeId::META).unwrap();
+    let mut next = meta.target();
+    next.voters[2].generation = meta.next_generation();
+    let rebuilding = meta.begin(next, &before, LEVEL).unwrap();
+    let directory = Directory::of_meta(rebuilding, before.nodes().cloned());
+    let mut reports = reports(3, &[1, 2, 3]);
+    node(&mut reports, 1).replicas[0].leader = Some(LeaderView::default());
+    node(&mut reports, 3).replicas[0].generation = 2;
+    assert_eq!(needed(&explain(Survey::new(reports).judge(&directory))), [1, 2]);
+}
+
+#[test]
+fn a_range_that_grows_from_one_voter_needs_that_voter_until_the_change_is_recorded() {
+    let before = cluster(3, &[1]);
+    let mut meta = RangeRecord::clone(before.range(RangeId::META).unwrap());
+    meta.learners.push(ReplicaId { node: NodeId(2), generation: Generation(1) });
+    let joining = ReplicaId { node: NodeId(3), generation: meta.next_generation() };
+    let next = Placement { voters: meta.replicas().chain([joining]).collect(), learners: vec![] };
+    let growing = meta.begin(next, &before, LEVEL).unwrap();
+    // The leader's joint configuration has all three.
+    let mut reports = reports(3, &[1, 2, 3]);
+    node(&mut reports, 3).replicas[0].generation = joining.generation.0;
+    let directory = Directory::of_meta(growing, before.nodes().cloned());
+    let health = explain(Survey::new(reports).judge(&directory));
+    assert_eq!((health.healthy(), needed(&health)), (false, vec![1]));
+}
+
+#[test]
+fn forgetting_a_node_is_advised_only_while_it_can_work() {
+    let one_lost = health(3, &[1, 2, 3], |all| all.retain(|node, _| node.0 != 3));
+    assert!(one_lost.advice.concat().contains("`latitude admin node forget n3`"));
+    let two_lost = health(3, &[1, 2, 3], |all| all.retain(|node, _| node.0 == 1));
+    assert_eq!(two_lost.without_quorum, [1]);
+    let advice = two_lost.advice.concat();
+    assert!(advice.contains("Start n2, n3") && !advice.contains("latitude admin"), "{advice}");
+}

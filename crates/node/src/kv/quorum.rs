@@ -1,0 +1,86 @@
+//! Decides whether this node knows that a range has no quorum. A request that needs one is then refused at once.
+//!
+//! The evidence is that a majority of the voters is unreachable, or has not acknowledged this leader for a whole lease.
+//! A missing leader is no evidence, so requests wait for an election or a transfer. Safety does not depend on this
+//! module: a wrong verdict only refuses a request that could have been served.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::RangeRecord;
+use latitude_types::{Error, NodeId, RangeId, ReplicaId};
+use tokio::time::{Instant, sleep_until};
+
+use crate::cluster::liveness::{is_mute, patience, silence};
+use crate::control::failover::SILENT_AFTER;
+use crate::replica::handle::{RangeHandle, no_quorum};
+use crate::shared::Shared;
+
+/// A waiting request checks for a lost quorum after this time. A read under a lease is answered before.
+const FIRST_CHECK: Duration = Duration::from_millis(20);
+/// The interval of its further checks.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The `NO_QUORUM` error for the range of a replica, if this node knows that the range has no quorum.
+pub(crate) fn missing(shared: &Shared, handle: &RangeHandle) -> Option<Error> {
+    let group = &handle.group;
+    if group.leads_without_quorum() {
+        return Some(handle.no_quorum(group.status().silent_voters()));
+    }
+    if shared.peers().silences().is_empty() {
+        return None;
+    }
+    // A leader that is reachable from here may reach voters that this node does not.
+    let leader = group.leadership().leader.filter(|leader| !is_unreachable(shared, leader.node));
+    let directory = shared.catalog.current();
+    let leader_misses =
+        |node| leader.is_none_or(|leader| shared.peers().silences().reports(leader.node, node));
+    let is_out =
+        |node| directory.is_gone(node) || is_unreachable(shared, node) && leader_misses(node);
+    let configuration = Arc::clone(&group.configuration().borrow());
+    // A joint configuration needs a majority of each set.
+    configuration.voters.iter().find_map(|voters| majority_out(handle.id(), voters.iter(), is_out))
+}
+
+/// The same by the directory, for a request that no reachable node has served.
+pub(crate) fn missing_by_record(shared: &Shared, record: &RangeRecord) -> Option<Error> {
+    majority_out(record.id, record.voters.iter(), |node| is_unreachable(shared, node))
+}
+
+/// Resolves with the `NO_QUORUM` error once the quorum is known to be missing, or with `None` at `until`.
+pub(crate) async fn lost(shared: &Shared, handle: &RangeHandle, until: Instant) -> Option<Error> {
+    let mut wait = FIRST_CHECK;
+    loop {
+        sleep_until(until.min(Instant::now() + wait)).await;
+        let missing = missing(shared, handle);
+        if missing.is_some() || Instant::now() >= until {
+            return missing;
+        }
+        wait = CHECK_EVERY;
+    }
+}
+
+/// The `NO_QUORUM` error, if the voters that are not out are no majority.
+fn majority_out<'a>(
+    range: RangeId,
+    voters: impl ExactSizeIterator<Item = &'a ReplicaId>,
+    is_out: impl Fn(NodeId) -> bool,
+) -> Option<Error> {
+    let count = voters.len();
+    let out: Vec<_> = voters.map(|voter| voter.node).filter(|node| is_out(*node)).collect();
+    (!out.is_empty() && out.len() * 2 >= count).then(|| no_quorum(range, count, out))
+}
+
+/// Whether the failure detector reports a node, and the node has not returned since. The detector allows for pauses of
+/// this process.
+fn is_unreachable(shared: &Shared, node: NodeId) -> bool {
+    if !is_mute(shared, node) {
+        return false;
+    }
+    let state = shared.peers().state(node);
+    match state.seen() {
+        Some(seen) => seen.elapsed() > SILENT_AFTER,
+        // Its process has ended; or it was never heard, and may still be starting together with this one.
+        None => state.heard.is_some() || silence(shared, node) > patience(shared),
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds the replica of this node that has a request's keys. The bases here and the directory learn of a split at
+//! different times, and the bases decide.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use latitude_directory::RangeRecord;
+use latitude_probe::Mark;
+use latitude_types::{Error, Reason};
+use tokio::time::{Instant, timeout_at};
+
+use super::next_leader;
+use crate::kv::request::Request;
+use crate::kv::serve::{self, Answer};
+use crate::replica::handle::RangeHandle;
+use crate::shared::Shared;
+
+/// How long a request waits for the child of a split to open.
+const OPENED_WITHIN: Duration = Duration::from_millis(200);
+
+/// The replica to ask for a request that the directory routes to `record`.
+pub(super) fn replica(
+    shared: &Shared,
+    record: &RangeRecord,
+    request: &Request,
+) -> Option<RangeHandle> {
+    match shared.range(record.id) {
+        Some(named) if has_keys(&named, request) => Some(named),
+        Some(parent) => by_keys(shared, record, request).or(Some(parent)),
+        // A parent that lags still serves the local levels. Its leader is of no use to the others.
+        None => by_keys(shared, record, request).filter(|found| {
+            found.group.epoch() > record.epoch || !request.plan.level.writes_through_log()
+        }),
+    }
+}
+
+fn by_keys(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<RangeHandle> {
+    let range = shared.local().range_at(record.keyspace, request.routing_key())?;
+    shared.range(range).filter(|handle| has_keys(handle, request))
+}
+
+fn has_keys(handle: &RangeHandle, request: &Request) -> bool {
+    request.routing_key().is_in(&handle.group.span())
+}
+
+/// Refuses a request whose client would learn a newer route from the directory here.
+pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(), Error> {
+    match request.routed_by {
+        Some((range, epoch)) if range != record.id && epoch <= record.epoch => {
+            let message = format!("the key is in range {} now: learn the ranges again", record.id);
+            Err(Error::new(Reason::RangeMoved, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Serves a request from a replica, or from its child if it splits first. A write keeps its id.
+pub(super) async fn serve(
+    shared: &Arc<Shared>,
+    handle: &RangeHandle,
+    request: &Request,
+    started: Instant,
+) -> Result<Answer, Error> {
+    let mut handle = handle.clone();
+    let mut has_waited = false;
+    loop {
+        if !has_keys(&handle, request) {
+            Mark::RequestFollowsSplit.hit();
+            let child = shared.registry.wait_for(|| by_keys(shared, &handle.record, request));
+            let until = request.deadline.min(Instant::now() + OPENED_WITHIN);
+            handle = timeout_at(until, child).await.map_err(|_| {
+                let message = format!(
+                    "range {} has split, and the key's new range is not here yet",
+                    handle.id()
+                );
+                Error::new(Reason::ReplicaBehind, message)
+            })?;
+        }
+        match serve::serve(shared, &handle, request, started).await {
+            Err(error) if error.reason == Reason::RangeMoved => {
+                // The base has a split a moment before it is published.
+                let mut origins = handle.group.origins();
+                let published =
+                    origins.wait_for(|origins| !request.routing_key().is_in(&origins.span));
+                if !timeout_at(request.deadline, published).await.is_ok_and(|told| told.is_ok()) {
+                    return Err(error);
+                }
+            }
+            Err(error)
+                if error.reason == Reason::NoLeader
+                    && !error.may_have_applied()
+                    && !has_waited
+                    && is_new(&handle) =>
+            {
+                has_waited = true;
+                next_leader(&handle, request.deadline).await.ok_or(error)?;
+            }
+            served => return served,
+        }
+    }
+}
+
+/// Whether the replica is a child whose first election is under way.
+fn is_new(handle: &RangeHandle) -> bool {
+    handle.record.epoch.0 > 1 && handle.group.applied_position().0.index == 0
+}

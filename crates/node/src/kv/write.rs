@@ -1,0 +1,5 @@
+//! Writes at a replica of this node.
+
+mod acks;
+mod local;
+mod log;

@@ -1,0 +1,343 @@
+//! Local writes: taken by this node as an origin of the range, durable here before they are acknowledged, and
+//! folded into the log later.
+
+use std::sync::Arc;
+
+use latitude_consensus::Summary;
+use latitude_probe::{InjectedBug, Mark};
+use latitude_range::{Done, Op, Origin, OriginState, ValueType};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{
+    CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
+    RangeId, Reason, Timestamp, WriteTime,
+};
+use tokio::time::Instant;
+
+use crate::cluster::liveness::is_live;
+use crate::host::clock::in_time;
+use crate::kv::serve::{Answer, Serving, internal};
+use crate::kv::write::log::{ends_what_it_saw, result_of};
+use crate::shared::{OwnId, Shared};
+use crate::streams::Draft;
+
+/// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
+const NAMED_MAX: usize = 100_000;
+
+/// What a local write finds in the base and the overlay.
+struct Found {
+    epoch: Epoch,
+    /// The last commit timestamp of the base.
+    base: CommitTimestamp,
+    /// A copy of the write is folded.
+    in_base: bool,
+    /// The version of a register, if it was read.
+    outweighed_by: Option<WriteTime>,
+    /// The ids that the write ends.
+    named: Vec<OperationId>,
+}
+
+impl Found {
+    /// A write of a register ends nothing and always has room. If it was born after all folded origin timestamps, no
+    /// copy of it is folded: the origin timestamp of a write is above its birth.
+    fn without_reading(base: &Summary, key: &Key, birth: Timestamp) -> Option<Self> {
+        let Summary { meta, folded_up_to } = base;
+        let is_new = meta.value_type == ValueType::Register
+            && birth > *folded_up_to
+            && meta.span.contains(key.as_bytes());
+        is_new.then(|| Self {
+            epoch: meta.epoch,
+            base: meta.last_stamp,
+            in_base: false,
+            outweighed_by: None,
+            named: Vec::new(),
+        })
+    }
+}
+
+impl Serving<'_> {
+    pub(crate) async fn local_write(&self) -> Result<Answer, Error> {
+        let Self { shared, handle, request, .. } = *self;
+        let Some((key, op, context)) = request.operation.as_write() else {
+            return Err(Error::new(Reason::Internal, "a read was planned as a write"));
+        };
+        may_write(shared, handle.id(), op)?;
+        self.check_ack_replicas()?;
+        let own_id = match request.id {
+            Some(_) => None,
+            None => {
+                let made = OwnId::make(shared, OperationKind::Local);
+                Some(in_time(self.give_up_at(), made).await?)
+            }
+        };
+        let id = match (&own_id, &request.id) {
+            (Some(own), _) => own.id.id,
+            (None, Some(id)) => id.id,
+            (None, None) => return Err(Error::new(Reason::Internal, "a write without an id")),
+        };
+        let origin = self.own_origin(self.soon()).await?;
+        // An origin timestamp is above the birth and above the admission: the node that gives it has merged both.
+        // What a context names was born before it was read.
+        let births = context.iter().map(|named| named.birth);
+        let admitted = async {
+            shared.clock.admit(births.fold(id.birth, Timestamp::max)).await?;
+            shared.clock.merge(origin.admitted.time).await
+        };
+        in_time(self.give_up_at(), admitted).await?;
+        let is_causal = request.plan.level == Level::Causal;
+        if is_causal {
+            // What it is to follow must be here, or reads of it here would wait (pitfall B12).
+            self.causes_met().await?;
+        } else if self.ends_what_is_here(op, !context.is_empty()) {
+            // It follows nothing, but what its own session has done before, it is to end (docs/spec.md, session rule
+            // 4).
+            self.own_writes_met().await?;
+        }
+        let covers_session = is_causal || self.is_full() && self.is_met_here();
+        let Found { epoch, base, in_base, outweighed_by, named } =
+            self.find(key, op, context, &id)?;
+        let draft = Draft {
+            range: handle.id(),
+            admitted: origin.admitted,
+            keyspace: handle.record.keyspace,
+            key: key.clone(),
+            op: op.clone(),
+            id,
+            level: request.plan.level,
+            named,
+            past: if is_causal { self.past() } else { Dependencies::default() },
+        };
+        if id.expires_at() < shared.clock.hybrid().peek() {
+            return Err(latitude_range::Refusal::IdExpired.into_error());
+        }
+        if request.ack_replicas > 1 {
+            shared.local().note_awaited();
+        }
+        let taken = match in_base {
+            // Folded already: every node with the base has it.
+            true => None,
+            false => Some(shared.local().write(draft).await?),
+        };
+        let durable_on = match taken {
+            Some(taken) => {
+                let (node, position) = taken.delta;
+                let holders = || {
+                    shared.local().holders(handle.record.keyspace, key.as_bytes(), node, position)
+                };
+                self.on_enough_disks(holders).await?
+            }
+            // A node that has applied as much of the log as is applied here has it.
+            None => self.on_enough_disks(|| shared.local().have_applied(handle.id(), base)).await?,
+        };
+        let version = WriteTime::of_local_write(&id);
+        let mut receipt = self.receipt();
+        receipt.version = Some(version.to_wire());
+        if self.is_full() {
+            let duplicate = taken.is_none_or(|taken| taken.duplicate);
+            receipt.set_proof(v1::Proof::Durable);
+            receipt.superseded = outweighed_by.is_some_and(|other| other > version);
+            receipt.set_duplicate(match duplicate {
+                true => v1::Duplicate::Yes,
+                // Of a register's writes the base knows the winning one.
+                false if receipt.superseded => v1::Duplicate::Unknown,
+                false => v1::Duplicate::No,
+            });
+            receipt.retry_safe = request.id.is_some();
+            receipt.durable_on = durable_on.into_iter().map(|node| node.0).collect();
+            receipt.covers_session = covers_session;
+            receipt.server_us = self.started.elapsed().as_micros() as u64;
+            receipt.as_of = taken.map_or(base.time, |taken| taken.delta.1).0;
+        }
+        let session = self.session().map(|mut session| {
+            match taken {
+                Some(taken) => {
+                    let (origin_node, position) = taken.delta;
+                    session.meet_own_write(origin_node, position);
+                    // A node that has applied this knows that there is such an origin.
+                    session.meet_entry(handle.id(), epoch, taken.admitted);
+                }
+                None => session.meet_entry(handle.id(), epoch, base),
+            }
+            session
+        });
+        let result = result_of(op, &Done::Written { version });
+        Ok(Answer { result, receipt, session })
+    }
+
+    /// What the write finds of its key here.
+    ///
+    /// # Errors
+    /// The key is not in the range, or has no room for the write.
+    fn find(
+        &self,
+        key: &Key,
+        op: &Op,
+        context: &[OperationId],
+        id: &OperationId,
+    ) -> Result<Found, Error> {
+        let Self { shared, handle, request, .. } = *self;
+        // Only a full receipt tells whether another write wins.
+        if !self.is_full()
+            && let Some(base) = handle.group.summary()
+            && let Some(found) = Found::without_reading(&base, key, id.birth)
+        {
+            return Ok(found);
+        }
+        let span = KeySpan::of_key(key);
+        // It ends what a read of its level shows here.
+        let shown = match request.plan.level == Level::Causal {
+            true => shared.local().causal_look(handle.id(), &span),
+            false => shared.local().eventual_look(handle.id(), &span),
+        };
+        // Before the look at the base: what is not here any more then is there.
+        let in_overlay = shared.local().holds(handle.id(), id);
+        let snapshot = handle.group.base(Some(key));
+        let reader = snapshot.reader().map_err(internal)?;
+        let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
+        if !reader.meta().span.contains(key.as_bytes()) {
+            return Err(latitude_range::Refusal::Moved.into_error());
+        }
+        let base = reader.meta().last_stamp;
+        let in_base = reader.knows(key, id).map_err(internal)?;
+        let reader = reader.with_deltas(shown);
+        let seen = reader.get(key).map_err(internal)?;
+        // What a put of siblings takes the place of is what its client has read; anything else ends what is seen here.
+        let outweighed_by = match value_type {
+            ValueType::Register => seen.as_ref().and_then(|row| row.state().version),
+            _ => None,
+        };
+        let seen = seen.map(|row| row.state()).unwrap_or_default();
+        let named = match value_type {
+            ValueType::Siblings if !context.is_empty() => context.to_vec(),
+            _ => seen.named_by(id, op),
+        };
+        // A copy of what was taken is answered like the first.
+        let is_known = in_base || in_overlay;
+        if !is_known && named.len() > NAMED_MAX {
+            let message = format!(
+                "it would end {} copies of what is in the key, one by one, and a local write can name {NAMED_MAX}: \
+                 ask for it at level strict, where it need not name them",
+                named.len()
+            );
+            return Err(Error::new(Reason::ValueTooLarge, message));
+        }
+        if !is_known && !seen.has_room_for(value_type, op, &named) {
+            return Err(latitude_range::Refusal::Full.into_error());
+        }
+        Ok(Found { epoch, base, in_base, outweighed_by, named })
+    }
+
+    /// Whether the write ends what is seen here. One of siblings with a context ends what its client has read.
+    fn ends_what_is_here(&self, op: &Op, has_context: bool) -> bool {
+        let value_type = self.handle.record.value_type;
+        let names_itself = value_type == ValueType::Siblings && has_context;
+        !names_itself && ends_what_it_saw(value_type, op)
+    }
+
+    /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:
+    /// then that may take long, and clients use another origin.
+    pub(crate) async fn own_origin(&self, patience: Instant) -> Result<Origin, Error> {
+        let node = self.shared.node()?;
+        let mut origins = self.handle.group.origins();
+        loop {
+            let found =
+                origins.borrow_and_update().iter().find(|origin| origin.node == node).cloned();
+            match found {
+                Some(origin)
+                    if origin.state == OriginState::Active || InjectedBug::SealIgnored.is_on() =>
+                {
+                    // The node that gives origin timestamps must know as much.
+                    self.know_origins(self.handle);
+                    return Ok(origin);
+                }
+                Some(origin) => {
+                    Mark::SealedOriginRefuses.hit();
+                    let state = format!("{:?}", origin.state).to_lowercase();
+                    return Err(no_origin(&format!(
+                        "{node} is {state} in range {} (`latitude admin origins`); ask another replica, or at level strict",
+                        self.handle.id()
+                    )));
+                }
+                None if self.another_is_active(&origins.borrow()) => {
+                    return Err(no_origin(
+                        "the range's leader has not admitted it yet: ask another replica",
+                    ));
+                }
+                None => {}
+            }
+            match tokio::time::timeout_at(patience, origins.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_)) => return Err(no_origin("it has just left this node")),
+                Err(_) => return Err(no_origin("the range's leader has not admitted it yet")),
+            }
+        }
+    }
+
+    /// Whether another node that answers takes local writes of the range.
+    fn another_is_active(&self, origins: &[Origin]) -> bool {
+        let is_active = |origin: &Origin| origin.state == OriginState::Active;
+        origins.iter().any(|origin| is_active(origin) && is_live(self.shared, origin.node))
+    }
+}
+
+fn no_origin(why: &str) -> Error {
+    let message = format!("this replica takes no local writes and serves no causal reads: {why}");
+    Error::new(Reason::NotOrigin, message)
+}
+
+/// Whether the operation only takes something away.
+fn removes(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::Delete
+            | Op::SetRemove { .. }
+            | Op::MapRemove { .. }
+            | Op::Disable
+            | Op::CompareAndSet { new_value: None, .. }
+    )
+}
+
+/// Whether the node takes this write now.
+pub(crate) fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result<(), Error> {
+    // What makes room goes on, and so does the meta range: keyspaces are dropped there.
+    if *shared.disk_full.borrow() && range != RangeId::META && !removes(op) {
+        Mark::DiskFull.hit();
+        return Err(Error::new(
+            Reason::DiskFull,
+            "the node's disk has less free space than its floor: until there is room only deletes are taken, reads go on",
+        )
+        .retry_after(std::time::Duration::from_secs(1)));
+    }
+    if shared.peers().is_unsynced() {
+        Mark::FencedWriteRefused.hit();
+        return Err(Error::new(
+            Reason::ClockUnsynced,
+            "the node's clock differs from those of most nodes",
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_range::RangeMeta;
+    use latitude_types::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn only_a_write_of_a_register_that_cannot_be_folded_yet_reads_nothing() {
+        let span = KeySpan::new(b"a", Some(b"m")).unwrap();
+        let mut meta = RangeMeta::new(RangeId(4), KeyspaceId(16), span, 1024, false);
+        meta.last_stamp.time = Timestamp::from_ms(20);
+        let reads = |meta: &RangeMeta, key: &[u8], birth| {
+            let base = Summary { meta: meta.clone().into(), folded_up_to: Timestamp::from_ms(9) };
+            Found::without_reading(&base, &Key::new(key).unwrap(), Timestamp::from_ms(birth))
+                .is_none()
+        };
+        assert!(!reads(&meta, b"k", 10));
+        assert!(reads(&meta, b"k", 8), "it may be a retry across a fold");
+        assert!(reads(&meta, b"z", 10), "the key is in another range");
+        assert!(reads(&RangeMeta { value_type: ValueType::Set, ..meta }, b"k", 10));
+    }
+}

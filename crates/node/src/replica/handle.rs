@@ -1,0 +1,236 @@
+//! A replica as the rest of the node sees it: its Raft group, its proposer, its readers.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_consensus::{Group, LogPosition, ReadError, Role};
+
+use latitude_directory::RangeRecord;
+use latitude_probe::{InjectedBug, Mark};
+use latitude_rpc::pb::v1::{self, Proof};
+use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Reason, Timestamp};
+use tokio::task::AbortHandle;
+
+use crate::cluster::leases::Leases;
+use crate::replica::closed_timestamps::Closing;
+use crate::replica::proposer::{Proposer, not_leader};
+use crate::replica::single_flight::Questions;
+use crate::streams::Local;
+
+/// One replica of this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct RangeHandle(Arc<RangeParts>);
+
+// Each request clones a handle several times.
+const _: () = assert!(size_of::<RangeHandle>() == size_of::<usize>());
+
+/// What the handles of a replica share.
+pub(crate) struct RangeParts {
+    /// As it was when the replica was opened: its replicas, span and epoch may be others by now.
+    pub(crate) record: Arc<RangeRecord>,
+    pub(crate) group: Group,
+    pub(crate) proposer: Proposer,
+    /// Read indexes.
+    pub(crate) reads: Questions<u64, ReadError>,
+    /// Whether the lease holds, and the read index if it does.
+    pub(crate) leased_reads: Questions<Option<u64>, ReadError>,
+    /// Closed timestamps, while this replica leads.
+    pub(crate) closes: Questions<(LogPosition, Timestamp), Error>,
+    pub(crate) leases: Leases,
+    pub(crate) closing: Closing,
+    /// Its loops.
+    pub(crate) tasks: Arc<[AbortHandle]>,
+}
+
+impl Deref for RangeHandle {
+    type Target = RangeParts;
+
+    fn deref(&self) -> &RangeParts {
+        &self.0
+    }
+}
+
+impl RangeHandle {
+    pub(crate) fn new(parts: RangeParts) -> Self {
+        Self(Arc::new(parts))
+    }
+
+    pub(crate) fn id(&self) -> RangeId {
+        self.record.id
+    }
+
+    /// Whether there can be local writes in the range.
+    pub(crate) fn has_streams(&self) -> bool {
+        !self.record.log_only && self.id() != RangeId::META
+    }
+
+    /// Whether this replica leads, as far as it knows.
+    pub(crate) fn leads(&self) -> bool {
+        self.group.leadership().token.is_some()
+    }
+
+    /// Has the range's members counted, as its log names them here.
+    pub(crate) fn know_members(&self, local: &Local) {
+        let configuration = Arc::clone(&self.group.configuration().borrow());
+        let members = configuration.members();
+        if !self.has_streams() {
+            local.expect_no_streams(self.id());
+        } else if members.is_empty() {
+            // Not even the range's first entry is applied.
+            local.expect_members(self.id());
+        } else {
+            let nodes = members.into_iter().map(|member| member.node);
+            local.know_members(self.id(), configuration.at(), nodes);
+        }
+    }
+
+    /// How many replicas the range has.
+    pub(crate) fn replica_count(&self) -> usize {
+        match self.group.configuration().borrow().members().len() {
+            0 => self.record.replicas().count(),
+            members => members,
+        }
+    }
+
+    /// The part the replica plays, on the wire.
+    pub(crate) fn role(&self) -> v1::Role {
+        match self.group.role() {
+            Role::Leader => v1::Role::Leader,
+            Role::Follower => v1::Role::Follower,
+            Role::Learner => v1::Role::Learner,
+        }
+    }
+
+    /// Waits until a strict read that began before this call can be answered from the base here.
+    ///
+    /// `stands`: where the read's session stands, which this node's clock has merged. Then every entry stamped
+    /// up to there must be applied, also one that is under way and that no read index covers: the session would
+    /// stand above it without having seen it (pitfall B6).
+    pub(crate) fn strict_read_barrier(
+        &self,
+        stands: CommitTimestamp,
+    ) -> BoxFuture<'_, Result<Proof, Error>> {
+        async move {
+            // Commit timestamps rise in a log: what is to come is above what is applied.
+            let (_, applied) = self.group.applied_position();
+            if self.answers_at_once() {
+                return Ok(Proof::ReadIndex);
+            }
+            let leased = if !self.leases.are_in_use() {
+                None
+            } else if stands > applied {
+                self.settled_under_lease(stands).await?
+            } else {
+                let index = self.leased_reads.ask().await;
+                index.map_err(|error| self.read_error(error))?
+            };
+            if let Some(index) = leased {
+                self.applied(index).await?;
+                return Ok(Proof::Lease);
+            }
+            if stands > applied {
+                Mark::SessionClosesTime.hit();
+                self.closes.ask().await?;
+            } else {
+                let index = self.reads.ask().await;
+                self.applied(index.map_err(|error| self.read_error(error))?).await?;
+            }
+            Ok(Proof::ReadIndex)
+        }
+        .boxed()
+    }
+
+    /// The bugs [`InjectedBug::FollowerAnswersStrict`] and [`InjectedBug::NoReadIndex`].
+    fn answers_at_once(&self) -> bool {
+        let leads = || self.group.leadership().token.is_some();
+        InjectedBug::FollowerAnswersStrict.is_on() && !leads()
+            || InjectedBug::NoReadIndex.is_on() && leads()
+    }
+
+    /// The index that a read of a session which stands above what is applied must see applied, if the lease
+    /// holds and nothing stamped up to there can come any more: neither from this leader, which has settled all
+    /// it had stamped, nor from a later one, for a quorum has heard from this one's clock when it was there.
+    /// `None`: a time must be closed.
+    async fn settled_under_lease(&self, stands: CommitTimestamp) -> Result<Option<u64>, Error> {
+        let token = self.group.leadership().token;
+        let section = self.proposer.section().await?;
+        let index = self.leases.read_index(&self.group, Some(stands.time)).await;
+        let Some(index) = index.map_err(|error| self.read_error(error))? else { return Ok(None) };
+        self.proposer.settled(section).await?;
+        // Of a leadership that is over, what was settled may still be committed by another.
+        let leads = token.is_some() && self.group.leadership().token == token;
+        if leads {
+            Mark::LeaseAfterSettling.hit();
+        }
+        Ok(leads.then_some(index))
+    }
+
+    async fn applied(&self, index: u64) -> Result<(), Error> {
+        if self.group.applied_position().0.index < index {
+            Mark::ReadWaitsForApply.hit();
+        }
+        self.group.applied(index).await.map_err(|error| self.read_error(error))
+    }
+
+    /// Closes a time that is above every commit timestamp given in the range so far (INV-4): a replica that has applied
+    /// the log up to the position has every entry stamped up to the time, for ever.
+    ///
+    /// The time is taken first, between two entries of this leader's. The round that follows shows that a
+    /// quorum has heard from this leadership when its clock was there, so that every later leader stamps
+    /// above; and by the end everything this leader had stamped is applied here. An error if this replica
+    /// does not lead, or is not known to. [`RangeParts::closes`] does it for many at once.
+    pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
+        let section = self.proposer.section().await?;
+        let round = async {
+            if InjectedBug::ClosedWithoutQuorum.is_on() {
+                return Ok(self.group.applied_position().0.index);
+            }
+            self.reads.ask().await.map_err(|error| self.read_error(error))
+        };
+        let (index, ()) = futures::try_join!(round, self.proposer.settled(section))?;
+        self.applied(index).await?;
+        // Committed, so it is in the log of every later leader; and at or above all that was to be closed.
+        let (at, _) = self.group.applied_position();
+        Ok((at, section.time))
+    }
+
+    fn read_error(&self, error: ReadError) -> Error {
+        match error {
+            ReadError::NotLeader(leader) => not_leader(self.id(), leader),
+            ReadError::NoQuorum { heard } => {
+                let own = self.group.replica().node;
+                let silent = self
+                    .group
+                    .voters()
+                    .into_iter()
+                    .map(|replica| replica.node)
+                    .filter(|node| *node != own && !heard.contains(node));
+                self.no_quorum(silent.collect())
+            }
+            ReadError::Stopped => {
+                Error::new(Reason::RangeNotHere, "the replica has just left this node")
+            }
+        }
+    }
+
+    /// The error of a request that too few voters answered.
+    pub(crate) fn no_quorum(&self, silent: Vec<NodeId>) -> Error {
+        no_quorum(self.id(), self.group.voters().len(), silent)
+    }
+
+    /// Stops the replica's loops and its Raft group.
+    pub(crate) async fn stop(&self) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+        self.group.stop().await;
+    }
+}
+
+/// The error of a request to a range of so many voters, of whom too few answer.
+pub(crate) fn no_quorum(range: RangeId, voters: usize, mut silent: Vec<NodeId>) -> Error {
+    silent.sort_unstable();
+    let missing = MissingQuorum { range, needed: voters as u32 / 2 + 1, silent };
+    let message = missing.to_string();
+    Error { missing_quorum: Some(missing), ..Error::new(Reason::NoQuorum, message) }
+}

@@ -1,0 +1,194 @@
+//! Whether what a dependency set follows is here: the causes of a delta before it is shown, of a session before it
+//! reads or writes.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use latitude_consistency::{Demand, closed_up_to, demand};
+use latitude_directory::{Directory, RangeRecord};
+use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
+
+use crate::replica::handle::RangeHandle;
+use crate::shared::Shared;
+
+/// The replicas here that do not have yet what `past` follows of the logs.
+pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<RangeHandle> {
+    if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
+        return Vec::new();
+    }
+    Logs::here(shared).unmet(past).collect()
+}
+
+/// What `past` requires of a replica's log.
+pub(crate) fn demand_of(shared: &Shared, handle: &RangeHandle, past: &Dependencies) -> Demand {
+    Logs::here(shared).demand(handle, past)
+}
+
+/// Whether a replica has the first key of a range. That key never changes.
+fn has_start(handle: &RangeHandle, record: &RangeRecord) -> bool {
+    handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
+}
+
+/// The logs of the replicas here, for questions about many dependencies.
+struct Logs<'a> {
+    shared: &'a Shared,
+    directory: Arc<Directory>,
+    /// Looked up once the first dependency set asks for all of them.
+    all: OnceCell<Vec<RangeHandle>>,
+}
+
+impl<'a> Logs<'a> {
+    fn here(shared: &'a Shared) -> Self {
+        Self { shared, directory: shared.catalog.current(), all: OnceCell::new() }
+    }
+
+    fn are_met(&self, past: &Dependencies) -> bool {
+        self.unmet(past).next().is_none()
+    }
+
+    fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = RangeHandle> + 'b> {
+        let shared = self.shared;
+        let is_placed = |range: RangeId| match self.directory.range(range) {
+            // No other replica here has the keys of a range that was never a child, or of one that is here.
+            Some(record) if record.epoch == Epoch(1) => true,
+            _ if shared.range(range).is_some() => true,
+            Some(record) => !self.is_in_parent(record),
+            None => false,
+        };
+        if past.log_floor == CommitTimestamp::ZERO
+            && past.log.iter().all(|(range, ..)| is_placed(*range))
+        {
+            let here = past
+                .log
+                .iter()
+                .filter_map(move |(range, _, stamp)| Some((shared.range(*range)?, *stamp)));
+            let unmet = here.filter(|(handle, stamp)| {
+                !has_logs(handle, Demand { own: *stamp, floor: CommitTimestamp::ZERO })
+            });
+            return Box::new(unmet.map(|(handle, _)| handle));
+        }
+        let all = self.all.get_or_init(|| shared.all_ranges()).iter();
+        Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, past))).cloned())
+    }
+
+    /// Whether the nearest replica here below a range still has its keys.
+    fn is_in_parent(&self, record: &RangeRecord) -> bool {
+        let Some(below) = KeySpan::new(&[], Some(record.span.start())) else { return false };
+        let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
+        below
+            .find_map(|other| self.shared.range(other.id))
+            .is_some_and(|handle| has_start(&handle, record))
+    }
+
+    fn demand(&self, handle: &RangeHandle, past: &Dependencies) -> Demand {
+        demand(past, handle.id(), |range| match self.directory.range(range) {
+            Some(record) => Some(has_start(handle, record)),
+            None => self.shared.range(range).map(|_| false),
+        })
+    }
+}
+
+/// The replicas here that do not have yet what an earlier incarnation of this node has told of their logs, so that no
+/// dependency set need say it.
+pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
+    let told = shared.local().logs_told().into_iter();
+    let told = told.filter_map(|(range, told)| Some((shared.range(range)?, told)));
+    told.filter(|(handle, told)| {
+        !has_logs(handle, Demand { own: *told, floor: CommitTimestamp::ZERO })
+    })
+    .map(|(handle, _)| handle)
+    .collect()
+}
+
+/// Whether a replica has what is demanded of its log and knows that nothing else can come below.
+pub(crate) fn has_logs(handle: &RangeHandle, Demand { own, floor }: Demand) -> bool {
+    let needed = own.max(floor);
+    let (at, applied) = handle.group.applied_position();
+    if needed <= applied {
+        return true;
+    }
+    let closed = handle.closing.reached(at);
+    let met = needed <= closed_up_to(applied, closed);
+    if met && let Some(closed) = closed {
+        handle.group.rely_on_closed(closed.time);
+    }
+    met
+}
+
+impl Shared {
+    /// Shows the deltas of others whose causes are met by now.
+    pub(crate) fn show_what_may_be(&self) {
+        if !behind_told(self).is_empty() {
+            return;
+        }
+        let logs = Logs::here(self);
+        self.local().advance(|past| logs.are_met(past));
+    }
+}
+
+/// Follows what happens to a replica's base: what is folded leaves the overlay, and may let others be shown.
+/// [`Local::open_range`](super::Local::open_range) was called before a request could reach the replica.
+pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
+    let mut origins = handle.group.origins();
+    let mut configuration = handle.group.configuration();
+    let mut epoch = handle.record.epoch;
+    // What an earlier incarnation held, which nothing else may announce: the others may be out of reach.
+    shared.show_what_may_be();
+    loop {
+        let next = handle.group.applied_position().0.index + 1;
+        tokio::select! {
+            changed = configuration.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                handle.know_members(shared.local());
+            }
+            changed = origins.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let now = Arc::clone(&origins.borrow_and_update());
+                shared.local().folded(handle.id(), &now);
+                if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
+                    // The keys that it gave away may belong elsewhere by now.
+                    shared.reconcile.notify_one();
+                }
+                shared.show_what_may_be();
+            }
+            applied = handle.group.applied(next) => {
+                if applied.is_err() {
+                    return;
+                }
+                if shared.local().is_apart(handle.id()) && handle.leads() {
+                    let now = Arc::clone(&origins.borrow());
+                    shared.local().lead(handle.id(), &now);
+                }
+                if shared.local().is_blocked() {
+                    shared.show_what_may_be();
+                }
+            }
+        }
+    }
+}
+
+/// Asks for what keeps deltas from being shown, for as long as the node runs: closed timestamps that no entry brings.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+        let blocked = shared.local().blocked();
+        if blocked.is_empty() {
+            continue;
+        }
+        let logs = Logs::here(&shared);
+        let unmet = blocked.iter().flat_map(|past| logs.unmet(past));
+        unmet.chain(behind_told(&shared)).for_each(|handle| handle.closing.nudge());
+        shared.show_what_may_be();
+    }
+}
+
+/// How often a node looks whether a delta that waits for a closed timestamp may be shown.
+const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);

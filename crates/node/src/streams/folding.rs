@@ -1,0 +1,333 @@
+//! Folding: while this node leads a range, what its overlay holds goes into the range's log.
+//!
+//! ```text
+//!   overlay, W ─▶ cursor (rule) ─▶ segments ─▶ proposer ─▶ log ─▶ every base ─▶ F ─▶ overlays pruned
+//! ```
+//!
+//! One task for all ranges of the node, so that a range without writes costs nothing. It also proposes to admit the
+//! range's replicas as origins, and writes to the log that one has left once all of it is folded: the next leader finds
+//! the origin sealing and goes on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use latitude_consensus::LeaderToken;
+use latitude_probe::InjectedBug;
+use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
+use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::batching::FOLDS;
+use super::thin::STREAMED_WITHIN;
+use super::{Local, State};
+use crate::replica::handle::RangeHandle;
+use crate::replica::proposer::not_leader;
+use crate::replica::quiescence::Visits;
+use crate::shared::Shared;
+
+/// How long deltas gather before they are folded, and a new fold is looked for.
+const GATHER: Duration = Duration::from_millis(5);
+/// How often to look for what nothing announces: a new leadership, a replica that is no origin yet.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// While more ranges have deltas, these gather until the next look: otherwise each would get an entry of its own.
+const PROMPT_MAX: usize = 32;
+/// Pause after a proposal that failed: a node that cannot propose learns so at once.
+const PAUSE: Duration = Duration::from_millis(50);
+/// For so long after a fold of many deltas, the next ones wait until their streams have reached the followers, so that
+/// folds can name them. It outlasts that wait and a batch.
+const BUSY_FOR: Duration = STREAMED_WITHIN.saturating_add(FOLDS.most());
+/// Deltas of one proposal, about. Two fit into an entry.
+const BYTES_MAX: usize = 500 << 10;
+/// Proposals of one range under way at once.
+const UNDER_WAY: usize = 4;
+
+/// A request wants the range's local writes up to these origin timestamps to be folded.
+pub(super) struct Need {
+    range: RangeId,
+    positions: OriginTimestamps,
+    queued: oneshot::Sender<Result<(), Error>>,
+}
+
+/// What is under way of a range that is led here.
+#[derive(Default)]
+struct Folds {
+    token: Option<LeaderToken>,
+    cursor: FoldCursor,
+    under_way: usize,
+    /// Something was not applied: nothing more is proposed until nothing is under way, and it is later than this.
+    failed: Option<Instant>,
+    /// A change of the range's origins is under way.
+    changing: bool,
+    /// The last proposal was large, so more deltas may wait.
+    is_behind: bool,
+    /// The number of deltas in the large proposals since the last small one. They count as one batch.
+    batched: usize,
+    /// The range is busy: its deltas gather until then.
+    gathers_until: Option<Instant>,
+    /// When the last fold with many deltas was proposed.
+    was_busy: Option<Instant>,
+    needs: Vec<Need>,
+}
+
+enum Settled {
+    /// The deltas of a busy range have gathered long enough.
+    Gathered,
+    Fold(RangeId, Result<(), Error>),
+    Origins(RangeId, Result<(), Error>),
+}
+
+impl Local {
+    /// Has local writes up to these origin timestamps proposed for folding by this node, which leads the range. When it
+    /// resolves the fold is ahead of all that is proposed after, and may still fail.
+    pub(crate) async fn propose_fold(
+        &self,
+        range: RangeId,
+        positions: OriginTimestamps,
+    ) -> Result<(), Error> {
+        let (queued, answer) = oneshot::channel();
+        let gone = || Error::new(Reason::ShuttingDown, "the node is stopping");
+        self.inner.needs.send(Need { range, positions, queued }).map_err(|_| gone())?;
+        answer.await.unwrap_or_else(|_| Err(gone()))
+    }
+}
+
+/// Folds what this node's ranges have to fold.
+pub(crate) struct Folder {
+    needs: mpsc::UnboundedReceiver<Need>,
+}
+
+impl Folder {
+    pub(super) fn new(needs: mpsc::UnboundedReceiver<Need>) -> Self {
+        Self { needs }
+    }
+
+    /// Folds for as long as the node runs.
+    pub(crate) async fn run(mut self, shared: Arc<Shared>) {
+        let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
+        let mut settling = FuturesUnordered::new();
+        let mut changes = shared.local().changes();
+        let mut visits = Visits::default();
+        let mut looked = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                () = shared.stop.cancelled() => return,
+                Some(settled) = settling.next(), if !settling.is_empty() => settle(&mut ranges, settled),
+                Some(need) = self.needs.recv() => ranges.entry(need.range).or_default().needs.push(need),
+                _ = changes.changed() => sleep(GATHER).await,
+                () = sleep(LOOK_EVERY) => {}
+            }
+            while let Ok(need) = self.needs.try_recv() {
+                ranges.entry(need.range).or_default().needs.push(need);
+            }
+            while let Some(Some(settled)) = settling.next().now_or_never() {
+                settle(&mut ranges, settled);
+            }
+            changes.mark_unchanged();
+            let look_at_all = looked.elapsed() >= LOOK_EVERY;
+            let mut due =
+                shared.local().unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
+            due.extend(
+                ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
+            );
+            if look_at_all {
+                looked = Instant::now();
+                due.extend(visits.next(&shared).iter().map(RangeHandle::id));
+            }
+            for handle in due.iter().filter_map(|range| shared.range(*range)) {
+                settling.extend(ranges.entry(handle.id()).or_default().step(&shared, &handle));
+            }
+            let is_quiet = |range: &RangeId| look_at_all && !due.contains(range);
+            ranges.retain(|range, folds| {
+                folds.is_in_use() || folds.token.is_some() && !is_quiet(range)
+            });
+        }
+    }
+}
+
+fn settle(ranges: &mut BTreeMap<RangeId, Folds>, settled: Settled) {
+    match settled {
+        Settled::Gathered => {}
+        Settled::Fold(range, result) => {
+            let folds = ranges.entry(range).or_default();
+            folds.under_way = folds.under_way.saturating_sub(1);
+            if let Err(error) = result {
+                tracing::debug!(%range, %error, "a fold was not applied");
+                folds.failed = Some(Instant::now() + PAUSE);
+            }
+        }
+        Settled::Origins(range, result) => {
+            let folds = ranges.entry(range).or_default();
+            folds.changing = false;
+            if let Err(error) = result {
+                tracing::debug!(%range, %error, "an origin was not admitted or sealed");
+                folds.failed = Some(Instant::now() + PAUSE);
+            }
+        }
+    }
+}
+
+type Settling = futures::future::BoxFuture<'static, Settled>;
+
+impl Folds {
+    fn is_in_use(&self) -> bool {
+        self.under_way > 0 || self.changing || !self.needs.is_empty()
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_behind || !self.needs.is_empty()
+    }
+
+    /// Proposes what there is to propose.
+    fn step(&mut self, shared: &Arc<Shared>, handle: &RangeHandle) -> Vec<Settling> {
+        let range = handle.id();
+        let leadership = handle.group.leadership();
+        if leadership.token != self.token {
+            (self.token, self.is_behind) = (leadership.token, false);
+            self.cursor.reset();
+        }
+        if self.token.is_none() {
+            let error = not_leader(range, leadership.leader);
+            for need in self.needs.drain(..) {
+                drop(need.queued.send(Err(error.clone())));
+            }
+            return Vec::new();
+        }
+        let origins = Arc::clone(&handle.group.origins().borrow());
+        let mut settling = Vec::new();
+        // What was applied and skipped, behind a gap say, is proposed again too.
+        if self.under_way == 0 {
+            if !InjectedBug::FoldGap.is_on() {
+                self.cursor.reset();
+            }
+            self.failed = self.failed.filter(|until| Instant::now() < *until);
+        }
+        let may_propose = self.failed.is_none();
+        let mut need = OriginTimestamps::default();
+        let mut change = missing_origin(handle, &origins).map(Body::Admit);
+        for origin in origins.iter().filter(|origin| origin.state == OriginState::Sealing) {
+            // An origin that is to stop reports by its stream when it has.
+            let of = origin.admission();
+            handle.group.wake();
+            match shared.local().stopped_at(range, of) {
+                Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
+                Some(at) => need.raise(origin.node, at),
+                None => {}
+            }
+        }
+        if let Some(change) = change.filter(|_| may_propose && !self.changing) {
+            self.changing = true;
+            let changed = handle.proposer.change_origins(change);
+            settling.push(async move { Settled::Origins(range, changed.await) }.boxed());
+        }
+        self.needs.retain(|need| !need.queued.is_closed());
+        self.needs.iter().for_each(|wanted| need.join(&wanted.positions));
+        self.gathers_until.take_if(|until| *until <= Instant::now());
+        let is_due = self.gathers_until.is_none() || self.is_urgent();
+        if may_propose && is_due && self.under_way < UNDER_WAY {
+            let local = shared.local();
+            let may_wait = need == OriginTimestamps::default()
+                && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
+            let up_to = |origin| match may_wait {
+                true => local.delivered(shared.peers(), origin),
+                false => Timestamp(u64::MAX),
+            };
+            let segments = local.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
+            self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
+            self.batched += segments.iter().map(|segment| segment.deltas.len()).sum::<usize>();
+            let batch = FOLDS.after(self.batched);
+            if !self.is_behind {
+                self.batched = 0;
+            }
+            if batch.is_some() {
+                self.was_busy = Some(Instant::now());
+            }
+            if let Some(batch) = batch.or(may_wait.then_some(FOLDS.least())) {
+                let until = Instant::now() + batch;
+                self.gathers_until = Some(until);
+                settling.push(sleep_until(until).map(|()| Settled::Gathered).boxed());
+            }
+            if !segments.is_empty() {
+                self.under_way += 1;
+                let folded = handle.proposer.fold(segments);
+                settling.push(async move { Settled::Fold(range, folded.await) }.boxed());
+            }
+        }
+        let cursor = &self.cursor;
+        let mut waiting = Vec::new();
+        for need in self.needs.drain(..) {
+            match cursor.behind(&origins, &need.positions) {
+                None => drop(need.queued.send(Ok(()))),
+                Some(origin) => {
+                    shared.nudge(origin);
+                    waiting.push(need);
+                }
+            }
+        }
+        self.needs = waiting;
+        settling
+    }
+}
+
+/// A first replica of the range that takes no local writes yet. Later ones are admitted by the controller, once every
+/// member counts them.
+fn missing_origin(handle: &RangeHandle, origins: &[Origin]) -> Option<NodeId> {
+    let configuration = Arc::clone(&handle.group.configuration().borrow());
+    if !handle.has_streams() || configuration.at() > 0 {
+        return None;
+    }
+    let members = configuration.members();
+    let replicas = handle.record.held().filter(|replica| members.contains(replica));
+    let mut nodes = replicas.map(|replica| replica.node);
+    nodes.find(|node| !origins.iter().any(|origin| origin.node == *node))
+}
+
+impl Local {
+    /// The ranges with deltas here that their bases do not have; none if there may be more than `most`.
+    fn unfolded(&self, most: usize) -> BTreeSet<RangeId> {
+        let State { overlays, unfolded, .. } = &mut *self.state();
+        if unfolded.len() > most {
+            return BTreeSet::new();
+        }
+        unfolded.retain(|range| overlays.get(range).is_some_and(|overlay| !overlay.is_empty()));
+        unfolded.clone()
+    }
+
+    fn next_segments(
+        &self,
+        cursor: &mut FoldCursor,
+        handle: &RangeHandle,
+        origins: &[Origin],
+        need: &OriginTimestamps,
+        up_to: impl Fn(NodeId) -> Timestamp,
+    ) -> Vec<Segment> {
+        let range = handle.id();
+        if need.highest() > Timestamp::ZERO {
+            // This node's own stream stands still while nothing is written here.
+            self.lift();
+        }
+        let mut state = self.state();
+        let State { overlays, marks, frontier, keys, .. } = &mut *state;
+        let Some((overlay, (_, span))) = overlays.get_mut(&range).zip(keys.get(&range)) else {
+            return Vec::new();
+        };
+        let marks = |origin| match origin == self.inner.node {
+            true => Some(frontier.durable()),
+            false => marks.of(range, origin),
+        };
+        let marks = |origin| Some(up_to(origin).min(marks(origin)?));
+        let segments = cursor.next(origins, span, overlay, marks, need, BYTES_MAX);
+        if InjectedBug::OverlayDropped.is_on() {
+            for segment in &segments {
+                let dropped = origins.iter().find(|origin| origin.node == segment.origin);
+                let dropped = dropped.map(|origin| Origin { folded: segment.to, ..origin.clone() });
+                overlay.prune(dropped.as_slice());
+            }
+        }
+        segments
+    }
+}

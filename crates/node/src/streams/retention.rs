@@ -1,0 +1,603 @@
+//! Dropping deltas that are folded, from the store.
+//!
+//! ```text
+//!   stream of an origin, r1:  ──●────●──●─────────●──●──▶
+//!                       r2:  ────●─────────●─●─────────▶
+//!                               folded here │ not folded: stays, and holds back nothing of another range
+//!                   dropped │ kept for those who lag behind
+//! ```
+//!
+//! This node's own deltas are kept until every node that follows its stream holds them, or there are too many;
+//! those of others for a while, to be relayed. Of a range that has left this node nothing is kept.
+//!
+//! Rows are dropped as a span where every row in it is known (`runs`). The others are read and dropped one by one: a
+//! span would take along what a range that lags behind stores in it at the same time. Deletions leave marks that scans
+//! step over, so it is known of each range where its rows begin, and no scan looks below.
+//!
+//! A node that asks for a stream from below what is kept gets an error, and waits until its base has it by the log
+//! (pitfall B16). How far that goes is noted by range, because a range's log brings nothing of another's; after a
+//! restart nothing is kept that is folded, as far as this node says.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_probe::Mark;
+use latitude_range::Delta;
+use latitude_storage::{Batch, Column, key};
+use latitude_types::{KeyspaceId, NodeId, RangeId, Timestamp};
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+use super::ownership::NOWHERE;
+use super::runs::Runs;
+use super::{Local, State};
+use crate::shared::Shared;
+
+/// How often the keeper looks.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Folded deltas of others are kept for so long after they were taken.
+pub(super) const RELAYED_MS: u64 = 10_000;
+/// Rows that are read before those among them that may go do.
+const ROWS_MAX: usize = 1_000;
+
+/// Drops what need not be kept, for as long as the node runs. What cannot be dropped now, because the disk is full
+/// say, is tried again: nothing rests on it.
+pub(crate) async fn keep(shared: Arc<Shared>) {
+    loop {
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(LOOK_EVERY) => {}
+        }
+        let local = shared.local();
+        let origins = local.state().kept.origins();
+        for origin in origins {
+            if let Err(error) = local.drop_folded(origin).await {
+                tracing::warn!(%origin, %error, "folded local writes cannot be dropped");
+            }
+        }
+    }
+}
+
+/// What is known of the rows of streams in the store.
+#[derive(Default)]
+pub(super) struct Kept {
+    /// Where the rows of each origin in each range begin, of those that may have any.
+    rows: BTreeMap<(NodeId, RangeId), Rows>,
+    runs: BTreeMap<NodeId, Runs>,
+}
+
+/// Rows of one origin in one range.
+#[derive(Default)]
+struct Rows {
+    /// None is positioned below this.
+    from: Timestamp,
+    /// The lowest that was stored since the last look began, which may have missed it.
+    stored: Option<Timestamp>,
+    /// Of a range that has left this node: its own writes may still be written up to here.
+    last: Timestamp,
+}
+
+/// Up to where the rows of an origin in a range may go.
+#[derive(Clone, Copy)]
+struct MayGo {
+    up_to: Timestamp,
+    /// The range has left this node, or the origin the range: all of them may.
+    left: bool,
+}
+
+/// A look over an origin's stream, for what may go.
+struct Look {
+    origin: NodeId,
+    may_go: BTreeMap<RangeId, MayGo>,
+    /// Not looked at yet: from here ...
+    from: Timestamp,
+    /// ... up to here.
+    to: Timestamp,
+}
+
+impl Kept {
+    pub(super) fn runs(&mut self, origin: NodeId) -> &mut Runs {
+        self.runs.entry(origin).or_default()
+    }
+
+    /// There may be rows from there on; below there are those only that are known.
+    pub(super) fn expect(&mut self, origin: NodeId, range: RangeId, from: Timestamp) {
+        let new = Rows { from, ..Rows::default() };
+        self.rows.entry((origin, range)).or_insert(new);
+    }
+
+    /// Such a row can be read from now on.
+    pub(super) fn stored(&mut self, origin: NodeId, range: RangeId, position: Timestamp) {
+        self.expect(origin, range, position);
+        if let Some(rows) = self.rows.get_mut(&(origin, range)) {
+            rows.from = position.min(rows.from);
+            rows.stored = Some(rows.stored.map_or(position, |stored| position.min(stored)));
+        }
+    }
+
+    /// A range has left this node, which may have given origin timestamps in it up to `last`.
+    pub(super) fn leave(&mut self, own: NodeId, range: RangeId, last: Timestamp) {
+        self.share(range, NOWHERE);
+        self.rows.retain(|(_, of), _| *of != range);
+        if let Some(rows) = self.rows.get_mut(&(own, NOWHERE)) {
+            rows.last = last;
+        }
+    }
+
+    /// Rows of one range may be rows of another from now on.
+    pub(super) fn share(&mut self, from: RangeId, to: RangeId) {
+        self.runs.values_mut().for_each(Runs::forget);
+        let mut next = self.rows.keys().next().map(|(origin, _)| *origin);
+        while let Some(origin) = next {
+            if let Some(rows) = self.rows.get(&(origin, from)) {
+                self.stored(origin, to, rows.from);
+            }
+            let later = (Bound::Excluded((origin, NOWHERE)), Bound::Unbounded);
+            next = self.rows.range(later).next().map(|((origin, _), _)| *origin);
+        }
+    }
+
+    fn origins(&self) -> BTreeSet<NodeId> {
+        self.rows.keys().map(|(origin, _)| *origin).collect()
+    }
+
+    fn ranges_of(&self, origin: NodeId) -> impl Iterator<Item = RangeId> {
+        let ranges = (origin, RangeId(0))..=(origin, RangeId(u64::MAX));
+        self.rows.range(ranges).map(|((_, range), _)| *range)
+    }
+
+    /// Begins a look at an origin's rows. `None`: there are none that may go.
+    fn begin(&mut self, origin: NodeId, mut may_go: BTreeMap<RangeId, MayGo>) -> Option<Look> {
+        let (mut from, mut to) = (None::<Timestamp>, Timestamp::ZERO);
+        may_go.retain(|range, MayGo { up_to, .. }| {
+            let Some(rows) = self.rows.get_mut(&(origin, *range)) else { return false };
+            rows.stored = None;
+            if *up_to < rows.from {
+                return false;
+            }
+            from = Some(from.map_or(rows.from, |from| rows.from.min(from)));
+            to = to.max(*up_to);
+            true
+        });
+        Some(Look { origin, may_go, from: from?, to })
+    }
+
+    /// Everything has gone that a look had to find.
+    fn end(&mut self, Look { origin, may_go, .. }: &Look) {
+        for (range, MayGo { up_to, left }) in may_go {
+            let Some(rows) = self.rows.get_mut(&(*origin, *range)) else { continue };
+            match rows.stored {
+                Some(missed) => rows.from = missed.min(up_to.next()),
+                None if *left && rows.last <= *up_to => {
+                    self.rows.remove(&(*origin, *range));
+                }
+                None => rows.from = up_to.next(),
+            }
+        }
+    }
+}
+
+impl Local {
+    /// Drops what may go of an origin's.
+    async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
+        // In this order: the look must learn of a row that is stored later in a span that it skips.
+        let Some(mut look) = self.begin_look(origin) else { return Ok(()) };
+        let dropped = self.drop_runs(origin).await?;
+        let end = look.to;
+        for span in dropped.into_iter().chain([end.next()..=end.next()]) {
+            // Up to the next span that is gone.
+            look.to = end.min(Timestamp(span.start().0 - 1));
+            while look.from <= look.to && self.drop_some(&mut look)? {
+                yield_now().await;
+            }
+            look.from = look.from.max(span.end().next());
+        }
+        self.state().kept.end(&look);
+        Ok(())
+    }
+
+    /// Drops the runs that may go, and returns their spans.
+    async fn drop_runs(&self, origin: NodeId) -> Result<Vec<RangeInclusive<Timestamp>>, String> {
+        let _storing = self.inner.storing.lock().await;
+        let mut state = self.state();
+        let may_go = self.may_go(&state, origin);
+        let taken = state
+            .kept
+            .runs(origin)
+            .take(|range, last| may_go.get(&range).is_some_and(|may_go| last <= may_go.up_to));
+        for (range, last) in taken.last {
+            state.no_longer_keep(self.inner.node, origin, range, last);
+        }
+        drop(state);
+        let mut batch = Batch::new();
+        for span in &taken.spans {
+            Mark::RunDropped.hit();
+            let span = key::stream::span(origin, span.clone());
+            batch.delete_range(Column::Stream, span.start, span.end);
+        }
+        self.delete(origin, batch, taken.bytes).map(|()| taken.spans)
+    }
+
+    fn begin_look(&self, origin: NodeId) -> Option<Look> {
+        let mut state = self.state();
+        let may_go = self.may_go(&state, origin);
+        state.kept.begin(origin, may_go)
+    }
+
+    fn may_go(&self, state: &State, origin: NodeId) -> BTreeMap<RangeId, MayGo> {
+        let now = self.inner.clock.hybrid().peek();
+        // What this node is still to write is above.
+        let durable = state.frontier.durable();
+        let (all, until) = match origin == self.inner.node {
+            true if state.own_bytes > self.inner.laggards_bytes_max => (durable, durable),
+            true => (durable, state.held_by_all().min(durable)),
+            false => (now, Timestamp::from_ms(now.ms().saturating_sub(RELAYED_MS))),
+        };
+        let may_go = |range| {
+            let left = !state.is_here(range) || state.removed.contains(&(range, origin));
+            let up_to = match left {
+                true => all,
+                false => state.done_with(range, origin)?.min(until),
+            };
+            Some((range, MayGo { up_to, left }))
+        };
+        state.kept.ranges_of(origin).filter_map(may_go).collect()
+    }
+
+    /// Drops what may go of the next rows. `false`: there are no more.
+    fn drop_some(&self, look: &mut Look) -> Result<bool, String> {
+        let Look { origin, may_go, from, to } = look;
+        let (mut seen, mut bytes, mut batch) = (0, 0, Batch::new());
+
+        let span = key::stream::span(*origin, *from..=*to);
+        for row in self.inner.engine.scan(Column::Stream, span.into()).take(ROWS_MAX) {
+            let (row_key, row) = row.map_err(|error| error.to_string())?;
+            let (_, position) = key::stream::decode(&row_key).ok_or("a damaged key of a delta")?;
+            let (keyspace, key) = Delta::key_of(&row).map_err(|error| error.to_string())?;
+            (seen, *from) = (seen + 1, position.next());
+            let mut state = self.state();
+            let Some(range) = state.keeper_of(keyspace, key) else { continue };
+            if may_go.get(&range).is_some_and(|may_go| position <= may_go.up_to) {
+                // First: a stretch from below must not be read while rows go.
+                state.no_longer_keep(self.inner.node, *origin, range, position);
+                state.kept.runs(*origin).dropped(position, row.len());
+                bytes += row.len();
+                batch.delete(Column::Stream, row_key);
+            }
+        }
+        self.delete(*origin, batch, bytes).map(|()| seen == ROWS_MAX)
+    }
+
+    /// Writes the deletions of so many bytes of an origin's rows.
+    fn delete(&self, origin: NodeId, batch: Batch, bytes: usize) -> Result<(), String> {
+        if !batch.is_empty() {
+            self.inner.engine.write(batch).map_err(|error| error.to_string())?;
+        }
+        if origin == self.inner.node {
+            let mut state = self.state();
+            state.own_bytes = state.own_bytes.saturating_sub(bytes);
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Adds the row of a delta to a batch that is about to be written.
+    pub(super) fn stage(&mut self, delta: &Delta, row: Bytes, batch: &mut Batch) {
+        let range = self.keeper_of(delta.keyspace, delta.key.as_bytes());
+        self.kept.runs(delta.origin).note(delta.position, range, row.len());
+        batch.put(Column::Stream, key::stream::delta(delta.origin, delta.position), row);
+    }
+
+    /// Of this node's own writes in a range, some up to there may be in the log alone.
+    pub(super) fn keep_own_above(&mut self, range: RangeId, up_to: Timestamp) {
+        let above = self.own_above.entry(range).or_default();
+        *above = up_to.max(*above);
+        self.own_changes += 1;
+    }
+
+    /// An origin's rows in a range up to there are about to go.
+    fn no_longer_keep(&mut self, own: NodeId, origin: NodeId, range: RangeId, up_to: Timestamp) {
+        if origin != own {
+            self.marks.dropped(range, origin, up_to);
+        } else if range != NOWHERE {
+            self.keep_own_above(range, up_to);
+        }
+    }
+
+    /// The range that decides when the rows of a key may go. `None`: they wait for a replica.
+    fn keeper_of(&self, keyspace: KeyspaceId, key: &[u8]) -> Option<RangeId> {
+        match self.owners.at(keyspace, key) {
+            _ if self.unclaimed.has(keyspace, key) => None,
+            Some(owner) => owner.range(),
+            None => Some(NOWHERE),
+        }
+    }
+
+    /// Whether a range has a replica here, even one that cannot open. Gaps count as one of [`NOWHERE`].
+    fn is_here(&self, range: RangeId) -> bool {
+        match range {
+            NOWHERE => self.has_gaps(),
+            _ => self.keys.contains_key(&range),
+        }
+    }
+
+    /// Up to where every delta of an origin is in the base of a range that is here, as far as is known.
+    fn done_with(&self, range: RangeId, origin: NodeId) -> Option<Timestamp> {
+        // What is folded has left the overlay; what is not is in it before it counts as held.
+        let held = self.overlays.get(&range)?.first_of(origin);
+        let mark = self.marks.of(range, origin)?;
+        Some(held.map_or(mark, |held| mark.min(Timestamp(held.0 - 1))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use latitude_storage::key::Span;
+    use latitude_storage::memory::{MemoryDisk, MemoryEngine};
+    use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
+
+    use super::super::runs::ROWS;
+    use super::super::testing::{HERE, delta, keyspace, local, origins, row, rows};
+    use super::*;
+
+    const OTHER: NodeId = NodeId(2);
+    const A: RangeId = RangeId(3);
+    const B: RangeId = RangeId(4);
+
+    fn memory() -> MemoryEngine {
+        MemoryEngine::open(&MemoryDisk::new()).expect("it is new")
+    }
+
+    /// An engine, with these rows of local writes.
+    fn engine(of: &[(NodeId, RangeId, u64)]) -> Arc<dyn Engine> {
+        let engine = memory();
+        for (origin, range, position) in of {
+            engine.write(row(*origin, *range, *position)).expect("there is room");
+        }
+        Arc::new(engine)
+    }
+
+    /// Opens a range that has folded so far.
+    fn open(local: &Local, range: RangeId, folded: &[(NodeId, u64)]) {
+        local.know_members(range, 0, [HERE, OTHER]);
+        local.open_range(range, &origins(range, folded), true);
+    }
+
+    fn at(position: u64) -> Timestamp {
+        Timestamp(position)
+    }
+
+    /// While a scan of streams is at its end another task writes: between what is seen and what is dropped there is
+    /// time.
+    struct WrittenBetween {
+        memory: MemoryEngine,
+        write: Mutex<Option<Batch>>,
+    }
+
+    impl View for WrittenBetween {
+        fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>> {
+            self.memory.get(column, key)
+        }
+
+        fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
+            let rows: Vec<_> = self.memory.scan(column, scan).collect();
+            if let Some(batch) = self.write.lock().expect("nothing panics").take() {
+                self.memory.write(batch).expect("there is room");
+            }
+            Box::new(rows.into_iter())
+        }
+    }
+
+    impl Engine for WrittenBetween {
+        fn write(&self, batch: Batch) -> Result<()> {
+            self.memory.write(batch)
+        }
+        fn sync(&self) -> Result<()> {
+            self.memory.sync()
+        }
+        fn snapshot(&self) -> Box<dyn View + '_> {
+            self.memory.snapshot()
+        }
+        fn stage(&self, set: SetName, of: Column, spans: Vec<Span>) -> Result<Box<dyn Staging>> {
+            self.memory.stage(set, of, spans)
+        }
+        fn staged(&self) -> Result<Vec<SetName>> {
+            self.memory.staged()
+        }
+        fn replace(&self, set: SetName, done: Done) {
+            self.memory.replace(set, done);
+        }
+        fn discard(&self, set: SetName) -> Result<()> {
+            self.memory.discard(set)
+        }
+        fn reclaim(&self, column: Column, span: Span) {
+            self.memory.reclaim(column, span);
+        }
+        fn damage(&self) -> Option<&Damage> {
+            self.memory.damage()
+        }
+        fn durable(&self) -> u64 {
+            self.memory.durable()
+        }
+        fn made_at(&self) -> Option<u64> {
+            self.memory.made_at()
+        }
+        fn free_space(&self) -> Result<u64> {
+            self.memory.free_space()
+        }
+        fn total_space(&self) -> Result<u64> {
+            self.memory.total_space()
+        }
+        fn size_of(&self, column: Column, span: &Span) -> u64 {
+            self.memory.size_of(column, span)
+        }
+        fn room_needed(&self) -> u64 {
+            self.memory.room_needed()
+        }
+    }
+
+    /// A range that lags behind is sent a write positioned below what the keeper is dropping of another. Dropped with
+    /// it, a restart would lose it: acknowledged, and said to be held.
+    #[tokio::test]
+    async fn what_is_stored_of_a_range_that_lags_while_rows_of_another_are_dropped_stays() {
+        let engine = Arc::new(WrittenBetween { memory: memory(), write: Mutex::default() });
+        for position in [30, 50] {
+            engine.write(row(OTHER, A, position)).expect("there is room");
+        }
+        let store = Arc::clone(&engine) as Arc<dyn Engine>;
+        let local = local(&store);
+        open(&local, A, &[(HERE, 0), (OTHER, 60)]);
+        open(&local, B, &[(HERE, 0), (OTHER, 20)]);
+        *engine.write.lock().expect("nothing panics") = Some(row(OTHER, B, 40));
+        local.drop_folded(OTHER).await.expect("it can be written");
+        assert_eq!(rows(&store, OTHER), [40]);
+        assert_eq!(local.state().marks.kept(A, OTHER), Some((at(60), at(60))));
+        assert_eq!(local.state().marks.kept(B, OTHER), Some((at(20), at(20))));
+    }
+
+    #[tokio::test]
+    async fn a_write_that_is_not_folded_holds_back_nothing_of_another_range() {
+        for origin in [OTHER, HERE] {
+            let of = |range, position| (origin, range, position);
+            let store = engine(&[of(A, 10), of(B, 20), of(A, 30), of(B, 40), of(B, 60)]);
+            let local = local(&store);
+            open(&local, A, &[(HERE, 5), (OTHER, 5)]);
+            open(&local, B, &[(HERE, 50), (OTHER, 50)]);
+            // The others hold everything, and share no other range.
+            local.state().standing.share_with([]);
+            local.drop_folded(origin).await.expect("it can be written");
+            assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
+            let kept_above = |range| local.state().kept_above(HERE, origin, range);
+            // In B as before: what it had folded when it opened.
+            assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
+            local.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
+            local.drop_folded(origin).await.expect("it can be written");
+            assert_eq!(rows(&store, origin), [30, 60], "{origin}");
+            assert_eq!(kept_above(A), Some(at(10)), "{origin}: as far as it has dropped");
+        }
+    }
+
+    /// Stores rows as a running node does. `is_readable`: otherwise the keeper fails if it reads one.
+    fn stream(
+        local: &Local,
+        origin: NodeId,
+        range: RangeId,
+        positions: impl IntoIterator<Item = u64>,
+        is_readable: bool,
+    ) {
+        let (mut state, mut batch) = (local.state(), Batch::new());
+        for delta in positions.into_iter().map(|position| delta(origin, range, position)) {
+            let row = if is_readable { delta.encode() } else { "unreadable".into() };
+            state.own_bytes += if origin == HERE { row.len() } else { 0 };
+            state.stage(&delta, row, &mut batch);
+            state.kept.stored(origin, range, delta.position);
+        }
+        local.inner.engine.write(batch).unwrap();
+    }
+
+    const RUN: u64 = ROWS as u64;
+
+    #[tokio::test]
+    async fn folded_runs_are_dropped_without_being_read() {
+        for origin in [OTHER, HERE] {
+            let store = engine(&[]);
+            let local = local(&store);
+            open(&local, A, &[(origin, 0)]);
+            local.state().standing.share_with([]);
+            stream(&local, origin, A, 1..=2 * RUN, false);
+            stream(&local, origin, A, 2 * RUN + 1..=3 * RUN, true);
+            for folded in [2 * RUN, 3 * RUN - 1, 3 * RUN] {
+                local.folded(A, &origins(A, &[(origin, folded)]));
+                local.drop_folded(origin).await.unwrap();
+                assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=3 * RUN));
+                assert_eq!(local.state().kept_above(HERE, origin, A), Some(at(folded)));
+            }
+            assert_eq!(local.state().own_bytes, 0);
+        }
+    }
+
+    /// The row of B is there from before a restart, comes in its order, or comes late.
+    #[tokio::test]
+    async fn a_run_takes_along_no_unfolded_row_of_another_range() {
+        for arrival in ["before", "in order", "late"] {
+            let store = engine(if arrival == "before" { &[(OTHER, B, 9)] } else { &[] });
+            let local = local(&store);
+            open(&local, A, &[(OTHER, 4 * RUN)]);
+            open(&local, B, &[(OTHER, 0)]);
+            stream(&local, OTHER, A, 1..9, true);
+            stream(&local, OTHER, B, (arrival == "in order").then_some(9), true);
+            stream(&local, OTHER, A, 10..4 * RUN, true);
+            stream(&local, OTHER, B, (arrival == "late").then_some(9), true);
+            local.drop_folded(OTHER).await.unwrap();
+            assert_eq!(rows(&store, OTHER), [9], "{arrival}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_fold_of_the_parent_drops_no_run_of_the_child() {
+        let store = engine(&[]);
+        let local = local(&store);
+        open(&local, A, &[(OTHER, 0)]);
+        stream(&local, OTHER, A, 1..=RUN, true);
+        local.state().shrink(A, b"k");
+        local.folded(A, &origins(A, &[(OTHER, RUN)]));
+        local.drop_folded(OTHER).await.unwrap();
+        assert_eq!(rows(&store, OTHER).len(), ROWS);
+    }
+
+    /// A node restarts before all of a dropped keyspace has gone.
+    #[tokio::test]
+    async fn of_a_range_that_has_left_nothing_stays() {
+        let (gone, not_yet) = (RangeId(7), RangeId(8));
+        for origin in [OTHER, HERE] {
+            let of = |range, position| (origin, range, position);
+            let store = engine(&[of(gone, 10), of(A, 20), of(B, 30), of(not_yet, 40)]);
+            let local = local(&store);
+            open(&local, A, &[(HERE, 5), (OTHER, 5)]);
+            let drop_folded = async || {
+                local.drop_folded(origin).await.expect("it can be written");
+                rows(&store, origin)
+            };
+            assert_eq!(drop_folded().await, [10, 20, 30, 40], "what has left is not known yet");
+            local.give_up_all_but(|of, _| of != keyspace(gone));
+            assert_eq!(drop_folded().await, [20, 30, 40]);
+            // One never opened, and another one did.
+            local.close_range(B);
+            local.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
+            local.close_range(A);
+            assert_eq!(drop_folded().await, [40]);
+            assert_eq!(local.state().own_above, BTreeMap::new());
+            let known: Vec<_> = local.state().kept.ranges_of(origin).collect();
+            assert_eq!(known, []);
+            assert!(local.state().unclaimed.has(keyspace(not_yet), b"k"));
+        }
+    }
+
+    /// A row that a look was too early to see, because it was read before it was stored.
+    #[test]
+    fn what_a_look_has_missed_is_found_by_the_next() {
+        let may_go = |up_to| BTreeMap::from([(A, MayGo { up_to: at(up_to), left: false })]);
+        let mut kept = Kept::default();
+        kept.stored(OTHER, A, at(10));
+        let look = kept.begin(OTHER, may_go(30)).expect("there is a row");
+        assert_eq!((look.from, look.to), (at(10), at(30)));
+        kept.stored(OTHER, A, at(25));
+        kept.end(&look);
+        let look = kept.begin(OTHER, may_go(40)).expect("there is a row");
+        assert_eq!((look.from, look.to), (at(25), at(40)));
+        kept.end(&look);
+        assert!(kept.begin(OTHER, may_go(40)).is_none(), "all of it was seen");
+        assert_eq!(kept.begin(OTHER, may_go(50)).map(|look| look.from), Some(at(41)));
+        assert!(kept.begin(OTHER, BTreeMap::new()).is_none());
+        // What comes later than the end of a look lies below where the next one would begin.
+        kept.stored(OTHER, A, at(35));
+        assert_eq!(kept.begin(OTHER, may_go(40)).map(|look| look.from), Some(at(35)));
+    }
+}
