@@ -35,14 +35,14 @@ use tokio::time::{Instant, sleep};
 pub(crate) use steer::{alter_keyspace, set_node, set_rebalancer};
 
 use crate::admin::forward;
-use crate::auth::access::{self, Asker};
+use crate::auth::access::{self, Principal};
 use crate::cluster::liveness::{self, is_live};
 use crate::control::bootstrap::put_if_absent;
 use crate::control::health;
 use crate::kv::lookup;
 use crate::kv::router;
 use crate::kv::values;
-use crate::shared::{Beginning, NO_PANIC, Shared};
+use crate::shared::{NO_PANIC, Shared, StartupPhase};
 
 /// How long an operator's command may take on the server.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -83,7 +83,7 @@ pub(crate) async fn allocate(
         let Some(value) = found.value else {
             // The counters are among the last that a founding writes.
             if Instant::now() >= deadline {
-                return Err(Beginning::Founding.error());
+                return Err(StartupPhase::Founding.error());
             }
             sleep(Duration::from_millis(50)).await;
             continue;
@@ -336,7 +336,7 @@ async fn probe(
             operation: Some(v1::command::Operation::Get(v1::Get { key: key.clone() })),
             ..v1::Command::default()
         };
-        let error = match router::execute(shared, &Asker::node(), &mut command).await.result {
+        let error = match router::execute(shared, &Principal::node(), &mut command).await.result {
             Some(v1::reply::Result::Error(error)) => Error::from_wire(error)?,
             _ => return Ok(()),
         };
@@ -572,12 +572,12 @@ fn quarantine(shared: &Shared, store: Option<String>) -> String {
 /// Which ranges hold a span of keys, and where their nodes are reached.
 pub(crate) async fn locate(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     request: v1::LocateRequest,
 ) -> Result<v1::LocateReply, Error> {
     shared.node()?;
     let name = if request.keyspace.is_empty() { "default" } else { &request.keyspace };
-    access::check_locate(asker, name, &shared.catalog.current())?;
+    access::check_locate(principal, name, &shared.catalog.current())?;
     let span = KeySpan::from_wire((&request.start, request.end.as_ref()))?;
     let keyspace = lookup::keyspace(shared, name).await?;
     let directory = shared.catalog.current();

@@ -38,13 +38,13 @@ use crate::host::adversary::Late;
 use crate::host::clock::{self, Clock};
 use crate::host::config::NodeConfig;
 use crate::host::disk;
-use crate::host::log_throttle::Repeated;
+use crate::host::log_throttle::LogThrottle;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
 use crate::kv::meters;
 use crate::replica::{closed_timestamps, quiescence};
-use crate::shared::{Beginning, NO_PANIC, OwnIds, Shared};
-use crate::streams::{self, Local, LocalMarks};
+use crate::shared::{NO_PANIC, OwnIds, Shared, StartupPhase};
+use crate::streams::{self, LocalMarks, Streams};
 
 /// How long a stopping node waits for others to take over its ranges.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(10);
@@ -121,7 +121,7 @@ impl Node {
             config.max_clock_offset,
         );
         first_batch(&*engine, &committer, &identity, &history, &promise).await?;
-        let lives = Incarnations::new(history, Arc::clone(&engine), committer.clone())?;
+        let incarnations = Incarnations::new(history, Arc::clone(&engine), committer.clone())?;
         let clock = Clock::new(hybrid, Arc::clone(&engine), committer.clone());
         let leases = Leases::new(promise, silent_until, physical, clock.clone());
         let (listens_on, incoming) = net
@@ -142,7 +142,7 @@ impl Node {
             limiter: Limiter::default(),
             meters: meters::Meters::default(),
             permissions_confirmed: Mutex::default(),
-            refusals: Repeated::default(),
+            refusals: LogThrottle::default(),
             address,
             listens_on: listens_on.clone(),
             engine,
@@ -150,17 +150,17 @@ impl Node {
             snapshots,
             clock,
             leases,
-            lives,
+            incarnations,
             registry: Registry::default(),
             catalog: Catalog::new(),
             net,
             metrics: Arc::new(Metrics::new()),
             reconcile: Notify::new(),
             joined: watch::Sender::new(None),
-            beginning: watch::Sender::new(Some(Beginning::Opening)),
+            phase: watch::Sender::new(Some(StartupPhase::Opening)),
             founding: tokio::sync::Mutex::default(),
             peers: OnceLock::new(),
-            local: OnceLock::new(),
+            streams: OnceLock::new(),
             ranges: RwLock::default(),
             progress: Mutex::default(),
             quarantined: Mutex::default(),
@@ -197,7 +197,7 @@ impl Node {
 
     /// What the node holds true of local writes at this moment; `None` while it is in no cluster.
     pub fn local_marks(&self) -> Option<LocalMarks> {
-        self.shared.local.get().map(Local::marks)
+        self.shared.streams.get().map(Streams::marks)
     }
 
     /// How many of the node's replicas are quiet.
@@ -243,7 +243,7 @@ impl Node {
             handle.stop().await;
         }
         let _ = timeout(Duration::from_secs(2), server).await;
-        shared.lives.note_all().await;
+        shared.incarnations.note_all().await;
         // HAZARD: from here on the clock must give nothing, and nothing is left that would ask it.
         shared.clock.seal().await;
     }
@@ -287,10 +287,10 @@ async fn begin(shared: Arc<Shared>) {
         (identity.membership.clone(), identity.plan.is_some())
     };
     let alone = shared.config.join.is_empty();
-    shared.beginning.send_replace(Some(match &membership {
-        Some(_) => Beginning::Opening,
-        None if alone || founding => Beginning::Founding,
-        None => Beginning::Looking,
+    shared.phase.send_replace(Some(match &membership {
+        Some(_) => StartupPhase::Opening,
+        None if alone || founding => StartupPhase::Founding,
+        None => StartupPhase::Looking,
     }));
     match membership {
         Some(membership) => join_cluster(&shared, membership),
@@ -377,7 +377,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         region_addresses: region_addresses(&shared.address),
         store_starts: shared.identity.lock().expect(NO_PANIC).starts,
         lease_us: shared.leases.promised_us(),
-        lives: shared.lives.told(),
+        lives: shared.incarnations.told(),
         ..Greeting::default()
     };
     let peers = Peers::new(PeersConfig {
@@ -385,7 +385,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         clock: shared.clock.clone(),
         catalog: shared.catalog.clone(),
         leases: shared.leases.clone(),
-        lives: shared.lives.clone(),
+        incarnations: shared.incarnations.clone(),
         greeting,
         region: shared.config.region.clone(),
         silence_max: shared.config.settings.election_timeout_max.max(Duration::from_secs(1)),
@@ -395,7 +395,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         // Two calls at once, for the same place: the other one does the rest.
         return;
     }
-    let opened = Local::open(
+    let opened = Streams::open(
         membership.node,
         shared.clock.clone(),
         Arc::clone(&shared.engine),
@@ -403,7 +403,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         &shared.config.limits,
         shared.metrics.local_write_folded(),
     );
-    let (local, folder) = match opened {
+    let (streams, folder) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             shared
@@ -411,7 +411,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
             return;
         }
     };
-    let _ = shared.local.set(local.clone());
+    let _ = shared.streams.set(streams.clone());
     match catalog::known_before(&*shared.engine, &membership) {
         Ok(directory) => shared.catalog.offer(directory),
         Err(error) => {
@@ -424,7 +424,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn({
         let shared = Arc::clone(shared);
         async move {
-            if let Err(error) = local.run_writer(shared.stop.clone()).await {
+            if let Err(error) = streams.run_writer(shared.stop.clone()).await {
                 shared.fail(format!("local writes cannot be written: {error}"));
             }
         }
@@ -433,7 +433,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(streams::keep_little(Arc::clone(shared)));
     let stable = {
         let shared = Arc::clone(shared);
-        move || shared.local().all_stable()
+        move || shared.streams().all_stable()
     };
     tokio::spawn(streams::keep_swept(Arc::clone(shared), stable));
     tokio::spawn(streams::keep_streams(Arc::clone(shared)));

@@ -30,12 +30,12 @@ use crate::cluster::{liveness, wall_clock};
 use crate::control::health::Evidence;
 use crate::host::clock::Clock;
 use crate::host::config::NodeConfig;
-use crate::host::log_throttle::Repeated;
+use crate::host::log_throttle::LogThrottle;
 use crate::host::metrics::Metrics;
 use crate::kv::meters::Meters;
 use crate::kv::request::WriteId;
-use crate::replica::handle::RangeHandle;
-use crate::streams::{Local, WithStreams};
+use crate::replica::handle::Replica;
+use crate::streams::{Streams, WithStreams};
 
 /// What the tasks of a node share.
 pub(crate) struct Shared {
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) leases: Leases,
     /// This incarnation of the store, and what is remembered of others.
-    pub(crate) lives: Incarnations,
+    pub(crate) incarnations: Incarnations,
     pub(crate) registry: Registry,
     pub(crate) catalog: Catalog,
     pub(crate) metrics: Arc<Metrics>,
@@ -63,14 +63,14 @@ pub(crate) struct Shared {
     /// The node's place in a cluster, once it has one.
     pub(crate) joined: watch::Sender<Option<Membership>>,
     /// What the node does before it serves, while it needs nothing but time for that.
-    pub(crate) beginning: watch::Sender<Option<Beginning>>,
+    pub(crate) phase: watch::Sender<Option<StartupPhase>>,
     /// Held by the task that founds a cluster here.
     pub(crate) founding: tokio::sync::Mutex<()>,
     /// Set when the node has joined a cluster.
     pub(crate) peers: OnceLock<Peers>,
     /// Set when the node has joined a cluster.
-    pub(crate) local: OnceLock<Local>,
-    pub(crate) ranges: RwLock<BTreeMap<RangeId, RangeHandle>>,
+    pub(crate) streams: OnceLock<Streams>,
+    pub(crate) ranges: RwLock<BTreeMap<RangeId, Replica>>,
     /// What the changes of replicas wait for, of the ranges that this node leads.
     pub(crate) progress: Mutex<BTreeMap<RangeId, String>>,
     /// Replicas that cannot be opened, and why: they neither vote nor serve until they are rebuilt.
@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     /// When the meta range last confirmed the users and roles that this node knows.
     pub(crate) permissions_confirmed: Mutex<Option<Instant>>,
     /// The users and reasons of refusals that were logged lately.
-    pub(crate) refusals: Repeated<(String, &'static str)>,
+    pub(crate) refusals: LogThrottle<(String, &'static str)>,
     /// Requests in hand.
     pub(crate) admission: Arc<Semaphore>,
     /// Too little space is left for writes.
@@ -104,7 +104,7 @@ pub(crate) struct Shared {
 
 /// What a node does before it serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Beginning {
+pub(crate) enum StartupPhase {
     /// It opens what its store holds.
     Opening,
     /// Its clock must not give times yet, and why.
@@ -117,7 +117,7 @@ pub(crate) enum Beginning {
     Learning,
 }
 
-impl Beginning {
+impl StartupPhase {
     /// What it does, for a person.
     pub(crate) fn why(&self) -> &str {
         match self {
@@ -223,8 +223,8 @@ impl Shared {
 
     /// The error of a node that is in no cluster: it will be soon, or a person must make one.
     pub(crate) fn not_joined(&self) -> Error {
-        match &*self.beginning.borrow() {
-            Some(beginning) => beginning.error(),
+        match &*self.phase.borrow() {
+            Some(phase) => phase.error(),
             None => Error::new(
                 Reason::NotInitialized,
                 "this node belongs to no cluster yet: run `latitude init` against one of the nodes",
@@ -238,12 +238,12 @@ impl Shared {
         if joined.borrow_and_update().is_some() {
             return;
         }
-        let mut beginning = self.beginning.subscribe();
+        let mut phase = self.phase.subscribe();
         let begun = async {
             tokio::select! {
                 biased;
                 _ = joined.wait_for(Option::is_some) => {}
-                _ = beginning.wait_for(Option::is_none) => {}
+                _ = phase.wait_for(Option::is_none) => {}
             }
         };
         let _ = timeout(BEGINS_WITHIN, begun).await;
@@ -267,7 +267,7 @@ impl Shared {
         match self.joined.borrow().is_some() {
             true if self.has_left() => Some(HAS_LEFT.into()),
             true => wall_clock::trouble(self),
-            false => self.beginning.borrow().as_ref().map(|beginning| beginning.why().to_string()),
+            false => self.phase.borrow().as_ref().map(|phase| phase.why().to_string()),
         }
     }
 
@@ -277,8 +277,8 @@ impl Shared {
     }
 
     /// Local writes. Only for what runs once the node is in a cluster.
-    pub(crate) fn local(&self) -> &Local {
-        self.local.get().expect("set before the node says that it has joined")
+    pub(crate) fn streams(&self) -> &Streams {
+        self.streams.get().expect("set before the node says that it has joined")
     }
 
     /// Asks an origin to tell how far its stream is, now or with others in a moment. This node itself always knows.
@@ -286,16 +286,16 @@ impl Shared {
         if self.node() == Ok(origin) {
             return;
         }
-        let (local, peers) = (self.local().clone(), self.peers().clone());
-        let Some(at) = local.next_nudge(origin) else { return };
+        let (streams, peers) = (self.streams().clone(), self.peers().clone());
+        let Some(at) = streams.next_nudge(origin) else { return };
         tokio::spawn(async move {
             // Not even a tick of the timer, if it need not be.
             if at > Instant::now() {
                 sleep_until(at).await;
             }
-            let number = local.begin_nudge(origin);
+            let number = streams.begin_nudge(origin);
             if peers.nudge(origin, number).await.is_err() {
-                local.forget_nudge(origin, number);
+                streams.forget_nudge(origin, number);
             }
         });
     }
@@ -303,16 +303,16 @@ impl Shared {
     /// Why no replica of this node votes or serves, if none does: its store may lack what it acknowledged.
     pub(crate) fn quarantine(&self) -> Option<String> {
         let quarantine = self.identity.lock().expect(NO_PANIC).quarantine.clone();
-        quarantine.or_else(|| self.lives.trial().map(str::to_string))
+        quarantine.or_else(|| self.incarnations.trial().map(str::to_string))
     }
 
     /// The node's replica of a range.
-    pub(crate) fn range(&self, id: RangeId) -> Option<RangeHandle> {
+    pub(crate) fn range(&self, id: RangeId) -> Option<Replica> {
         self.ranges.read().expect(NO_PANIC).get(&id).cloned()
     }
 
     /// Every replica of the node.
-    pub(crate) fn all_ranges(&self) -> Vec<RangeHandle> {
+    pub(crate) fn all_ranges(&self) -> Vec<Replica> {
         self.ranges.read().expect(NO_PANIC).values().cloned().collect()
     }
 

@@ -85,7 +85,7 @@ const ACTIVE: Duration = Duration::from_secs(5);
 
 /// The local writes at this node. Cheap to clone; all clones are the same.
 #[derive(Clone)]
-pub(crate) struct Local {
+pub(crate) struct Streams {
     inner: Arc<Inner>,
 }
 
@@ -180,7 +180,7 @@ struct State {
     awaited: Option<Instant>,
 }
 
-impl Local {
+impl Streams {
     /// The local writes as the store has them, and the task that folds them.
     ///
     /// # Errors
@@ -273,9 +273,9 @@ impl Local {
 
     /// A replica of the range is open here, with such a base. It takes part in the streams of local writes if this node
     /// is an origin of the range, or if the range is new (`is_new`); else from when it is one, or
-    /// [leads](Local::lead). Before that its old base would hold up what this node shows of all ranges.
+    /// [leads](Streams::lead). Before that its old base would hold up what this node shows of all ranges.
     ///
-    /// [`Local::know_members`] was called for it, and no client can write to it yet.
+    /// [`Streams::know_members`] was called for it, and no client can write to it yet.
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
         let mut state = self.state();
         state.claim(range, origins.keyspace, &origins.span);

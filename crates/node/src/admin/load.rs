@@ -10,7 +10,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, RangeId};
 
 use crate::admin::preview::name_of_keyspace;
-use crate::auth::access::{Asker, may_see};
+use crate::auth::access::{Principal, may_see};
 use crate::control::loads::{Loads, add_traffic};
 use crate::kv::lookup;
 use crate::shared::Shared;
@@ -20,7 +20,7 @@ const LISTED: (usize, usize) = (1000, 10);
 
 pub(crate) async fn answer(
     shared: &Shared,
-    asker: &Asker,
+    principal: &Principal,
     request: &v1::LoadRequest,
 ) -> Result<v1::LoadReply, Error> {
     shared.node()?;
@@ -39,7 +39,7 @@ pub(crate) async fn answer(
     let keys = hot_keys(&loads).into_iter().filter_map(|((range, key), rate)| {
         directory.range(range).filter(|record| is_wanted(record))?;
         let keyspace = name_of_keyspace(&directory, range);
-        let key = may_see(asker, &keyspace, &key, &directory).then_some(key);
+        let key = may_see(principal, &keyspace, &key, &directory).then_some(key);
         Some(v1::HotKey { range_id: range.0, keyspace, key, rate })
     });
     Ok(v1::LoadReply {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::admin::forward::{admin_of, at_leader, passed_on};
 use crate::cluster::liveness::is_live;
 use crate::kv::lookup;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::shared::Shared;
 
@@ -42,12 +42,12 @@ pub(crate) async fn list(
     Ok(v1::ListOriginsReply { node: node.0, origins })
 }
 
-fn status(shared: &Shared, handle: &RangeHandle, origin: &Origin) -> v1::OriginStatus {
+fn status(shared: &Shared, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
     let directory = shared.catalog.current();
     let keyspace = directory.keyspaces().find(|of| of.id == handle.record.keyspace);
     // The hybrid clock of a node at rest stands still.
     let now_ms = Timestamp::from_unix_ms(shared.clock.hybrid().physical_us() / 1000).ms();
-    let said = || shared.local().stopped_at(handle.id(), origin.admission());
+    let said = || shared.streams().stopped_at(handle.id(), origin.admission());
     let state = match origin.state {
         OriginState::Active => v1::OriginState::Active,
         OriginState::Sealing => v1::OriginState::Sealing,
@@ -124,7 +124,7 @@ pub(crate) async fn set(
 /// At the leader: proposes what there is to propose, and waits for the rest.
 async fn lead(
     shared: &Shared,
-    handle: &RangeHandle,
+    handle: &Replica,
     node: NodeId,
     wanted: OriginState,
     deadline: Instant,
@@ -171,9 +171,9 @@ fn may_have(happened: bool, error: Error) -> Error {
 }
 
 /// The error of a command whose time is up, with the nodes that it waited for.
-fn pending(shared: &Shared, handle: &RangeHandle, origin: &Origin) -> Error {
+fn pending(shared: &Shared, handle: &Replica, origin: &Origin) -> Error {
     let (node, range) = (origin.node, handle.id());
-    let why = match shared.local().stopped_at(range, origin.admission()) {
+    let why = match shared.streams().stopped_at(range, origin.admission()) {
         Some(at) => format!("what it took up to {at} is not in the log yet"),
         None if is_live(shared, node) => "it has not said that it has stopped".into(),
         None => "it is not heard from".into(),

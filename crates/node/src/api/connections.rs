@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use futures::task::AtomicWaker;
-use latitude_rpc::net::{Connection, Identity, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use latitude_rpc::net::{self, Identity, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use latitude_types::{Error, Reason};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -67,14 +67,14 @@ pub(crate) struct Connections {
 #[derive(Default)]
 struct Open {
     next: u64,
-    lines: BTreeMap<u64, Line>,
+    by_number: BTreeMap<u64, Connection>,
     without_seat: BTreeSet<u64>,
     warned: Option<Instant>,
 }
 
 /// A connection, as what is served on it knows it.
 #[derive(Clone)]
-pub(crate) struct Line(Arc<State>);
+pub(crate) struct Connection(Arc<State>);
 
 struct State {
     number: u64,
@@ -89,7 +89,7 @@ struct State {
     reader: AtomicWaker,
 }
 
-impl Line {
+impl Connection {
     /// What waits to be sent on it.
     pub(crate) fn unsent(&self) -> &Arc<Unsent> {
         &self.0.unsent
@@ -158,15 +158,15 @@ impl Connections {
     }
 
     /// Takes a connection in, unless there are too many and none gives way.
-    fn admit(self: &Arc<Self>, io: Connection) -> Option<Guarded> {
-        let is_full = self.open.lock().expect(NO_PANIC).lines.len() >= self.open_max;
+    fn admit(self: &Arc<Self>, io: net::Connection) -> Option<Guarded> {
+        let is_full = self.open.lock().expect(NO_PANIC).by_number.len() >= self.open_max;
         if is_full && !self.make_room("there are as many connections as this node takes") {
             return None;
         }
         let mut open = self.open.lock().expect(NO_PANIC);
         let number = open.next;
         open.next += 1;
-        let line = Line(Arc::new(State {
+        let connection = Connection(Arc::new(State {
             number,
             opener: io.opener().clone(),
             from: Arc::clone(io.from()),
@@ -176,10 +176,10 @@ impl Connections {
             closed: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }));
-        open.lines.insert(number, line.clone());
+        open.by_number.insert(number, connection.clone());
         open.without_seat.insert(number);
         let silence = Box::pin(sleep(SILENCE_MAX));
-        Some(Guarded { io, line, connections: Arc::clone(self), was_heard: false, silence })
+        Some(Guarded { io, connection, connections: Arc::clone(self), was_heard: false, silence })
     }
 
     /// Has the oldest connection without a seat give way; false if there is none.
@@ -187,15 +187,16 @@ impl Connections {
         let mut open = self.open.lock().expect(NO_PANIC);
         if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
             open.warned = Some(Instant::now());
-            tracing::warn!(open = open.lines.len(), most = self.open_max, "{why}");
+            tracing::warn!(open = open.by_number.len(), most = self.open_max, "{why}");
         }
-        let oldest = open.without_seat.pop_first().and_then(|number| open.lines.remove(&number));
-        oldest.inspect(Line::close).is_some()
+        let oldest =
+            open.without_seat.pop_first().and_then(|number| open.by_number.remove(&number));
+        oldest.inspect(Connection::close).is_some()
     }
 
     /// Gives a connection a seat with the first request that needs one.
-    pub(crate) fn seat(&self, line: &Line, caller: Caller) -> Result<(), Error> {
-        if caller == Caller::Other || line.0.seat.get().is_some() {
+    pub(crate) fn seat(&self, connection: &Connection, caller: Caller) -> Result<(), Error> {
+        if caller == Caller::Other || connection.0.seat.get().is_some() {
             return Ok(());
         }
         let seat = match caller {
@@ -208,8 +209,8 @@ impl Connections {
             }
             _ => None,
         };
-        if line.0.seat.set(seat).is_ok() {
-            self.open.lock().expect(NO_PANIC).without_seat.remove(&line.0.number);
+        if connection.0.seat.set(seat).is_ok() {
+            self.open.lock().expect(NO_PANIC).without_seat.remove(&connection.0.number);
         }
         Ok(())
     }
@@ -225,8 +226,9 @@ impl Connections {
             }
             if self.room.is_overfull() {
                 let open = self.open.lock().expect(NO_PANIC);
-                let stuck = open.lines.values().filter(|line| line.0.unsent.is_stuck());
-                let closed = stuck.inspect(|line| line.close()).count();
+                let stuck =
+                    open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
+                let closed = stuck.inspect(|connection| connection.close()).count();
                 if closed > 0 {
                     tracing::warn!(closed, "connections were closed: they ask and do not read");
                 }
@@ -246,8 +248,8 @@ fn is_of_one_connection(error: &io::Error) -> bool {
 
 /// A connection's bytes, until it is silent for too long or gives way.
 pub(crate) struct Guarded {
-    io: Connection,
-    line: Line,
+    io: net::Connection,
+    connection: Connection,
     connections: Arc<Connections>,
     /// Whether anything came since `silence` began.
     was_heard: bool,
@@ -257,8 +259,8 @@ pub(crate) struct Guarded {
 impl Guarded {
     /// Why the connection must end, when it must. For a task that waits for it.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
-        self.line.0.reader.register(cx.waker());
-        if self.line.0.closed.load(Ordering::Acquire) {
+        self.connection.0.reader.register(cx.waker());
+        if self.connection.0.closed.load(Ordering::Acquire) {
             return Poll::Ready(io::ErrorKind::ConnectionAborted.into());
         }
         loop {
@@ -283,8 +285,8 @@ impl Guarded {
 impl Drop for Guarded {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock().expect(NO_PANIC);
-        open.lines.remove(&self.line.0.number);
-        open.without_seat.remove(&self.line.0.number);
+        open.by_number.remove(&self.connection.0.number);
+        open.without_seat.remove(&self.connection.0.number);
     }
 }
 
@@ -335,9 +337,9 @@ impl AsyncWrite for Guarded {
 }
 
 impl Connected for Guarded {
-    type ConnectInfo = Line;
+    type ConnectInfo = Connection;
 
-    fn connect_info(&self) -> Line {
-        self.line.clone()
+    fn connect_info(&self) -> Connection {
+        self.connection.clone()
     }
 }

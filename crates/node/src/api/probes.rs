@@ -10,7 +10,7 @@ use latitude_types::Level;
 
 use crate::api::metrics::format::Format;
 use crate::api::readiness;
-use crate::auth::access::Asker;
+use crate::auth::access::Principal;
 use crate::control::health;
 use crate::shared::Shared;
 
@@ -52,6 +52,7 @@ pub(crate) async fn metrics(shared: Arc<Shared>, request: Parts) -> Response {
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
     let health = health::of_cluster(&shared, health::FOR_PROBES).await;
-    let text = shared.metrics.render(&shared, request.extensions.get::<Asker>(), health.as_ref());
+    let text =
+        shared.metrics.render(&shared, request.extensions.get::<Principal>(), health.as_ref());
     ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()
 }

@@ -16,7 +16,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::cluster::liveness::is_live;
 use crate::control::health;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::{HAS_LEFT, Shared};
 
 /// How often it is looked for who watches.
@@ -95,7 +95,7 @@ fn unled(shared: &Shared, level: Level) -> Option<String> {
 }
 
 /// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
-pub(crate) fn is_led(shared: &Shared, handle: &RangeHandle) -> bool {
+pub(crate) fn is_led(shared: &Shared, handle: &Replica) -> bool {
     let leadership = handle.group.leadership();
     if leadership.token.is_some() {
         let status = handle.group.status();

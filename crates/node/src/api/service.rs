@@ -32,9 +32,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::admin;
 use crate::api::backpressure::{Held, HeldBody, Unsent};
-use crate::api::connections::{Caller, Line};
+use crate::api::connections::{Caller, Connection};
 use crate::api::{http, readiness};
-use crate::auth::access::{self, Asker};
+use crate::auth::access::{self, Principal};
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
 use crate::host::frames::{fitting, fitting_batch, refused};
@@ -46,7 +46,7 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// Everything a node answers.
 pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::server::Error> {
-    let doors = Doors { shared: Arc::clone(shared) };
+    let services = Services { shared: Arc::clone(shared) };
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
@@ -55,15 +55,15 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::s
     // Many tools still ask in the older version's words.
     let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
     let limit = MESSAGE_LEN_MAX;
-    let latitude = LatitudeServer::new(doors.clone())
+    let latitude = LatitudeServer::new(services.clone())
         .max_decoding_message_size(limit)
         .max_encoding_message_size(limit);
-    let peer = PeerServer::new(doors.clone())
+    let peer = PeerServer::new(services.clone())
         .max_decoding_message_size(limit)
         .max_encoding_message_size(limit);
     let grpc = Routes::new(latitude)
-        .add_service(LimiterServer::new(doors.clone()))
-        .add_service(AdminServer::new(doors))
+        .add_service(LimiterServer::new(services.clone()))
+        .add_service(AdminServer::new(services))
         .add_service(peer)
         .add_service(reflection)
         .add_service(reflection_alpha)
@@ -98,15 +98,15 @@ async fn on_its_connection(
     mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
-    let Some(line) = request.extensions().get::<Line>().cloned() else {
+    let Some(connection) = request.extensions().get::<Connection>().cloned() else {
         return status(Error::new(Reason::Internal, "the request has no connection")).into_http();
     };
     let path = request.uri().path();
     let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let format = request.headers().get(CONTENT_TYPE);
     let is_grpc = format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"));
-    let asker = match access::check(shared, &line, path, credentials).await {
-        Ok(asker) => asker,
+    let principal = match access::check(shared, &connection, path, credentials).await {
+        Ok(principal) => principal,
         // A newer client detects an older node by this code, whatever its rights are.
         Err(_) if is_grpc && !access::is_known_call(path) => {
             return Status::unimplemented("this node has no such method").into_http();
@@ -114,22 +114,27 @@ async fn on_its_connection(
         Err(error) => return http::refusal(&request, error),
     };
     // Without a seat an anonymous client gives way when the node is full.
-    let caller = if asker.is_anonymous() { Caller::Other } else { caller(path) };
-    if let Err(error) = shared.connections.seat(&line, caller) {
+    let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
+    if let Err(error) = shared.connections.seat(&connection, caller) {
         return status(error).into_http();
     }
-    let quota = Quota::of(shared, &asker);
-    request.extensions_mut().insert(asker.clone());
+    let quota = Quota::of(shared, &principal);
+    request.extensions_mut().insert(principal.clone());
     let uri = request.uri().clone();
     let mut response = next.run(request).await;
     let failed = Status::from_header_map(response.headers())
         .filter(|status| status.code() != tonic::Code::Ok);
-    access_log::call(shared, &asker, uri.path(), failed.as_ref().map(error_from_status).as_ref());
+    access_log::call(
+        shared,
+        &principal,
+        uri.path(),
+        failed.as_ref().map(error_from_status).as_ref(),
+    );
     if let Some(quota) = quota {
         quota.tell(shared, response.headers_mut());
     }
     let held = response.extensions_mut().remove::<Arc<Held>>();
-    let unsent = Arc::clone(line.unsent());
+    let unsent = Arc::clone(connection.unsent());
     response.map(|body| axum::body::Body::new(HeldBody::new(body, unsent, held)))
 }
 
@@ -145,10 +150,10 @@ fn has_left(shared: &Shared, path: &str) -> Option<Error> {
 /// Who asks for a path.
 fn caller(path: &str) -> Caller {
     let service = path.trim_start_matches('/').split('/').next();
-    if service == Some(PeerServer::<Doors>::NAME) {
+    if service == Some(PeerServer::<Services>::NAME) {
         Caller::Peer
-    } else if service == Some(LatitudeServer::<Doors>::NAME)
-        || service == Some(LimiterServer::<Doors>::NAME)
+    } else if service == Some(LatitudeServer::<Services>::NAME)
+        || service == Some(LimiterServer::<Services>::NAME)
     {
         Caller::Client
     } else {
@@ -177,7 +182,7 @@ async fn tell_malformed(response: axum::response::Response) -> axum::response::R
 }
 
 #[derive(Clone)]
-struct Doors {
+struct Services {
     shared: Arc<Shared>,
 }
 
@@ -247,13 +252,19 @@ fn holding<T>(message: T, held: Held) -> Response<T> {
 
 /// What waits to be sent on a request's connection.
 fn unsent<T>(request: &Request<T>) -> Result<Arc<Unsent>, Status> {
-    let line = request.extensions().get::<Line>();
-    line.map(|line| Arc::clone(line.unsent())).ok_or_else(|| Status::internal("no connection"))
+    let connection = request.extensions().get::<Connection>();
+    connection
+        .map(|connection| Arc::clone(connection.unsent()))
+        .ok_or_else(|| Status::internal("no connection"))
 }
 
 /// Who a request is from.
-fn asker<T>(request: &Request<T>) -> Result<Asker, Status> {
-    request.extensions().get::<Asker>().cloned().ok_or_else(|| Status::internal("no connection"))
+fn principal<T>(request: &Request<T>) -> Result<Principal, Status> {
+    request
+        .extensions()
+        .get::<Principal>()
+        .cloned()
+        .ok_or_else(|| Status::internal("no connection"))
 }
 
 /// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
@@ -288,15 +299,15 @@ fn no_room() -> Error {
 }
 
 #[tonic::async_trait]
-impl Latitude for Doors {
+impl Latitude for Services {
     async fn execute(&self, request: Request<v1::Command>) -> Result<Response<v1::Reply>, Status> {
         let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
-        let asker = asker(&request)?;
+        let principal = principal(&request)?;
         let mut command = request.into_inner();
         command.tag = 0;
         limit_timeout(&mut command, deadline).map_err(status)?;
         let held = room(&self.shared, &unsent, &mut command).await.map_err(status)?;
-        unary(execute(&self.shared, &asker, command, held).await)
+        unary(execute(&self.shared, &principal, command, held).await)
     }
 
     async fn batch(
@@ -304,7 +315,7 @@ impl Latitude for Doors {
         request: Request<v1::BatchRequest>,
     ) -> Result<Response<v1::BatchReply>, Status> {
         let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
-        let asker = asker(&request)?;
+        let principal = principal(&request)?;
         let mut batch = request.into_inner();
         for command in &mut batch.commands {
             limit_timeout(command, deadline).map_err(status)?;
@@ -323,7 +334,7 @@ impl Latitude for Doors {
         let answers = batch
             .commands
             .into_iter()
-            .map(|command| execute(&self.shared, &asker, command, unsent.hold(0)));
+            .map(|command| execute(&self.shared, &principal, command, unsent.hold(0)));
         let (replies, held): (Vec<_>, Vec<_>) =
             futures::future::join_all(answers).await.into_iter().unzip();
         let reply = v1::BatchReply { replies: fitting_batch(replies) };
@@ -338,8 +349,9 @@ impl Latitude for Doors {
         &self,
         request: Request<Streaming<v1::CommandFrame>>,
     ) -> Result<Response<Self::StreamStream>, Status> {
-        let (unsent, asker) = (unsent(&request)?, asker(&request)?);
-        let replies = stream::open(Arc::clone(&self.shared), asker, unsent, request.into_inner());
+        let (unsent, principal) = (unsent(&request)?, principal(&request)?);
+        let replies =
+            stream::open(Arc::clone(&self.shared), principal, unsent, request.into_inner());
         Ok(Response::new(replies.boxed()))
     }
 
@@ -373,9 +385,9 @@ impl Latitude for Doors {
         &self,
         request: Request<v1::LocateRequest>,
     ) -> Result<Response<v1::LocateReply>, Status> {
-        let asker = asker(&request)?;
+        let principal = principal(&request)?;
         self.shared.begun().await;
-        admin::locate(&self.shared, &asker, request.into_inner())
+        admin::locate(&self.shared, &principal, request.into_inner())
             .await
             .map(Response::new)
             .map_err(status)
@@ -388,12 +400,12 @@ type Answered = (v1::Reply, Held);
 /// Does what a command says; its reply is one that a message can carry, and the node can hold.
 async fn execute(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     mut command: v1::Command,
     held: Held,
 ) -> Answered {
     shared.begun().await;
-    let reply = fitting(router::execute(shared, asker, &mut command).await);
+    let reply = fitting(router::execute(shared, principal, &mut command).await);
     match held.settled(&reply) {
         Ok(held) => (reply, held),
         Err(held) => (refused(&reply, &no_room()), held),

@@ -19,8 +19,8 @@ use latitude_directory::{Directory, Intent, Right};
 use latitude_range::Op;
 use latitude_types::{Error, Key, KeySpan, Level, Reason};
 
-pub(crate) use self::principal::Asker;
-use crate::api::connections::Line;
+pub(crate) use self::principal::Principal;
+use crate::api::connections::Connection;
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
 use crate::kv::request::{Operation, Request};
@@ -28,7 +28,7 @@ use crate::shared::Shared;
 
 /// What a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Door {
+enum Access {
     /// Nothing.
     Probe,
     /// A user.
@@ -44,48 +44,48 @@ enum Door {
 }
 
 /// Each call with its door. A call that is missing here is for nodes only.
-const DOORS: &[(&str, Door)] = &[
-    ("/healthz", Door::Probe),
-    ("/readyz", Door::Probe),
-    ("/metrics", Door::Monitor),
-    ("/latitude.v1.Latitude/Hello", Door::Known),
-    ("/latitude.v1.Latitude/Execute", Door::Data),
-    ("/latitude.v1.Latitude/Batch", Door::Data),
-    ("/latitude.v1.Latitude/Stream", Door::Data),
-    ("/latitude.v1.Latitude/Locate", Door::Data),
-    ("/latitude.v1.Limiter/Take", Door::Data),
-    ("/latitude.v1.Admin/ListKeyspaces", Door::Known),
-    ("/latitude.v1.Admin/Status", Door::Monitor),
-    ("/latitude.v1.Admin/ListNodes", Door::Monitor),
-    ("/latitude.v1.Admin/ListRanges", Door::Monitor),
-    ("/latitude.v1.Admin/ListDeltas", Door::Monitor),
-    ("/latitude.v1.Admin/ListOrigins", Door::Monitor),
-    ("/latitude.v1.Admin/ListMoves", Door::Monitor),
-    ("/latitude.v1.Admin/Plan", Door::Monitor),
-    ("/latitude.v1.Admin/Load", Door::Monitor),
-    ("/latitude.v1.Admin/ExplainRange", Door::Monitor),
-    ("/latitude.v1.Admin/Init", Door::Admin),
-    ("/latitude.v1.Admin/SetOrigin", Door::Admin),
-    ("/latitude.v1.Admin/CreateKeyspace", Door::Admin),
-    ("/latitude.v1.Admin/AlterKeyspace", Door::Admin),
-    ("/latitude.v1.Admin/DropKeyspace", Door::Admin),
-    ("/latitude.v1.Admin/TransferLeader", Door::Admin),
-    ("/latitude.v1.Admin/MoveReplica", Door::Admin),
-    ("/latitude.v1.Admin/CancelMove", Door::Admin),
-    ("/latitude.v1.Admin/SplitRange", Door::Admin),
-    ("/latitude.v1.Admin/SetRebalancer", Door::Admin),
-    ("/latitude.v1.Admin/SetNode", Door::Admin),
-    ("/latitude.v1.Admin/SetUser", Door::Admin),
-    ("/latitude.v1.Admin/SetRole", Door::Admin),
-    ("/latitude.v1.Admin/ListUsers", Door::Admin),
-    ("/latitude.v1.Admin/Audit", Door::Admin),
+const CALLS: &[(&str, Access)] = &[
+    ("/healthz", Access::Probe),
+    ("/readyz", Access::Probe),
+    ("/metrics", Access::Monitor),
+    ("/latitude.v1.Latitude/Hello", Access::Known),
+    ("/latitude.v1.Latitude/Execute", Access::Data),
+    ("/latitude.v1.Latitude/Batch", Access::Data),
+    ("/latitude.v1.Latitude/Stream", Access::Data),
+    ("/latitude.v1.Latitude/Locate", Access::Data),
+    ("/latitude.v1.Limiter/Take", Access::Data),
+    ("/latitude.v1.Admin/ListKeyspaces", Access::Known),
+    ("/latitude.v1.Admin/Status", Access::Monitor),
+    ("/latitude.v1.Admin/ListNodes", Access::Monitor),
+    ("/latitude.v1.Admin/ListRanges", Access::Monitor),
+    ("/latitude.v1.Admin/ListDeltas", Access::Monitor),
+    ("/latitude.v1.Admin/ListOrigins", Access::Monitor),
+    ("/latitude.v1.Admin/ListMoves", Access::Monitor),
+    ("/latitude.v1.Admin/Plan", Access::Monitor),
+    ("/latitude.v1.Admin/Load", Access::Monitor),
+    ("/latitude.v1.Admin/ExplainRange", Access::Monitor),
+    ("/latitude.v1.Admin/Init", Access::Admin),
+    ("/latitude.v1.Admin/SetOrigin", Access::Admin),
+    ("/latitude.v1.Admin/CreateKeyspace", Access::Admin),
+    ("/latitude.v1.Admin/AlterKeyspace", Access::Admin),
+    ("/latitude.v1.Admin/DropKeyspace", Access::Admin),
+    ("/latitude.v1.Admin/TransferLeader", Access::Admin),
+    ("/latitude.v1.Admin/MoveReplica", Access::Admin),
+    ("/latitude.v1.Admin/CancelMove", Access::Admin),
+    ("/latitude.v1.Admin/SplitRange", Access::Admin),
+    ("/latitude.v1.Admin/SetRebalancer", Access::Admin),
+    ("/latitude.v1.Admin/SetNode", Access::Admin),
+    ("/latitude.v1.Admin/SetUser", Access::Admin),
+    ("/latitude.v1.Admin/SetRole", Access::Admin),
+    ("/latitude.v1.Admin/ListUsers", Access::Admin),
+    ("/latitude.v1.Admin/Audit", Access::Admin),
 ];
 
-impl Door {
+impl Access {
     fn of(path: &str) -> Self {
-        let known = DOORS.iter().find(|(of, _)| *of == path);
+        let known = CALLS.iter().find(|(of, _)| *of == path);
         match known {
-            Some((_, door)) => *door,
+            Some((_, access)) => *access,
             None if path.starts_with("/grpc.health.") || path.starts_with("/grpc.reflection.") => {
                 Self::Probe
             }
@@ -97,50 +97,50 @@ impl Door {
 /// Finds the sender of a call, and checks whether it may make the call. Credentials go before a client's certificate.
 pub(crate) async fn check(
     shared: &Arc<Shared>,
-    line: &Line,
+    connection: &Connection,
     path: &str,
     credentials: Option<&[u8]>,
-) -> Result<Asker, Error> {
-    let door = Door::of(path);
-    let mut asker = Asker::of(line, &shared.catalog.current());
-    if door == Door::Probe {
-        return Ok(asker);
+) -> Result<Principal, Error> {
+    let access = Access::of(path);
+    let mut principal = Principal::of(connection, &shared.catalog.current());
+    if access == Access::Probe {
+        return Ok(principal);
     }
     let allowed = async {
-        if let (Some(header), Some(_)) = (credentials, asker.user()) {
-            asker = Asker::log_in(shared, line, header).await?;
+        if let (Some(header), Some(_)) = (credentials, principal.user()) {
+            principal = Principal::log_in(shared, connection, header).await?;
         }
-        asker.confirm(shared)?;
+        principal.confirm(shared)?;
         // Commands are counted one by one. `Hello` costs no more than a refusal, and clients probe nodes with it.
         let is_counted =
-            path.ends_with("/Locate") || door != Door::Data && !path.ends_with("/Hello");
-        if is_counted && let Some(quota) = Quota::of(shared, &asker) {
+            path.ends_with("/Locate") || access != Access::Data && !path.ends_with("/Hello");
+        if is_counted && let Some(quota) = Quota::of(shared, &principal) {
             quota.admit_call(shared).await?;
         }
-        check_door(&asker, door, &shared.catalog.current())
+        check_access(&principal, access, &shared.catalog.current())
     }
     .await;
-    allowed.inspect_err(|error| access_log::call(shared, &asker, path, Some(error)))?;
-    Ok(asker)
+    allowed.inspect_err(|error| access_log::call(shared, &principal, path, Some(error)))?;
+    Ok(principal)
 }
 
 /// Whether a path belongs to a call of this version. Only nodes learn which calls between nodes exist.
 pub(crate) fn is_known_call(path: &str) -> bool {
-    Door::of(path) != Door::Peer || path.starts_with("/latitude.peer.")
+    Access::of(path) != Access::Peer || path.starts_with("/latitude.peer.")
 }
 
 /// Whether a call needs the right to administer.
 pub(crate) fn is_administration(path: &str) -> bool {
-    Door::of(path) == Door::Admin
+    Access::of(path) == Access::Admin
 }
 
-fn check_door(asker: &Asker, door: Door, directory: &Directory) -> Result<(), Error> {
-    let Some(name) = asker.user() else { return Ok(()) };
-    let (intent, right) = match door {
-        Door::Probe | Door::Known | Door::Data => return Ok(()),
-        Door::Monitor => (Intent::Monitor, "monitor"),
-        Door::Admin => (Intent::Admin, "admin"),
-        Door::Peer => return Err(denied(name, "is no node, and the call is for nodes only")),
+fn check_access(principal: &Principal, access: Access, directory: &Directory) -> Result<(), Error> {
+    let Some(name) = principal.user() else { return Ok(()) };
+    let (intent, right) = match access {
+        Access::Probe | Access::Known | Access::Data => return Ok(()),
+        Access::Monitor => (Intent::Monitor, "monitor"),
+        Access::Admin => (Intent::Admin, "admin"),
+        Access::Peer => return Err(denied(name, "is no node, and the call is for nodes only")),
     };
     match directory.users().allows(name, intent) {
         true => Ok(()),
@@ -150,12 +150,12 @@ fn check_door(asker: &Asker, door: Door, directory: &Directory) -> Result<(), Er
 
 /// Checks whether tokens of an application's limit may be taken.
 pub(crate) fn check_limit(
-    asker: &Asker,
+    principal: &Principal,
     keyspace: &str,
     span: &KeySpan,
     directory: &Directory,
 ) -> Result<(), Error> {
-    let Some(name) = asker.user() else { return Ok(()) };
+    let Some(name) = principal.user() else { return Ok(()) };
     let intent = Intent::Data { right: Right::Write, keyspace, span, level: Level::Eventual };
     match directory.users().allows(name, intent) {
         true => Ok(()),
@@ -165,12 +165,12 @@ pub(crate) fn check_limit(
 
 /// Checks whether a command may be served.
 pub(crate) fn check_command(
-    asker: &Asker,
+    principal: &Principal,
     request: &Request,
     keyspace: &str,
     directory: &Directory,
 ) -> Result<(), Error> {
-    let Some(name) = asker.user() else { return Ok(()) };
+    let Some(name) = principal.user() else { return Ok(()) };
     let rights: &[Right] = match &request.operation {
         // The answer tells what the key holds.
         Operation::Write {
@@ -205,8 +205,13 @@ pub(crate) fn check_command(
 }
 
 /// Whether a key may be named to the asker. Keys are data, so the right to monitor is not enough.
-pub(crate) fn may_see(asker: &Asker, keyspace: &str, key: &[u8], directory: &Directory) -> bool {
-    let Some(name) = asker.user() else { return true };
+pub(crate) fn may_see(
+    principal: &Principal,
+    keyspace: &str,
+    key: &[u8],
+    directory: &Directory,
+) -> bool {
+    let Some(name) = principal.user() else { return true };
     let Ok(span) = &Key::new(key).map(|key| KeySpan::of_key(&key)) else { return false };
     let intent = Intent::Data { right: Right::Read, keyspace, span, level: Level::Eventual };
     directory.users().allows(name, intent)
@@ -214,11 +219,11 @@ pub(crate) fn may_see(asker: &Asker, keyspace: &str, key: &[u8], directory: &Dir
 
 /// Checks whether the ranges of a keyspace may be told.
 pub(crate) fn check_locate(
-    asker: &Asker,
+    principal: &Principal,
     keyspace: &str,
     directory: &Directory,
 ) -> Result<(), Error> {
-    let Some(name) = asker.user() else { return Ok(()) };
+    let Some(name) = principal.user() else { return Ok(()) };
     match directory.users().allows(name, Intent::Locate { keyspace }) {
         true => Ok(()),
         false => Err(denied(name, &format!("may neither read nor write keyspace {keyspace:?}"))),
@@ -267,8 +272,8 @@ mod tests {
         calls
     }
 
-    fn client(name: &str) -> Asker {
-        Asker::new(name, Proof::Certificate(name.into()), "".into())
+    fn client(name: &str) -> Principal {
+        Principal::new(name, Proof::Certificate(name.into()), "".into())
     }
 
     /// A directory with one user for each right.
@@ -312,10 +317,10 @@ mod tests {
         let calls = calls();
         assert!(calls.len() > 30, "{calls:?}");
         for call in &calls {
-            let is_listed = DOORS.iter().any(|(path, _)| path == call);
-            assert!(is_listed || call.starts_with("/latitude.peer."), "{call} has no door");
+            let is_listed = CALLS.iter().any(|(path, _)| path == call);
+            assert!(is_listed || call.starts_with("/latitude.peer."), "{call} is not in CALLS");
         }
-        for (path, _) in DOORS.iter().filter(|(path, _)| path.starts_with("/latitude.")) {
+        for (path, _) in CALLS.iter().filter(|(path, _)| path.starts_with("/latitude.")) {
             assert!(calls.iter().any(|call| call == path), "there is no {path}");
         }
     }
@@ -331,16 +336,16 @@ mod tests {
     fn the_manual_has_every_call_in_the_row_of_its_door() {
         let manual = include_str!("../../../../docs/operating/security.md");
         let rows = [
-            (Door::Probe, "| nothing |"),
-            (Door::Known, "| a user |"),
-            (Door::Data, "| a role with"),
-            (Door::Monitor, "| `monitor` or `admin` |"),
-            (Door::Admin, "| `admin` |"),
+            (Access::Probe, "| nothing |"),
+            (Access::Known, "| a user |"),
+            (Access::Data, "| a role with"),
+            (Access::Monitor, "| `monitor` or `admin` |"),
+            (Access::Admin, "| `admin` |"),
         ];
-        for (door, row) in rows {
+        for (access, row) in rows {
             let row = manual.lines().find(|line| line.starts_with(row)).unwrap();
             let named: BTreeSet<&str> = row.split('`').skip(1).step_by(2).collect();
-            for (path, _) in DOORS.iter().filter(|(_, of)| *of == door) {
+            for (path, _) in CALLS.iter().filter(|(_, of)| *of == access) {
                 let name = if path.starts_with("/latitude.") {
                     path.rsplit('/').next().unwrap()
                 } else {
@@ -355,32 +360,32 @@ mod tests {
     #[test]
     fn each_caller_may_make_the_calls_of_its_doors_and_no_others() {
         let directory = directory();
-        let without_user = |proof| Asker::new(ANONYMOUS, proof, "".into());
+        let without_user = |proof| Principal::new(ANONYMOUS, proof, "".into());
         let paths =
             calls().into_iter().chain(["/metrics", "/healthz", "/no/such"].map(str::to_owned));
         for path in paths {
-            let door = Door::of(&path);
-            let reason = |asker: &Asker| {
+            let access = Access::of(&path);
+            let reason = |principal: &Principal| {
                 let proved =
-                    if door == Door::Probe { Ok(()) } else { asker.confirm_in(&directory) };
+                    if access == Access::Probe { Ok(()) } else { principal.confirm_in(&directory) };
                 proved
-                    .and_then(|()| check_door(asker, door, &directory))
+                    .and_then(|()| check_access(principal, access, &directory))
                     .err()
                     .map(|error| error.reason)
             };
-            assert_eq!(reason(&Asker::node()), None, "{path}");
+            assert_eq!(reason(&Principal::node()), None, "{path}");
             assert_eq!(reason(&without_user(Proof::Open)), None, "{path}");
-            let anonymous = (door != Door::Probe).then_some(Reason::Unauthenticated);
+            let anonymous = (access != Access::Probe).then_some(Reason::Unauthenticated);
             assert_eq!(reason(&without_user(Proof::Nothing)), anonymous, "{path}");
-            for (name, doors) in [
-                ("read", &[Door::Known, Door::Data][..]),
-                ("write", &[Door::Known, Door::Data]),
-                ("monitor", &[Door::Known, Door::Data, Door::Monitor]),
-                ("admin", &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
-                (ROOT, &[Door::Known, Door::Data, Door::Monitor, Door::Admin]),
+            for (name, allowed) in [
+                ("read", &[Access::Known, Access::Data][..]),
+                ("write", &[Access::Known, Access::Data]),
+                ("monitor", &[Access::Known, Access::Data, Access::Monitor]),
+                ("admin", &[Access::Known, Access::Data, Access::Monitor, Access::Admin]),
+                (ROOT, &[Access::Known, Access::Data, Access::Monitor, Access::Admin]),
                 ("stranger", &[]),
             ] {
-                let is_open = door == Door::Probe || doors.contains(&door);
+                let is_open = access == Access::Probe || allowed.contains(&access);
                 let expected = (!is_open).then_some(Reason::PermissionDenied);
                 assert_eq!(reason(&client(name)), expected, "{name}: {path}");
             }
@@ -398,8 +403,8 @@ mod tests {
     fn only_users_with_a_role_for_the_data_learn_where_it_is() {
         let directory = directory();
         let locate = |name: &str| {
-            let asker = client(name);
-            check_locate(&asker, "default", &directory).is_ok()
+            let principal = client(name);
+            check_locate(&principal, "default", &directory).is_ok()
         };
         assert!(locate("read") && locate("write") && locate(ROOT));
         assert!(!locate("admin") && !locate("stranger") && !locate(""));

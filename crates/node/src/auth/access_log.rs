@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use latitude_types::{Error, Reason};
 
-use crate::auth::access::{self, Asker};
+use crate::auth::access::{self, Principal};
 use crate::kv::request::Request;
 use crate::shared::Shared;
 
@@ -13,8 +13,8 @@ use crate::shared::Shared;
 const TARGET: &str = "latitude_access";
 
 /// Notes the end of a call. Other nodes only pass on what was noted where it came in.
-pub(crate) fn call(shared: &Shared, asker: &Asker, call: &str, error: Option<&Error>) {
-    let (user, from) = (asker.name(), asker.from());
+pub(crate) fn call(shared: &Shared, principal: &Principal, call: &str, error: Option<&Error>) {
+    let (user, from) = (principal.name(), principal.from());
     let reason = error.map(|error| error.reason);
     let allowed = !matches!(
         reason,
@@ -23,8 +23,8 @@ pub(crate) fn call(shared: &Shared, asker: &Asker, call: &str, error: Option<&Er
     let outcome = reason.map_or("OK", Reason::name);
     // Any client could fill the log with other refusals, so those are noted once a minute for each user and reason.
     let is_always = access::is_administration(call)
-        && !asker.is_node()
-        && !asker.is_anonymous()
+        && !principal.is_node()
+        && !principal.is_anonymous()
         && reason != Some(Reason::RateLimited);
     let why = error.map(|error| error.message.as_str());
     if is_always || !allowed && shared.refusals.is_news((user.to_owned(), outcome)) {
@@ -35,22 +35,22 @@ pub(crate) fn call(shared: &Shared, asker: &Asker, call: &str, error: Option<&Er
 }
 
 /// Notes the arguments of a call that changes the cluster.
-pub(crate) fn change(asker: &Asker, request: &impl Debug) {
-    if !asker.is_node() {
-        tracing::info!(target: TARGET, user = asker.name(), from = asker.from(), ?request);
+pub(crate) fn change(principal: &Principal, request: &impl Debug) {
+    if !principal.is_node() {
+        tracing::info!(target: TARGET, user = principal.name(), from = principal.from(), ?request);
     }
 }
 
 /// Notes a wrong password. Their rate is limited.
-pub(crate) fn wrong_password(asker: &Asker) {
+pub(crate) fn wrong_password(principal: &Principal) {
     // The name is the client's choice.
-    let user = &asker.name()[..asker.name().floor_char_boundary(64)];
-    tracing::info!(target: TARGET, user, from = asker.from(), allowed = false, outcome = Reason::Unauthenticated.name());
+    let user = &principal.name()[..principal.name().floor_char_boundary(64)];
+    tracing::info!(target: TARGET, user, from = principal.from(), allowed = false, outcome = Reason::Unauthenticated.name());
 }
 
 /// Notes a command on data.
 pub(crate) fn command(
-    asker: &Asker,
+    principal: &Principal,
     request: &Request,
     keyspace: &str,
     allowed: &Result<(), Error>,
@@ -58,7 +58,7 @@ pub(crate) fn command(
     if !tracing::enabled!(target: TARGET, tracing::Level::DEBUG) {
         return;
     }
-    let (user, from, span) = (asker.name(), asker.from(), request.span());
+    let (user, from, span) = (principal.name(), principal.from(), request.span());
     let (operation, level, allowed) =
         (request.operation.name(), request.plan.level, allowed.is_ok());
     let start = span.start().escape_ascii();

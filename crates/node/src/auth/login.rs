@@ -92,11 +92,15 @@ impl Logins {
 
     /// Whether the password is right. A repeated wrong one is an error instead of `false`: its rate is not limited, so
     /// it must not be logged each time.
-    pub(crate) async fn check(&self, attempt: Attempt, line: &Remembered) -> Result<bool, Error> {
+    pub(crate) async fn check(
+        &self,
+        attempt: Attempt,
+        remembered: &Remembered,
+    ) -> Result<bool, Error> {
         let hash = Sha256::digest(attempt.hash.as_deref().unwrap_or_default());
         let fingerprint = Sha256::new().chain_update(hash).chain_update(&attempt.password);
         let fingerprint: Fingerprint = fingerprint.finalize().into();
-        if *line.0.lock().expect(NO_PANIC) == Some(fingerprint) {
+        if *remembered.0.lock().expect(NO_PANIC) == Some(fingerprint) {
             return Ok(true);
         }
         let busy = || {
@@ -109,7 +113,7 @@ impl Logins {
         let checked = tokio::spawn(async move { checker.check(attempt, fingerprint).await });
         let is_right = checked.await.map_err(|_| busy())??;
         if is_right {
-            *line.0.lock().expect(NO_PANIC) = Some(fingerprint);
+            *remembered.0.lock().expect(NO_PANIC) = Some(fingerprint);
         }
         Ok(is_right)
     }
@@ -239,10 +243,10 @@ mod tests {
         let all = join_all((0..1000).map(|_| check(&logins, attempt("a:1", "ada", "right")))).await;
         assert!(all.iter().all(|checked| *checked == Ok(true)));
         assert_eq!(counted.0.load(Ordering::Relaxed), 1);
-        let line = Remembered::default();
+        let remembered = Remembered::default();
         for (hash, is_right) in [(Some("right"), true), (Some("new"), false), (None, false)] {
             let attempt = Attempt { hash: hash.map(Into::into), ..attempt("a:1", "ada", "right") };
-            assert_eq!(logins.check(attempt, &line).await, Ok(is_right));
+            assert_eq!(logins.check(attempt, &remembered).await, Ok(is_right));
         }
     }
 

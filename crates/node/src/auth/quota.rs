@@ -11,7 +11,7 @@ use latitude_directory::User;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Rate, Reason};
 
-use crate::auth::access::Asker;
+use crate::auth::access::Principal;
 use crate::auth::limiter::{self, Limit, Of};
 use crate::shared::Shared;
 
@@ -28,8 +28,8 @@ pub(crate) struct Quota {
 
 impl Quota {
     /// The limits of a caller, if it has any.
-    pub(crate) fn of(shared: &Shared, asker: &Asker) -> Option<Self> {
-        let name = asker.user()?;
+    pub(crate) fn of(shared: &Shared, principal: &Principal) -> Option<Self> {
+        let name = principal.user()?;
         let directory = shared.catalog.current();
         let User { operations, bytes, .. } = directory.users().user(name)?;
         let limit = |of, rate: Option<Rate>| rate.map(|rate| Limit::new(of, name.as_bytes(), rate));

@@ -423,8 +423,8 @@ fn enough(voters: usize, others: usize) -> usize {
 /// Ends this node's part in everything once another one says that its store is left behind; and opens what
 /// waits as others let it in.
 pub(crate) async fn keep(shared: Arc<Shared>) {
-    let mut left_behind = shared.lives.inner.left_behind.subscribe();
-    let mut let_in_by = shared.lives.inner.let_in_by.subscribe();
+    let mut left_behind = shared.incarnations.inner.left_behind.subscribe();
+    let mut let_in_by = shared.incarnations.inner.let_in_by.subscribe();
     loop {
         let reason = left_behind.borrow_and_update().clone();
         if let Some(reason) = reason {

@@ -37,7 +37,7 @@ use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
 use crate::host::clock::Clock;
 use crate::host::frames::{FRAME_BYTES_MAX, first_of};
-use crate::host::log_throttle::Repeated;
+use crate::host::log_throttle::LogThrottle;
 
 /// Pause before a broken connection is made again: doubles up to the last.
 const RECONNECT_PAUSE: (Duration, Duration) =
@@ -108,7 +108,7 @@ struct Inner {
     clock: Clock,
     catalog: Catalog,
     leases: Leases,
-    lives: Incarnations,
+    incarnations: Incarnations,
     greeting: Greeting,
     region: String,
     connect_timeout: Duration,
@@ -119,7 +119,7 @@ struct Inner {
     states: Mutex<BTreeMap<NodeId, PeerState>>,
     addresses: Mutex<BTreeMap<NodeId, Told>>,
     /// Why peers refuse this node, as it was said last.
-    refusals: Repeated<(NodeId, String)>,
+    refusals: LogThrottle<(NodeId, String)>,
     silences: Mutex<Silences>,
     offsets: Mutex<OffsetQuorum>,
     /// When most nodes were last at odds with this one's clock.
@@ -131,7 +131,7 @@ pub(crate) struct PeersConfig {
     pub(crate) clock: Clock,
     pub(crate) catalog: Catalog,
     pub(crate) leases: Leases,
-    pub(crate) lives: Incarnations,
+    pub(crate) incarnations: Incarnations,
     /// What this node says of itself first; class and receiver are filled in.
     pub(crate) greeting: Greeting,
     /// This node's region: decides by which of a peer's addresses it is reached.
@@ -143,14 +143,23 @@ pub(crate) struct PeersConfig {
 
 impl Peers {
     pub(crate) fn new(config: PeersConfig) -> Self {
-        let PeersConfig { net, clock, catalog, leases, lives, greeting, region, silence_max, stop } =
-            config;
+        let PeersConfig {
+            net,
+            clock,
+            catalog,
+            leases,
+            incarnations,
+            greeting,
+            region,
+            silence_max,
+            stop,
+        } = config;
         let inner = Inner {
             net,
             clock,
             catalog,
             leases,
-            lives,
+            incarnations,
             greeting,
             region,
             connect_timeout: silence_max,
@@ -160,7 +169,7 @@ impl Peers {
             channels: Mutex::default(),
             states: Mutex::default(),
             addresses: Mutex::default(),
-            refusals: Repeated::default(),
+            refusals: LogThrottle::default(),
             silences: Mutex::default(),
             offsets: Mutex::default(),
             at_odds: Mutex::default(),
@@ -537,7 +546,7 @@ impl Peers {
                     if self.inner.refusals.is_news((node, status.message().to_string())) {
                         tracing::warn!(peer = %node, address, reason = status.message(), "refused");
                     }
-                    self.inner.lives.turned_away(node, status.message());
+                    self.inner.incarnations.turned_away(node, status.message());
                 }
                 let reason = latitude_rpc::error_from_status(&status).message;
                 if (reason.contains("certificate") || reason.contains("TLS"))
@@ -577,7 +586,7 @@ impl Peers {
                     }
                     Ok(None) => return TransportError(format!("{node}: it closed the connection")),
                     Err(status) => {
-                        self.inner.lives.turned_away(node, status.message());
+                        self.inner.incarnations.turned_away(node, status.message());
                         return broken("broke", &status.message());
                     }
                 },
@@ -620,10 +629,10 @@ impl Peers {
             return Err(refused("it has left the cluster".into()));
         }
         if let Some(greeting) = frame.greeting.as_ref().filter(|greeting| greeting.node == node.0) {
-            self.inner.lives.meet(node, greeting).await.map_err(refused)?;
-            self.inner.lives.let_in(node);
+            self.inner.incarnations.meet(node, greeting).await.map_err(refused)?;
+            self.inner.incarnations.let_in(node);
         }
-        self.inner.lives.hear(node, &frame).map_err(refused)?;
+        self.inner.incarnations.hear(node, &frame).map_err(refused)?;
         self.heard(node);
         // The first frame of a connection: before any answer of the incarnation that speaks here counts.
         if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
@@ -682,7 +691,7 @@ impl Peers {
     pub(crate) fn frame(&self, messages: Vec<Message>) -> Frame {
         let Reading { physical_us, clock } = self.reading();
         let frame = Frame { physical_us, clock: clock.0, messages, ..Frame::default() };
-        self.inner.lives.sign(frame)
+        self.inner.incarnations.sign(frame)
     }
 }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::catalog;
 use crate::node::unary_peer;
-use crate::shared::{self, Beginning, Shared};
+use crate::shared::{self, Shared, StartupPhase};
 
 /// How often a clock that is in doubt is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -80,12 +80,12 @@ async fn wait(shared: &Shared, why: String, time: Duration) {
     if time.is_zero() {
         return;
     }
-    let beginning = Some(Beginning::Settling(why));
-    shared.beginning.send_if_modified(|now| {
-        let changed = *now != beginning;
+    let phase = Some(StartupPhase::Settling(why));
+    shared.phase.send_if_modified(|now| {
+        let changed = *now != phase;
         if changed {
-            tracing::info!(why = beginning.as_ref().map(Beginning::why), "not serving yet");
-            *now = beginning;
+            tracing::info!(why = phase.as_ref().map(StartupPhase::why), "not serving yet");
+            *now = phase;
         }
         changed
     });

@@ -45,7 +45,7 @@ async fn keep_right(shared: &Arc<Shared>) {
 async fn announce(shared: &Arc<Shared>, node: NodeId) {
     // A copy of the store must not lead the others away from the original.
     if shared.catalog.current().nodes().count() > 1 {
-        shared.lives.are_let_in().await;
+        shared.incarnations.are_let_in().await;
     }
     while let Err(error) = update(shared, node).await {
         tracing::warn!(%error, "the cluster does not know this node's new place yet");

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::admin::node_info;
 use crate::cluster::liveness::{is_live, patience};
 use crate::control::health::is_short_of_disk;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::{NO_PANIC, Shared};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -188,9 +188,9 @@ pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
 }
 
 /// Transfers each leadership to the voter that `choose` returns, if it returns one.
-async fn transfer_all(led: Vec<RangeHandle>, choose: impl Fn(&RangeHandle) -> Option<ReplicaId>) {
+async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<ReplicaId>) {
     let choose = &choose;
-    let transfer = |handle: RangeHandle| async move {
+    let transfer = |handle: Replica| async move {
         if let Some(to) = choose(&handle)
             && let Err(error) = handle.group.transfer_leader(to.node).await
         {
@@ -201,18 +201,14 @@ async fn transfer_all(led: Vec<RangeHandle>, choose: impl Fn(&RangeHandle) -> Op
 }
 
 /// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
-fn another_voter_runs(shared: &Shared, handle: &RangeHandle) -> bool {
+fn another_voter_runs(shared: &Shared, handle: &Replica) -> bool {
     let runs = |voter: &ReplicaId| !shared.peers().state(voter.node).has_ended();
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
 /// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
 /// with the longest log.
-fn heir(
-    shared: &Shared,
-    handle: &RangeHandle,
-    is_fit: impl Fn(NodeId) -> bool,
-) -> Option<ReplicaId> {
+fn heir(shared: &Shared, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()

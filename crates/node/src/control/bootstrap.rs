@@ -33,9 +33,9 @@ use crate::cluster::identity::{self, Membership, Plan};
 use crate::cluster::peers::{address_from, region_addresses};
 use crate::cluster::{incarnations, liveness, wall_clock};
 use crate::control::moves;
-use crate::host::log_throttle::Repeated;
+use crate::host::log_throttle::LogThrottle;
 use crate::kv::router::execute_meta;
-use crate::shared::{Beginning, NO_PANIC, Shared};
+use crate::shared::{NO_PANIC, Shared, StartupPhase};
 use crate::{admin, node};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -85,13 +85,13 @@ fn record_of(id: NodeId, who: &pb::IdentifyReply) -> Result<NodeRecord, Error> {
 /// is a cluster already.
 pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1::InitReply, Error> {
     let deadline = Instant::now() + patience;
-    let mut beginning = shared.beginning.subscribe();
-    let settled = beginning.wait_for(|_| check_settled(shared).is_ok());
+    let mut phase = shared.phase.subscribe();
+    let settled = phase.wait_for(|_| check_settled(shared).is_ok());
     let _ = timeout_at(deadline, settled).await;
     check_settled(shared)?;
     // A node that makes a cluster of itself may be told to at the same time.
     let alone = timeout_at(deadline, shared.founding.lock()).await;
-    let _alone = alone.map_err(|_| Beginning::Founding.error())?;
+    let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
     let planned = shared.identity.lock().expect(NO_PANIC).plan.clone();
     if let (Some(membership), None) = (shared.membership(), &planned) {
         // Another node may still be at it; a cluster is one once it serves.
@@ -552,7 +552,7 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 /// Looks for a cluster until this node is in one.
 pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
     let mut joined = shared.joined.subscribe();
-    let (started, failures) = (Instant::now(), Repeated::default());
+    let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
         let mut is_there = false;
         for address in &shared.config.join {
@@ -582,7 +582,7 @@ pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
             }
         }
         // Where no node is in a cluster a person must make one.
-        shared.beginning.send_replace(is_there.then_some(Beginning::Looking));
+        shared.phase.send_replace(is_there.then_some(StartupPhase::Looking));
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => return,

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cluster::catalog;
 use crate::cluster::liveness::is_live;
 use crate::control::members;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 use crate::shared::{NO_PANIC, Shared};
 
@@ -129,7 +129,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// Whether the log of a range says of its replicas what the record does.
-pub(crate) fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
+pub(crate) fn is_at_rest(record: &RangeRecord, handle: &Replica) -> bool {
     if record.next().is_some() || !record.leaving().is_empty() {
         return false;
     }
@@ -148,7 +148,7 @@ pub(crate) fn is_at_rest(record: &RangeRecord, handle: &RangeHandle) -> bool {
 
 /// Whether a node that has left for ever is not sealed yet. Its replica stays in the record while no node can replace
 /// it.
-fn has_lost_origin(directory: &Directory, handle: &RangeHandle) -> bool {
+fn has_lost_origin(directory: &Directory, handle: &Replica) -> bool {
     let origins = Arc::clone(&handle.group.origins().borrow());
     origins.iter().any(|origin| {
         origin.state < latitude_range::OriginState::Sealed && directory.is_gone(origin.node)
@@ -211,7 +211,7 @@ impl Changing {
     fn step(
         &mut self,
         shared: &Arc<Shared>,
-        handle: &RangeHandle,
+        handle: &Replica,
         directory: &Directory,
         record: &Arc<RangeRecord>,
     ) -> Vec<Working> {
@@ -274,7 +274,7 @@ impl Changing {
     fn ask(
         &mut self,
         shared: &Arc<Shared>,
-        handle: &RangeHandle,
+        handle: &Replica,
         record: &RangeRecord,
         configuration: &Configuration,
     ) -> Vec<Working> {
@@ -313,7 +313,7 @@ impl Changing {
     fn compare(
         &mut self,
         shared: &Shared,
-        handle: &RangeHandle,
+        handle: &Replica,
         directory: &Directory,
         record: &RangeRecord,
         configuration: &Configuration,

@@ -18,7 +18,7 @@ use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::liveness;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::quiescence;
 use crate::shared::Shared;
 
@@ -58,7 +58,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             continue;
         }
         let ranges = shared.awake_ranges();
-        lost.retain(|range, _| ranges.binary_search_by_key(range, RangeHandle::id).is_ok());
+        lost.retain(|range, _| ranges.binary_search_by_key(range, Replica::id).is_ok());
         let turn =
             NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * shared.peers().round_trip_max();
         let mut campaigns = Vec::new();
@@ -83,7 +83,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-async fn succeed(shared: &Shared, handle: &RangeHandle, lost: ReplicaId) {
+async fn succeed(shared: &Shared, handle: &Replica, lost: ReplicaId) {
     let (now, written) = (shared.clock.hybrid().peek(), handle.group.stamp_max().time);
     let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
     if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
@@ -110,7 +110,7 @@ fn report(shared: &Shared, awake_since: Instant) {
 }
 
 /// The leader of a range, if most of the voters do not hear it: of each set, while the configuration is joint.
-fn lost_leader(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
+fn lost_leader(shared: &Shared, handle: &Replica) -> Option<ReplicaId> {
     let leadership = handle.group.leadership();
     let leader = leadership.leader.filter(|_| leadership.token.is_none())?;
     let configuration = Arc::clone(&handle.group.configuration().borrow());
@@ -121,12 +121,12 @@ fn lost_leader(shared: &Shared, handle: &RangeHandle) -> Option<ReplicaId> {
 }
 
 /// Whether any voter promises a lease. One is enough: the leader may not know that the others have withdrawn theirs.
-fn may_be_leased(shared: &Shared, handle: &RangeHandle) -> bool {
+fn may_be_leased(shared: &Shared, handle: &Replica) -> bool {
     shared.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
 /// How many voters that are heard come before this node: the preferred leader is the first.
-fn place_in_line(shared: &Shared, handle: &RangeHandle) -> Option<u32> {
+fn place_in_line(shared: &Shared, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
     let directory = shared.catalog.current();
     let record = directory.range(handle.id()).unwrap_or(&handle.record);

@@ -24,8 +24,8 @@ pub(crate) async fn answer(
     let Some(handle) = handle else { return Ok(pb::MemberAnswer::default()) };
     // First: the members that are named up to there are known by then.
     let applied = handle.group.applied_position().0.index;
-    handle.know_members(shared.local());
-    shared.local().conclude_applied(&shared.catalog.current());
+    handle.know_members(shared.streams());
+    shared.streams().conclude_applied(&shared.catalog.current());
     // After a restart it is not less.
     shared.committer.durable().await.map_err(|error| error.to_string())?;
     let clock = shared.clock.hybrid().peek().0;
@@ -34,7 +34,7 @@ pub(crate) async fn answer(
     let gone = origins.iter().filter(|origin| directory.is_gone(origin.node));
     let held = gone.map(|origin| pb::HeldStream {
         origin: origin.node.0,
-        up_to: shared.local().hold_no_more(range, origin).0,
+        up_to: shared.streams().hold_no_more(range, origin).0,
     });
     Ok(pb::MemberAnswer { exists: true, applied, clock, held: held.collect() })
 }

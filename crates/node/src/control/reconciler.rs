@@ -28,10 +28,10 @@ pub(crate) use self::rebuild::report_damage;
 use crate::control::split;
 use crate::kv::request::RoutingKey;
 use crate::replica::closed_timestamps::{Closing, gone};
-use crate::replica::handle::{RangeHandle, RangeParts};
+use crate::replica::handle::{Replica, ReplicaParts};
 use crate::replica::proposer::Proposer;
-use crate::replica::single_flight::Questions;
-use crate::replica::stored::{Replicas, stage_replica};
+use crate::replica::single_flight::SingleFlight;
+use crate::replica::stored::{StoredReplicas, stage_replica};
 use crate::shared::{NO_PANIC, Shared};
 use crate::streams;
 
@@ -65,7 +65,8 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     let directory = shared.catalog.current();
     // First: a replica that is being made is in the store after this.
     give_up_expected(shared, node, &directory).await;
-    let mut replicas = Replicas::load(&*shared.engine, node).map_err(|error| error.to_string())?;
+    let mut replicas =
+        StoredReplicas::load(&*shared.engine, node).map_err(|error| error.to_string())?;
     if let Some(batch) = replicas.begin_to_note(&directory) {
         shared.engine.write(batch).map_err(|error| error.to_string())?;
     }
@@ -95,7 +96,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
         {
             continue;
         }
-        if !shared.lives.may_open(node, record) {
+        if !shared.incarnations.may_open(node, record) {
             all_may_open = false;
             continue;
         }
@@ -119,8 +120,8 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
         }
         open(shared, replica, record).await?;
     }
-    if all_may_open && shared.lives.trial().is_some() {
-        shared.engine.write(shared.lives.pass_trial()).map_err(|error| error.to_string())?;
+    if all_may_open && shared.incarnations.trial().is_some() {
+        shared.engine.write(shared.incarnations.pass_trial()).map_err(|error| error.to_string())?;
     }
     // An old directory may not know yet what is to be here.
     if directory.version() > 0 && replicas.may_grow_by(&directory) {
@@ -130,7 +131,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
                 replicas.has(record.id) || record.held().any(|held| held.node == node)
             })
         };
-        shared.local().give_up_all_but(may_open);
+        shared.streams().give_up_all_but(may_open);
         let is_due = |gap: &RangeMeta| may_open(gap.keyspace, &gap.span);
         shared
             .snapshots
@@ -154,7 +155,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
 /// base cannot be read is neither opened nor deleted.
 fn unrecorded(
     shared: &Shared,
-    replicas: &Replicas,
+    replicas: &StoredReplicas,
     directory: &Directory,
 ) -> BTreeMap<RangeId, Option<(ReplicaId, Arc<RangeRecord>)>> {
     let child = |(range, replica): (RangeId, ReplicaId)| {
@@ -191,7 +192,7 @@ async fn give_up_expected(shared: &Shared, node: NodeId, directory: &Directory) 
 /// Lets the leader of a range make a replica here, in the place of the stored one if there is one.
 pub(crate) fn expect(
     shared: &Arc<Shared>,
-    replicas: &Replicas,
+    replicas: &StoredReplicas,
     directory: &Directory,
     replica: ReplicaId,
     record: &RangeRecord,
@@ -254,7 +255,7 @@ fn meta_of(record: &RangeRecord) -> RangeMeta {
 /// Writes the first rows of a replica and makes them durable.
 async fn be_born(
     shared: &Shared,
-    replicas: &Replicas,
+    replicas: &StoredReplicas,
     directory: &Directory,
     replica: ReplicaId,
     record: &RangeRecord,
@@ -294,21 +295,21 @@ async fn open(
     );
     let (reads, read) = {
         let (group, wait) = (group.clone(), shared.config.settings.election_timeout_max);
-        Questions::new(ReadError::Stopped, move || {
+        SingleFlight::new(ReadError::Stopped, move || {
             let group = group.clone();
             async move { group.read_index(wait).await }.boxed()
         })
     };
     let (leased_reads, read_by_lease) = {
         let (group, leases) = (group.clone(), shared.leases.clone());
-        Questions::new(ReadError::Stopped, move || {
+        SingleFlight::new(ReadError::Stopped, move || {
             let (group, leases) = (group.clone(), leases.clone());
             async move { leases.read_index(&group, None).await }.boxed()
         })
     };
     let (closes, close) = {
         let (shared, range) = (Arc::clone(shared), record.id);
-        Questions::new(gone(), move || {
+        SingleFlight::new(gone(), move || {
             let shared = Arc::clone(&shared);
             async move { shared.range(range).ok_or_else(gone)?.close().await }.boxed()
         })
@@ -353,7 +354,7 @@ async fn open(
         tokio::spawn(async move { group.repeat_first_campaign().await })
     });
     let tasks = tasks.iter().chain(&campaign).map(tokio::task::JoinHandle::abort_handle).collect();
-    let handle = RangeHandle::new(RangeParts {
+    let handle = Replica::new(ReplicaParts {
         record: Arc::clone(record),
         group: group.clone(),
         proposer,
@@ -365,12 +366,12 @@ async fn open(
         tasks,
     });
     // Before a request can read here: a range without an overlay knows of no origin, and would wait for none.
-    handle.know_members(shared.local());
+    handle.know_members(shared.streams());
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
     // The range may have split since a replica that this one replaces claimed its keys.
-    shared.local().folded(record.id, &origins);
-    shared.local().open_range(record.id, &origins, is_new);
+    shared.streams().folded(record.id, &origins);
+    shared.streams().open_range(record.id, &origins, is_new);
     shared.ranges.write().expect(NO_PANIC).insert(record.id, handle.clone());
     // Ends with the group it follows.
     tokio::spawn(streams::follow_base(Arc::clone(shared), handle));
@@ -380,7 +381,7 @@ async fn open(
         shared.catalog.is_behind();
     }
     if replica.generation == CHILD_GENERATION {
-        let parent = shared.local().range_at(keyspace, RoutingKey::Below(record.span.start()));
+        let parent = shared.streams().range_at(keyspace, RoutingKey::Below(record.span.start()));
         if parent.and_then(|parent| shared.range(parent)).is_some_and(|parent| parent.leads()) {
             group.campaign_after_split().await;
         }
@@ -397,7 +398,7 @@ async fn open(
 /// has excluded it, and all that its node took is in the log by then.
 async fn bury(
     shared: &Shared,
-    replicas: &Replicas,
+    replicas: &StoredReplicas,
     directory: &Directory,
     range: RangeId,
     replica: ReplicaId,
@@ -405,7 +406,7 @@ async fn bury(
     let handle = shared.ranges.write().expect(NO_PANIC).remove(&range);
     shared.registry.remove(range);
     let mut batch = Batch::new();
-    shared.local().close_range(range);
+    shared.streams().close_range(range);
     if let Some(handle) = handle {
         handle.stop().await;
     }

@@ -31,7 +31,7 @@ use crate::control::moves::{self, WRITE_WITHIN};
 use crate::kv::request::RoutingKey;
 use crate::kv::router::{DEFAULT, find_range};
 use crate::replica::closed_timestamps::gone;
-use crate::replica::handle::{RangeHandle, no_quorum};
+use crate::replica::handle::{Replica, no_quorum};
 use crate::shared::Shared;
 
 pub(crate) use repair::keep;
@@ -116,7 +116,7 @@ pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Resu
 }
 
 /// The split of a range as it is now, without the child's id; or why the range cannot split.
-fn check(shared: &Shared, handle: &RangeHandle, at: Key) -> Result<Split, Error> {
+fn check(shared: &Shared, handle: &Replica, at: Key) -> Result<Split, Error> {
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
     match shared.peers().lowest_level(shared.node()?) {

@@ -12,15 +12,15 @@ const EVERY: Duration = Duration::from_secs(60);
 
 /// When each thing was last logged.
 #[derive(Debug)]
-pub(crate) struct Repeated<T>(Mutex<BTreeMap<T, Instant>>);
+pub(crate) struct LogThrottle<T>(Mutex<BTreeMap<T, Instant>>);
 
-impl<T> Default for Repeated<T> {
+impl<T> Default for LogThrottle<T> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<T: Ord> Repeated<T> {
+impl<T: Ord> LogThrottle<T> {
     /// Whether to log this now: it was not logged in the last minute.
     pub(crate) fn is_news(&self, what: T) -> bool {
         let mut logged = self.0.lock().expect(NO_PANIC);
@@ -39,7 +39,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_same_is_logged_once_a_minute() {
-        let repeated = Repeated::default();
+        let repeated = LogThrottle::default();
         assert!(repeated.is_news("a") && !repeated.is_news("a") && repeated.is_news("b"));
         tokio::time::advance(EVERY).await;
         assert!(repeated.is_news("a"));

@@ -27,7 +27,7 @@ use crate::api::metrics::certificates::Certificates;
 use crate::api::metrics::gauges::Readings;
 use crate::api::metrics::hot_keys::Heat;
 use crate::api::metrics::process::Process;
-use crate::auth::access::Asker;
+use crate::auth::access::Principal;
 use crate::shared::{NO_PANIC, Shared};
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -287,13 +287,13 @@ impl Metrics {
     pub(crate) fn render(
         &self,
         shared: &Shared,
-        asker: Option<&Asker>,
+        principal: Option<&Principal>,
         health: Option<&v1::ClusterHealth>,
     ) -> String {
         let registry = self.registry.lock().expect(NO_PANIC);
         self.readings.refresh(shared, health);
         self.certificates.refresh(shared);
-        self.heat.refresh(shared, asker);
+        self.heat.refresh(shared, principal);
         // Its names have no prefix.
         let mut process = Registry::default();
         process.register_collector(Box::new(Process));

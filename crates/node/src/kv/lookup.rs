@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::catalog;
 use crate::cluster::peers::Peers;
 use crate::kv::router::DEFAULT;
-use crate::shared::{Beginning, NO_PANIC, Shared};
+use crate::shared::{NO_PANIC, Shared, StartupPhase};
 
 /// A call without a deadline waits so long for a refresh, and so many round trips.
 ///
@@ -58,7 +58,7 @@ pub(crate) async fn keyspace_until(
     let found = directory.keyspace(name, known).cloned();
     // Every cluster has that one, from the end of its founding on: what lacks it is not the whole directory.
     if found.is_err() && directory.keyspace(DEFAULT, None).is_err() {
-        return Err(Beginning::Learning.error());
+        return Err(StartupPhase::Learning.error());
     }
     if found.is_err() && !is_current {
         let message = format!(

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::kv::request::{Operation, Request};
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::{NO_PANIC, Shared};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(crate) struct Meters {
 }
 
 /// Counts a request that a replica here has served.
-pub(crate) fn count(shared: &Shared, handle: &RangeHandle, request: &Request) {
+pub(crate) fn count(shared: &Shared, handle: &Replica, request: &Request) {
     if handle.id() == RangeId::META {
         return;
     }
@@ -107,11 +107,7 @@ impl Meters {
     }
 
     /// Reads a replica's meter, if it has one that has measured its present span.
-    pub(crate) fn read<T>(
-        &self,
-        handle: &RangeHandle,
-        read: impl FnOnce(&Meter) -> T,
-    ) -> Option<T> {
+    pub(crate) fn read<T>(&self, handle: &Replica, read: impl FnOnce(&Meter) -> T) -> Option<T> {
         let shard = self.shard(handle.id());
         let (epoch, meter) = shard.get(&handle.id())?;
         (*epoch == handle.group.epoch()).then(|| read(meter))

@@ -38,7 +38,8 @@ pub(crate) fn session_of_own_writes(
         return None;
     }
 
-    let last = shared.local().own_beside(keyspace.id, request.routing_key(), || request.span())?;
+    let last =
+        shared.streams().own_beside(keyspace.id, request.routing_key(), || request.span())?;
     let mut session = Token::new(shared.cluster()?);
     session.ask_folded(shared.node().ok()?, last);
     Some(session)
@@ -58,12 +59,17 @@ impl Serving<'_> {
         loop {
             let missing = {
                 let origins = origins.borrow_and_update();
-                self.shared.local().own_unfolded(self.handle.id(), &origins.span, &origins, needed)
+                self.shared.streams().own_unfolded(
+                    self.handle.id(),
+                    &origins.span,
+                    &origins,
+                    needed,
+                )
             };
             let Some(missing) = missing else { return Ok(()) };
             Mark::FoldedForRead.hit();
             let folded = async {
-                self.shared.local().propose_fold(self.handle.id(), needed.clone()).await?;
+                self.shared.streams().propose_fold(self.handle.id(), needed.clone()).await?;
                 // Applied soon, or not at all: then it is proposed again.
                 drop(timeout(LOOK_AGAIN, origins.changed()).await);
                 Ok::<(), Error>(())
@@ -82,7 +88,7 @@ impl Serving<'_> {
             return Ok(());
         }
         Mark::FoldedForWrite.hit();
-        let proposed = self.shared.local().propose_fold(self.handle.id(), needed.clone());
+        let proposed = self.shared.streams().propose_fold(self.handle.id(), needed.clone());
         match timeout_at(self.fold_by(), proposed).await {
             Ok(proposed) => proposed,
             Err(_) => {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::liveness::{is_mute, patience, silence};
 use crate::control::failover::SILENT_AFTER;
-use crate::replica::handle::{RangeHandle, no_quorum};
+use crate::replica::handle::{Replica, no_quorum};
 use crate::shared::Shared;
 
 /// A waiting request checks for a lost quorum after this time. A read under a lease is answered before.
@@ -22,7 +22,7 @@ const FIRST_CHECK: Duration = Duration::from_millis(20);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The `NO_QUORUM` error for the range of a replica, if this node knows that the range has no quorum.
-pub(crate) fn missing(shared: &Shared, handle: &RangeHandle) -> Option<Error> {
+pub(crate) fn missing(shared: &Shared, handle: &Replica) -> Option<Error> {
     let group = &handle.group;
     if group.leads_without_quorum() {
         return Some(handle.no_quorum(group.status().silent_voters()));
@@ -48,7 +48,7 @@ pub(crate) fn missing_by_record(shared: &Shared, record: &RangeRecord) -> Option
 }
 
 /// Resolves with the `NO_QUORUM` error once the quorum is known to be missing, or with `None` at `until`.
-pub(crate) async fn lost(shared: &Shared, handle: &RangeHandle, until: Instant) -> Option<Error> {
+pub(crate) async fn lost(shared: &Shared, handle: &Replica, until: Instant) -> Option<Error> {
     let mut wait = FIRST_CHECK;
     loop {
         sleep_until(until.min(Instant::now() + wait)).await;

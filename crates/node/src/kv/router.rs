@@ -26,7 +26,7 @@ use tracing::Instrument;
 
 use self::local_replica::serve;
 use self::search::{Next, Search};
-use crate::auth::access::{self, Asker};
+use crate::auth::access::{self, Principal};
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
 use crate::cluster::catalog::meta_keyspace;
@@ -36,7 +36,7 @@ use crate::kv::own_writes::session_of_own_writes;
 use crate::kv::request::{Request, RoutingKey, WriteId, timeout_of};
 use crate::kv::serve::{Answer, give_up_at};
 use crate::kv::{lookup, meters};
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::shared::{OwnId, Shared};
 
@@ -50,21 +50,22 @@ pub(crate) const DEFAULT: &str = "default";
 /// The command and the request are passed down by reference: each level would hold two copies in its future.
 pub(crate) async fn execute(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     command: &mut v1::Command,
 ) -> v1::Reply {
     let started = Instant::now();
     let tag = command.tag;
     let mut asked = Asked::of(command);
-    let result = metered(shared, asker, command, started, &mut asked).await;
-    let mut reply =
-        match result.inspect_err(|error| access_log::call(shared, asker, "command", Some(error))) {
-            Ok(reply) => reply,
-            Err(error) => v1::Reply {
-                result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-                ..v1::Reply::default()
-            },
-        };
+    let result = metered(shared, principal, command, started, &mut asked).await;
+    let mut reply = match result
+        .inspect_err(|error| access_log::call(shared, principal, "command", Some(error)))
+    {
+        Ok(reply) => reply,
+        Err(error) => v1::Reply {
+            result: Some(v1::reply::Result::Error(error_to_pb(&error))),
+            ..v1::Reply::default()
+        },
+    };
     reply.tag = tag;
     // Until it has settled the clock stands at its durable bound, seconds ahead, and clients name writes by it.
     if shared.clock.is_settled() {
@@ -78,18 +79,18 @@ pub(crate) async fn execute(
 /// Serves a command within the limits of its user.
 async fn metered(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     command: &mut v1::Command,
     started: Instant,
     asked: &mut Asked,
 ) -> Result<v1::Reply, Error> {
-    asker.confirm(shared)?;
-    let quota = Quota::of(shared, asker);
+    principal.confirm(shared)?;
+    let quota = Quota::of(shared, principal);
     if let Some(quota) = &quota {
         let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
         quota.admit(shared, bytes).await?;
     }
-    let reply = admitted(shared, asker, command, started, asked).await?;
+    let reply = admitted(shared, principal, command, started, asked).await?;
     if let Some(quota) = &quota {
         quota.charge(shared, &reply);
     }
@@ -98,7 +99,7 @@ async fn metered(
 
 async fn admitted(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     command: &mut v1::Command,
     started: Instant,
     asked: &mut Asked,
@@ -127,8 +128,9 @@ async fn admitted(
     let keyspace = lookup::keyspace_until(shared, name, known, until).await?;
     let mut request = parse(shared, command.clone(), &keyspace, started)?;
     asked.at(request.level_asked);
-    let allowed = access::check_command(asker, &request, &keyspace.name, &shared.catalog.current());
-    access_log::command(asker, &request, &keyspace.name, &allowed);
+    let allowed =
+        access::check_command(principal, &request, &keyspace.name, &shared.catalog.current());
+    access_log::command(principal, &request, &keyspace.name, &allowed);
     allowed?;
     if let Some(session) = &request.session {
         let until = until();
@@ -337,7 +339,7 @@ async fn route_anywhere(
 }
 
 /// The leader of a range in which an election is under way, as soon as there is one; `None`: it takes long.
-async fn next_leader(here: &RangeHandle, deadline: Instant) -> Option<ReplicaId> {
+async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
     let until = deadline.min(Instant::now() + ELECTED_WITHIN);
     let mut known = here.group.leadership();
     while known.leader.is_none() {

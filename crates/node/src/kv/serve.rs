@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::control::reconciler;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::shared::Shared;
 
@@ -37,7 +37,7 @@ pub(crate) struct Answer {
 /// A request being served here.
 pub(super) struct Serving<'a> {
     pub(super) shared: &'a Arc<Shared>,
-    pub(super) handle: &'a RangeHandle,
+    pub(super) handle: &'a Replica,
     pub(super) request: &'a Request,
     pub(super) started: Instant,
 }
@@ -45,7 +45,7 @@ pub(super) struct Serving<'a> {
 /// Serves a request from this node's replica.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
-    handle: &RangeHandle,
+    handle: &Replica,
     request: &Request,
     started: Instant,
 ) -> Result<Answer, Error> {
@@ -73,7 +73,7 @@ pub(crate) async fn serve(
     }
     meters::count(shared, handle, request);
     if let Some(session) = &mut answer.session {
-        let here = shared.local();
+        let here = shared.streams();
         let replicas = here.applied_by_all();
         session.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
     }
@@ -93,7 +93,7 @@ impl Serving<'_> {
     pub(super) fn past(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
-        let here = self.shared.local();
+        let here = self.shared.streams();
         let replicas = here.applied_by_all();
         past.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
         past
@@ -172,7 +172,7 @@ pub(crate) fn give_up_at(shared: &Shared, deadline: Instant, started: Instant) -
 
 /// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve
 /// the request.
-fn explained(shared: &Shared, handle: &RangeHandle, error: Error) -> Error {
+fn explained(shared: &Shared, handle: &Replica, error: Error) -> Error {
     if !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
         return error;
     }

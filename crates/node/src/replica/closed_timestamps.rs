@@ -20,7 +20,7 @@ use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::proposer::not_leader;
-use crate::replica::single_flight::Questions;
+use crate::replica::single_flight::SingleFlight;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How often closed timestamps in use are refreshed.
@@ -37,7 +37,7 @@ const UNREAD_MAX: usize = 16;
 /// The closed timestamps of one replica. Cheap to clone; all clones are the same.
 #[derive(Clone)]
 pub(crate) struct Closing {
-    questions: Questions<Closed, Error>,
+    questions: SingleFlight<Closed, Error>,
     state: Arc<Mutex<State>>,
 }
 
@@ -67,7 +67,7 @@ impl Closing {
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let state: Arc<Mutex<State>> = Arc::default();
         let learn = Arc::clone(&state);
-        let (questions, run) = Questions::new(gone(), move || {
+        let (questions, run) = SingleFlight::new(gone(), move || {
             let (shared, learn) = (Arc::clone(&shared), Arc::clone(&learn));
             async move {
                 let closed = ask(&shared, range).await?;

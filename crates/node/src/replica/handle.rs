@@ -16,44 +16,44 @@ use tokio::task::AbortHandle;
 use crate::cluster::leases::Leases;
 use crate::replica::closed_timestamps::Closing;
 use crate::replica::proposer::{Proposer, not_leader};
-use crate::replica::single_flight::Questions;
-use crate::streams::Local;
+use crate::replica::single_flight::SingleFlight;
+use crate::streams::Streams;
 
 /// One replica of this node. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct RangeHandle(Arc<RangeParts>);
+pub(crate) struct Replica(Arc<ReplicaParts>);
 
 // Each request clones a handle several times.
-const _: () = assert!(size_of::<RangeHandle>() == size_of::<usize>());
+const _: () = assert!(size_of::<Replica>() == size_of::<usize>());
 
 /// What the handles of a replica share.
-pub(crate) struct RangeParts {
+pub(crate) struct ReplicaParts {
     /// As it was when the replica was opened: its replicas, span and epoch may be others by now.
     pub(crate) record: Arc<RangeRecord>,
     pub(crate) group: Group,
     pub(crate) proposer: Proposer,
     /// Read indexes.
-    pub(crate) reads: Questions<u64, ReadError>,
+    pub(crate) reads: SingleFlight<u64, ReadError>,
     /// Whether the lease holds, and the read index if it does.
-    pub(crate) leased_reads: Questions<Option<u64>, ReadError>,
+    pub(crate) leased_reads: SingleFlight<Option<u64>, ReadError>,
     /// Closed timestamps, while this replica leads.
-    pub(crate) closes: Questions<(LogPosition, Timestamp), Error>,
+    pub(crate) closes: SingleFlight<(LogPosition, Timestamp), Error>,
     pub(crate) leases: Leases,
     pub(crate) closing: Closing,
     /// Its loops.
     pub(crate) tasks: Arc<[AbortHandle]>,
 }
 
-impl Deref for RangeHandle {
-    type Target = RangeParts;
+impl Deref for Replica {
+    type Target = ReplicaParts;
 
-    fn deref(&self) -> &RangeParts {
+    fn deref(&self) -> &ReplicaParts {
         &self.0
     }
 }
 
-impl RangeHandle {
-    pub(crate) fn new(parts: RangeParts) -> Self {
+impl Replica {
+    pub(crate) fn new(parts: ReplicaParts) -> Self {
         Self(Arc::new(parts))
     }
 
@@ -72,17 +72,17 @@ impl RangeHandle {
     }
 
     /// Has the range's members counted, as its log names them here.
-    pub(crate) fn know_members(&self, local: &Local) {
+    pub(crate) fn know_members(&self, streams: &Streams) {
         let configuration = Arc::clone(&self.group.configuration().borrow());
         let members = configuration.members();
         if !self.has_streams() {
-            local.expect_no_streams(self.id());
+            streams.expect_no_streams(self.id());
         } else if members.is_empty() {
             // Not even the range's first entry is applied.
-            local.expect_members(self.id());
+            streams.expect_members(self.id());
         } else {
             let nodes = members.into_iter().map(|member| member.node);
-            local.know_members(self.id(), configuration.at(), nodes);
+            streams.know_members(self.id(), configuration.at(), nodes);
         }
     }
 
@@ -180,7 +180,7 @@ impl RangeHandle {
     /// The time is taken first, between two entries of this leader's. The round that follows shows that a
     /// quorum has heard from this leadership when its clock was there, so that every later leader stamps
     /// above; and by the end everything this leader had stamped is applied here. An error if this replica
-    /// does not lead, or is not known to. [`RangeParts::closes`] does it for many at once.
+    /// does not lead, or is not known to. [`ReplicaParts::closes`] does it for many at once.
     pub(crate) async fn close(&self) -> Result<(LogPosition, Timestamp), Error> {
         let section = self.proposer.section().await?;
         let round = async {

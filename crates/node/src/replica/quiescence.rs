@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::cluster::liveness::{is_live, is_mute, others};
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::{NO_PANIC, Shared};
 
 /// How often a loop visits the quiet replicas too.
@@ -21,7 +21,7 @@ pub(crate) struct Visits {
 
 impl Visits {
     /// The replicas that are awake; all of them at first, after a change of the directory, and once a minute.
-    pub(crate) fn next(&mut self, shared: &Shared) -> Vec<RangeHandle> {
+    pub(crate) fn next(&mut self, shared: &Shared) -> Vec<Replica> {
         let version = shared.catalog.current().version();
         if self.all.is_some_and(|(at, seen)| seen == version && at.elapsed() < ALL_EVERY) {
             return shared.awake_ranges();
@@ -47,7 +47,7 @@ pub(crate) fn follow_nodes(shared: &Shared) {
 
 impl Shared {
     /// The node's replicas that are not quiet.
-    pub(crate) fn awake_ranges(&self) -> Vec<RangeHandle> {
+    pub(crate) fn awake_ranges(&self) -> Vec<Replica> {
         let awake = self.registry.awake();
         let ranges = self.ranges.read().expect(NO_PANIC);
         awake.iter().filter_map(|range| ranges.get(range).cloned()).collect()

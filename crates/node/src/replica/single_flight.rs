@@ -26,19 +26,19 @@ use tokio::time::{Instant, sleep_until};
 type Waiter<T, E> = Option<oneshot::Sender<Result<T, E>>>;
 
 /// One kind of question about one range. Cheap to clone; clones share their rounds.
-pub(crate) struct Questions<T, E> {
+pub(crate) struct SingleFlight<T, E> {
     queue: mpsc::UnboundedSender<Waiter<T, E>>,
     /// The error once the loop has ended.
     gone: E,
 }
 
-impl<T, E: Clone> Clone for Questions<T, E> {
+impl<T, E: Clone> Clone for SingleFlight<T, E> {
     fn clone(&self) -> Self {
         Self { queue: self.queue.clone(), gone: self.gone.clone() }
     }
 }
 
-impl<T: Clone + Send + 'static, E: Clone + Send + 'static> Questions<T, E> {
+impl<T: Clone + Send + 'static, E: Clone + Send + 'static> SingleFlight<T, E> {
     /// The questions, and the loop that the caller must run for them. `ask` asks one.
     pub(crate) fn new(
         gone: E,
@@ -126,10 +126,10 @@ mod tests {
     const TAKES: Duration = Duration::from_millis(100);
 
     /// Questions whose answer is how many were asked before, and that count.
-    fn counted() -> (Questions<u32, ()>, Arc<AtomicU32>) {
+    fn counted() -> (SingleFlight<u32, ()>, Arc<AtomicU32>) {
         let asked = Arc::new(AtomicU32::new(0));
         let count = Arc::clone(&asked);
-        let (questions, run) = Questions::new((), move || {
+        let (questions, run) = SingleFlight::new((), move || {
             let turn = count.fetch_add(1, Ordering::Relaxed);
             async move {
                 sleep(TAKES).await;
@@ -185,7 +185,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn once_nobody_asks_any_more_whoever_waits_is_told() {
-        let (questions, run) = Questions::<(), _>::new("gone", || std::future::pending().boxed());
+        let (questions, run) =
+            SingleFlight::<(), _>::new("gone", || std::future::pending().boxed());
         let run = tokio::spawn(run);
         let waits = tokio::spawn({
             let questions = questions.clone();

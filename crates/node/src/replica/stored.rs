@@ -26,14 +26,14 @@ use crate::cluster::identity::IdentityError;
 
 /// The replicas a store holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Replicas {
+pub(crate) struct StoredReplicas {
     stored: BTreeMap<RangeId, ReplicaId>,
     /// The version of the newest directory by which they were changed; `None`: a version of Latitude that did not note
     /// it made them, so any of them may be newer than any directory.
     changed_by: Option<u64>,
 }
 
-impl Replicas {
+impl StoredReplicas {
     /// Reads the rows of the node `node`.
     pub(crate) fn load(view: &dyn View, node: NodeId) -> Result<Self, IdentityError> {
         let mut stored = BTreeMap::new();
@@ -220,12 +220,16 @@ mod tests {
         }
 
         /// The replicas as a node finds them that hears of this directory.
-        fn replicas(&self, directory: &Directory) -> Replicas {
-            let mut replicas = Replicas::load(&self.0, NODE).unwrap();
+        fn replicas(&self, directory: &Directory) -> StoredReplicas {
+            let mut replicas = StoredReplicas::load(&self.0, NODE).unwrap();
             if let Some(batch) = replicas.begin_to_note(directory) {
                 self.0.write(batch).unwrap();
             }
-            assert_eq!(Replicas::load(&self.0, NODE).unwrap(), replicas, "what is noted is read");
+            assert_eq!(
+                StoredReplicas::load(&self.0, NODE).unwrap(),
+                replicas,
+                "what is noted is read"
+            );
             replicas
         }
 

@@ -19,7 +19,7 @@ use latitude_storage::{Batch, Column, Engine, key};
 use latitude_streams::{Applied, Members};
 use latitude_types::{CommitTimestamp, NodeId, RangeId, Timestamp};
 
-use super::Local;
+use super::Streams;
 use super::checkpoint::Standing;
 
 /// How far logs are applied, here and elsewhere.
@@ -120,7 +120,7 @@ impl Logs {
     }
 }
 
-impl Local {
+impl Streams {
     /// How far the log of a range must be applied before a session is served, because an earlier incarnation of this
     /// node has told that it is.
     pub(crate) fn log_told(&self, range: RangeId) -> CommitTimestamp {

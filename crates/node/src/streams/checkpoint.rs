@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::applied::{self, Logs};
-use super::{Local, State};
-use crate::replica::handle::RangeHandle;
+use super::{State, Streams};
+use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 use crate::shared::Shared;
 
@@ -148,20 +148,20 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = sleep(NOTE_EVERY) => {}
         }
         let directory = shared.catalog.current();
-        shared.local().state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
-        let shares = |handle: &RangeHandle| handle.has_streams() && handle.replica_count() > 1;
+        shared.streams().state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
+        let shares = |handle: &Replica| handle.has_streams() && handle.replica_count() > 1;
         let here = visits.next(&shared).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
         // What cannot be noted now is not told yet.
-        if let Err(error) = shared.local().note(logs).await {
+        if let Err(error) = shared.streams().note(logs).await {
             tracing::warn!(%error, "how far local writes of other nodes are held cannot be noted");
             visits = Visits::default();
         }
-        shared.local().conclude_applied(&directory);
+        shared.streams().conclude_applied(&directory);
     }
 }
 
-impl Local {
+impl Streams {
     /// The log of a range, as applied here up to this index at least, names these members: they count from now on in
     /// what is said to be everywhere. Only for ranges in which there can be local writes.
     pub(crate) fn know_members(
@@ -380,7 +380,7 @@ fn decode_marks(row: &[u8]) -> Result<Vec<(NodeId, Timestamp)>, String> {
 mod tests {
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
-    use super::super::testing::{HERE, local, origins};
+    use super::super::testing::{HERE, origins, streams};
     use super::*;
 
     /// A keyspace is created, and written to at once.
@@ -391,26 +391,26 @@ mod tests {
         let mut batch = Batch::new();
         batch.put(Column::Node, key::node::replica(RangeId(3)), vec![0, 0, 0, 1]);
         engine.write(batch).expect("there is room");
-        let local = local(&(Arc::new(engine) as Arc<dyn Engine>));
+        let streams = streams(&(Arc::new(engine) as Arc<dyn Engine>));
         let open = |range, nodes: &[NodeId]| {
-            local.know_members(range, 0, nodes.iter().copied());
-            local.open_range(range, &origins(range, &[]), true);
+            streams.know_members(range, 0, nodes.iter().copied());
+            streams.open_range(range, &origins(range, &[]), true);
         };
         let hear = |node, shown| {
             let told = Told { shown: Timestamp(shown), held: Timestamp(shown), ..Told::default() };
-            local.hear(node, told, Arc::default());
+            streams.hear(node, told, Arc::default());
         };
         hear(known, 70);
-        assert_eq!(local.stable(HERE), Timestamp::ZERO, "a replica is not open yet");
+        assert_eq!(streams.stable(HERE), Timestamp::ZERO, "a replica is not open yet");
         open(RangeId(3), &[HERE, known]);
-        assert_eq!(local.stable(HERE), Timestamp(70));
+        assert_eq!(streams.stable(HERE), Timestamp(70));
         open(RangeId(5), &[new, HERE]);
         let nothing = (Timestamp::ZERO, Timestamp::ZERO);
-        assert_eq!((local.stable(HERE), local.state().held_by_all()), nothing);
+        assert_eq!((streams.stable(HERE), streams.state().held_by_all()), nothing);
         hear(new, 30);
-        assert_eq!(local.stable(HERE), Timestamp(30));
-        local.know_members(RangeId(5), 9, [HERE]);
-        assert_eq!(local.stable(HERE), Timestamp(70), "it is no member any more");
+        assert_eq!(streams.stable(HERE), Timestamp(30));
+        streams.know_members(RangeId(5), 9, [HERE]);
+        assert_eq!(streams.stable(HERE), Timestamp(70), "it is no member any more");
     }
 
     #[test]

@@ -8,11 +8,11 @@ use latitude_consistency::{Demand, closed_up_to, demand};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
 
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
 
 /// The replicas here that do not have yet what `past` follows of the logs.
-pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<RangeHandle> {
+pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<Replica> {
     if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
     }
@@ -20,12 +20,12 @@ pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<RangeHandl
 }
 
 /// What `past` requires of a replica's log.
-pub(crate) fn demand_of(shared: &Shared, handle: &RangeHandle, past: &Dependencies) -> Demand {
+pub(crate) fn demand_of(shared: &Shared, handle: &Replica, past: &Dependencies) -> Demand {
     Logs::here(shared).demand(handle, past)
 }
 
 /// Whether a replica has the first key of a range. That key never changes.
-fn has_start(handle: &RangeHandle, record: &RangeRecord) -> bool {
+fn has_start(handle: &Replica, record: &RangeRecord) -> bool {
     handle.record.keyspace == record.keyspace && handle.group.span().contains(record.span.start())
 }
 
@@ -34,7 +34,7 @@ struct Logs<'a> {
     shared: &'a Shared,
     directory: Arc<Directory>,
     /// Looked up once the first dependency set asks for all of them.
-    all: OnceCell<Vec<RangeHandle>>,
+    all: OnceCell<Vec<Replica>>,
 }
 
 impl<'a> Logs<'a> {
@@ -46,7 +46,7 @@ impl<'a> Logs<'a> {
         self.unmet(past).next().is_none()
     }
 
-    fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = RangeHandle> + 'b> {
+    fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
         let shared = self.shared;
         let is_placed = |range: RangeId| match self.directory.range(range) {
             // No other replica here has the keys of a range that was never a child, or of one that is here.
@@ -80,7 +80,7 @@ impl<'a> Logs<'a> {
             .is_some_and(|handle| has_start(&handle, record))
     }
 
-    fn demand(&self, handle: &RangeHandle, past: &Dependencies) -> Demand {
+    fn demand(&self, handle: &Replica, past: &Dependencies) -> Demand {
         demand(past, handle.id(), |range| match self.directory.range(range) {
             Some(record) => Some(has_start(handle, record)),
             None => self.shared.range(range).map(|_| false),
@@ -90,8 +90,8 @@ impl<'a> Logs<'a> {
 
 /// The replicas here that do not have yet what an earlier incarnation of this node has told of their logs, so that no
 /// dependency set need say it.
-pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
-    let told = shared.local().logs_told().into_iter();
+pub(crate) fn behind_told(shared: &Shared) -> Vec<Replica> {
+    let told = shared.streams().logs_told().into_iter();
     let told = told.filter_map(|(range, told)| Some((shared.range(range)?, told)));
     told.filter(|(handle, told)| {
         !has_logs(handle, Demand { own: *told, floor: CommitTimestamp::ZERO })
@@ -101,7 +101,7 @@ pub(crate) fn behind_told(shared: &Shared) -> Vec<RangeHandle> {
 }
 
 /// Whether a replica has what is demanded of its log and knows that nothing else can come below.
-pub(crate) fn has_logs(handle: &RangeHandle, Demand { own, floor }: Demand) -> bool {
+pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool {
     let needed = own.max(floor);
     let (at, applied) = handle.group.applied_position();
     if needed <= applied {
@@ -122,13 +122,13 @@ impl Shared {
             return;
         }
         let logs = Logs::here(self);
-        self.local().advance(|past| logs.are_met(past));
+        self.streams().advance(|past| logs.are_met(past));
     }
 }
 
 /// Follows what happens to a replica's base: what is folded leaves the overlay, and may let others be shown.
-/// [`Local::open_range`](super::Local::open_range) was called before a request could reach the replica.
-pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
+/// [`Streams::open_range`](super::Streams::open_range) was called before a request could reach the replica.
+pub(crate) async fn follow_base(shared: Arc<Shared>, handle: Replica) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
     let mut epoch = handle.record.epoch;
@@ -141,14 +141,14 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
                 if changed.is_err() {
                     return;
                 }
-                handle.know_members(shared.local());
+                handle.know_members(shared.streams());
             }
             changed = origins.changed() => {
                 if changed.is_err() {
                     return;
                 }
                 let now = Arc::clone(&origins.borrow_and_update());
-                shared.local().folded(handle.id(), &now);
+                shared.streams().folded(handle.id(), &now);
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
                     // The keys that it gave away may belong elsewhere by now.
                     shared.reconcile.notify_one();
@@ -159,11 +159,11 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: RangeHandle) {
                 if applied.is_err() {
                     return;
                 }
-                if shared.local().is_apart(handle.id()) && handle.leads() {
+                if shared.streams().is_apart(handle.id()) && handle.leads() {
                     let now = Arc::clone(&origins.borrow());
-                    shared.local().lead(handle.id(), &now);
+                    shared.streams().lead(handle.id(), &now);
                 }
-                if shared.local().is_blocked() {
+                if shared.streams().is_blocked() {
                     shared.show_what_may_be();
                 }
             }
@@ -179,7 +179,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => return,
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
-        let blocked = shared.local().blocked();
+        let blocked = shared.streams().blocked();
         if blocked.is_empty() {
             continue;
         }

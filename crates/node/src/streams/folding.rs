@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::batching::FOLDS;
 use super::thin::STREAMED_WITHIN;
-use super::{Local, State};
-use crate::replica::handle::RangeHandle;
+use super::{State, Streams};
+use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::replica::quiescence::Visits;
 use crate::shared::Shared;
@@ -80,7 +80,7 @@ enum Settled {
     Origins(RangeId, Result<(), Error>),
 }
 
-impl Local {
+impl Streams {
     /// Has local writes up to these origin timestamps proposed for folding by this node, which leads the range. When it
     /// resolves the fold is ahead of all that is proposed after, and may still fail.
     pub(crate) async fn propose_fold(
@@ -109,7 +109,7 @@ impl Folder {
     pub(crate) async fn run(mut self, shared: Arc<Shared>) {
         let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
         let mut settling = FuturesUnordered::new();
-        let mut changes = shared.local().changes();
+        let mut changes = shared.streams().changes();
         let mut visits = Visits::default();
         let mut looked = Instant::now();
         loop {
@@ -130,13 +130,13 @@ impl Folder {
             changes.mark_unchanged();
             let look_at_all = looked.elapsed() >= LOOK_EVERY;
             let mut due =
-                shared.local().unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
+                shared.streams().unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
             due.extend(
                 ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
             );
             if look_at_all {
                 looked = Instant::now();
-                due.extend(visits.next(&shared).iter().map(RangeHandle::id));
+                due.extend(visits.next(&shared).iter().map(Replica::id));
             }
             for handle in due.iter().filter_map(|range| shared.range(*range)) {
                 settling.extend(ranges.entry(handle.id()).or_default().step(&shared, &handle));
@@ -183,7 +183,7 @@ impl Folds {
     }
 
     /// Proposes what there is to propose.
-    fn step(&mut self, shared: &Arc<Shared>, handle: &RangeHandle) -> Vec<Settling> {
+    fn step(&mut self, shared: &Arc<Shared>, handle: &Replica) -> Vec<Settling> {
         let range = handle.id();
         let leadership = handle.group.leadership();
         if leadership.token != self.token {
@@ -213,7 +213,7 @@ impl Folds {
             // An origin that is to stop reports by its stream when it has.
             let of = origin.admission();
             handle.group.wake();
-            match shared.local().stopped_at(range, of) {
+            match shared.streams().stopped_at(range, of) {
                 Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
                 Some(at) => need.raise(origin.node, at),
                 None => {}
@@ -229,14 +229,14 @@ impl Folds {
         self.gathers_until.take_if(|until| *until <= Instant::now());
         let is_due = self.gathers_until.is_none() || self.is_urgent();
         if may_propose && is_due && self.under_way < UNDER_WAY {
-            let local = shared.local();
+            let streams = shared.streams();
             let may_wait = need == OriginTimestamps::default()
                 && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
             let up_to = |origin| match may_wait {
-                true => local.delivered(shared.peers(), origin),
+                true => streams.delivered(shared.peers(), origin),
                 false => Timestamp(u64::MAX),
             };
-            let segments = local.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
+            let segments = streams.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
             self.is_behind = segments.iter().map(Segment::size).sum::<usize>() >= BYTES_MAX;
             self.batched += segments.iter().map(|segment| segment.deltas.len()).sum::<usize>();
             let batch = FOLDS.after(self.batched);
@@ -275,7 +275,7 @@ impl Folds {
 
 /// A first replica of the range that takes no local writes yet. Later ones are admitted by the controller, once every
 /// member counts them.
-fn missing_origin(handle: &RangeHandle, origins: &[Origin]) -> Option<NodeId> {
+fn missing_origin(handle: &Replica, origins: &[Origin]) -> Option<NodeId> {
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     if !handle.has_streams() || configuration.at() > 0 {
         return None;
@@ -286,7 +286,7 @@ fn missing_origin(handle: &RangeHandle, origins: &[Origin]) -> Option<NodeId> {
     nodes.find(|node| !origins.iter().any(|origin| origin.node == *node))
 }
 
-impl Local {
+impl Streams {
     /// The ranges with deltas here that their bases do not have; none if there may be more than `most`.
     fn unfolded(&self, most: usize) -> BTreeSet<RangeId> {
         let State { overlays, unfolded, .. } = &mut *self.state();
@@ -300,7 +300,7 @@ impl Local {
     fn next_segments(
         &self,
         cursor: &mut FoldCursor,
-        handle: &RangeHandle,
+        handle: &Replica,
         origins: &[Origin],
         need: &OriginTimestamps,
         up_to: impl Fn(NodeId) -> Timestamp,

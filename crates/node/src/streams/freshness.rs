@@ -14,7 +14,7 @@ use std::time::Duration;
 use latitude_types::{NodeId, RangeId, Timestamp};
 use tokio::time::Instant;
 
-use super::Local;
+use super::Streams;
 
 /// Nudges on their way, and what the last answer said.
 pub(super) struct Fresh {
@@ -87,7 +87,7 @@ impl Fresh {
     }
 }
 
-impl Local {
+impl Streams {
     /// When to nudge an origin for a request that comes now. `None`: that is about to happen anyway.
     pub(crate) fn next_nudge(&self, origin: NodeId) -> Option<Instant> {
         self.state().fresh.next(origin, Instant::now())
@@ -135,7 +135,7 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
-    use super::super::testing::local;
+    use super::super::testing::streams;
     use super::*;
 
     const ORIGIN: NodeId = NodeId(2);
@@ -170,12 +170,12 @@ mod tests {
     #[tokio::test]
     async fn the_reply_to_a_nudge_wakes_waiting_reads() {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
-        let local = local(&engine);
-        let number = local.begin_nudge(ORIGIN);
-        let changes = local.changes();
-        local.answered(ORIGIN, number - 1, Timestamp(60));
+        let streams = streams(&engine);
+        let number = streams.begin_nudge(ORIGIN);
+        let changes = streams.changes();
+        streams.answered(ORIGIN, number - 1, Timestamp(60));
         assert!(!changes.has_changed().unwrap(), "it answers no nudge");
-        local.answered(ORIGIN, number, Timestamp(70));
+        streams.answered(ORIGIN, number, Timestamp(70));
         assert!(changes.has_changed().unwrap());
     }
 

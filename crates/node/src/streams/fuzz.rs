@@ -12,14 +12,14 @@ use latitude_types::{NodeId, RangeId, Timestamp};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::testing::{HERE, delta, local_with, origins, row};
-use super::{Local, serve_pull};
+use super::testing::{HERE, delta, origins, row, streams_with};
+use super::{Streams, serve_pull};
 
 const OTHER: NodeId = NodeId(2);
 const RANGE: RangeId = RangeId(4);
 
 /// The local writes of a node that has taken some, of a range that another node is an origin of as well.
-fn node() -> Local {
+fn node() -> Streams {
     let engine = MemoryEngine::open(&MemoryDisk::new()).expect("it is new");
     for position in [10, 20, 30] {
         engine.write(row(HERE, RANGE, position)).expect("there is room");
@@ -27,10 +27,10 @@ fn node() -> Local {
     let engine: Arc<dyn Engine> = Arc::new(engine);
     let (committer, run) = Committer::new(FlushInline(Arc::clone(&engine)));
     tokio::spawn(run);
-    let local = local_with(&engine, committer);
-    local.know_members(RANGE, 0, [HERE, OTHER]);
-    local.open_range(RANGE, &origins(RANGE, &[(HERE, 0), (OTHER, 5)]), true);
-    local
+    let streams = streams_with(&engine, committer);
+    streams.know_members(RANGE, 0, [HERE, OTHER]);
+    streams.open_range(RANGE, &origins(RANGE, &[(HERE, 0), (OTHER, 5)]), true);
+    streams
 }
 
 /// In paused time, so that what waits for something to say takes none.
@@ -62,9 +62,9 @@ fn pulls() {
     fuzz([HERE, OTHER].map(|origin| pull(origin).encode_to_vec()), |bytes| {
         let Ok(asked) = pb::Pull::decode(bytes) else { return false };
         wait(async {
-            let local = node();
-            let first = serve_pull(&local, OTHER, asked.clone()).await;
-            let next = serve_pull(&local, OTHER, asked).await;
+            let streams = node();
+            let first = serve_pull(&streams, OTHER, asked.clone()).await;
+            let next = serve_pull(&streams, OTHER, asked).await;
             assert!(
                 first.unknown || next.unknown || first.from <= first.to && next.from <= next.to
             );
@@ -99,16 +99,16 @@ fn stretches() {
         }
         let ranges = BTreeSet::from([RANGE]);
         wait(async {
-            let local = node();
-            local.begin_nudge(OTHER);
-            local.refused(OTHER, OTHER, &stretch.refused);
-            let taken = local.take_in(OTHER, OTHER, &ranges, &stretch).await;
-            local.learn_stable(OTHER, Timestamp(stretch.stable));
-            local.hear_stopped(OTHER, &stretch.stopped);
-            local.answered(OTHER, stretch.nudge, Timestamp(stretch.to));
-            let _ = (local.stable(OTHER), local.to_tell(OTHER, &ranges));
+            let streams = node();
+            streams.begin_nudge(OTHER);
+            streams.refused(OTHER, OTHER, &stretch.refused);
+            let taken = streams.take_in(OTHER, OTHER, &ranges, &stretch).await;
+            streams.learn_stable(OTHER, Timestamp(stretch.stable));
+            streams.hear_stopped(OTHER, &stretch.stopped);
+            streams.answered(OTHER, stretch.nudge, Timestamp(stretch.to));
+            let _ = (streams.stable(OTHER), streams.to_tell(OTHER, &ranges));
             // Another node has it relayed.
-            serve_pull(&local, NodeId(3), pull(OTHER)).await;
+            serve_pull(&streams, NodeId(3), pull(OTHER)).await;
             taken.is_ok()
         })
     });

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use latitude_range::Delta;
 use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
 
-use super::{Local, State};
+use super::{State, Streams};
 use crate::kv::request::RoutingKey;
 
 /// Stands for the range of keys without a replica here.
@@ -64,7 +64,7 @@ impl Unclaimed {
     }
 }
 
-impl Local {
+impl Streams {
     /// The range here in which a request would begin.
     pub(crate) fn range_at(&self, keyspace: KeyspaceId, at: RoutingKey<'_>) -> Option<RangeId> {
         self.state().owner(keyspace, at)?.range()
@@ -186,17 +186,17 @@ mod tests {
     use latitude_types::OriginTimestamps;
 
     use super::super::serve_pull;
-    use super::super::testing::{HERE, keyspace, local, origins, row};
+    use super::super::testing::{HERE, keyspace, origins, row, streams};
     use super::*;
 
     const PARENT: RangeId = RangeId(3);
     const CHILD: RangeId = RangeId(4);
 
     /// A node with an unfolded write of the key `k` at 10.
-    fn node() -> Local {
+    fn node() -> Streams {
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         engine.write(row(HERE, PARENT, 10)).unwrap();
-        local(&(Arc::new(engine) as Arc<dyn Engine>))
+        streams(&(Arc::new(engine) as Arc<dyn Engine>))
     }
 
     fn base(start: &str, end: Option<&str>, folded: u64) -> Arc<Origins> {
@@ -204,32 +204,32 @@ mod tests {
         Arc::new(Origins { span, ..Origins::clone(&origins(PARENT, &[(HERE, folded)])) })
     }
 
-    fn unfolded(local: &Local) -> [usize; 2] {
-        [PARENT, CHILD].map(|range| local.state().overlays[&range].len())
+    fn unfolded(streams: &Streams) -> [usize; 2] {
+        [PARENT, CHILD].map(|range| streams.state().overlays[&range].len())
     }
 
     #[tokio::test]
     async fn m31_a_later_fold_of_the_parent_drops_no_delta_of_the_child() {
         for child_opens_first in [false, true] {
-            let local = node();
-            local.open_range(PARENT, &base("", None, 5), true);
+            let streams = node();
+            streams.open_range(PARENT, &base("", None, 5), true);
             let mut steps: [&dyn Fn(); 2] =
-                [&|| local.folded(PARENT, &base("", Some("g"), 20)), &|| {
-                    local.open_range(CHILD, &base("g", None, 5), true)
+                [&|| streams.folded(PARENT, &base("", Some("g"), 20)), &|| {
+                    streams.open_range(CHILD, &base("g", None, 5), true)
                 }];
             steps.rotate_left(child_opens_first.into());
             steps.iter().for_each(|step| step());
-            assert_eq!(unfolded(&local), [0, 1]);
-            assert!(!local.state().has_gaps());
+            assert_eq!(unfolded(&streams), [0, 1]);
+            assert!(!streams.state().has_gaps());
         }
     }
 
     #[tokio::test]
     async fn m32_after_a_restart_a_delta_belongs_to_the_range_of_its_key() {
-        let local = node();
-        local.open_range(PARENT, &base("", Some("g"), 20), true);
-        local.open_range(CHILD, &base("g", None, 5), true);
-        assert_eq!(unfolded(&local), [0, 1]);
+        let streams = node();
+        streams.open_range(PARENT, &base("", Some("g"), 20), true);
+        streams.open_range(CHILD, &base("g", None, 5), true);
+        assert_eq!(unfolded(&streams), [0, 1]);
     }
 
     /// The origin may have acknowledged the write as being on this disk, and be lost.
@@ -238,21 +238,21 @@ mod tests {
         let other = NodeId(2);
         let engine = MemoryEngine::open(&MemoryDisk::new()).unwrap();
         engine.write(row(other, PARENT, 10)).unwrap();
-        let local = local(&(Arc::new(engine) as Arc<dyn Engine>));
+        let streams = streams(&(Arc::new(engine) as Arc<dyn Engine>));
         let origins = origins(PARENT, &[(HERE, 5), (other, 5)]);
-        local.open_range(CHILD, &origins, true);
-        assert_eq!(local.hold_no_more(CHILD, &origins[1]), Timestamp(10));
-        assert_eq!(local.state().marks.kept(CHILD, other), Some((Timestamp(5), Timestamp(10))));
+        streams.open_range(CHILD, &origins, true);
+        assert_eq!(streams.hold_no_more(CHILD, &origins[1]), Timestamp(10));
+        assert_eq!(streams.state().marks.kept(CHILD, other), Some((Timestamp(5), Timestamp(10))));
     }
 
     #[tokio::test]
     async fn a_node_sends_its_writes_in_a_gap_and_calls_nothing_stable() {
-        let (local, whole) = (node(), base("", None, 5));
-        local.know_members(PARENT, 0, [HERE]);
-        local.open_range(PARENT, &whole, true);
-        assert!(local.stable(HERE) > Timestamp::ZERO);
-        local.folded(PARENT, &base("", Some("g"), 5));
-        assert_eq!(local.stable(HERE), Timestamp::ZERO);
+        let (streams, whole) = (node(), base("", None, 5));
+        streams.know_members(PARENT, 0, [HERE]);
+        streams.open_range(PARENT, &whole, true);
+        assert!(streams.stable(HERE) > Timestamp::ZERO);
+        streams.folded(PARENT, &base("", Some("g"), 5));
+        assert_eq!(streams.stable(HERE), Timestamp::ZERO);
         for (subscription, range, start, end, sent) in
             [(1, PARENT, "", None, 1), (2, CHILD, "g", None, 1), (3, PARENT, "", Some("g"), 0)]
         {
@@ -264,13 +264,13 @@ mod tests {
                 end: end.map(Into::into),
             };
             let pull = pb::Pull { subscription, ranges: vec![asked], ..Default::default() };
-            let stretch = serve_pull(&local, NodeId(2), pull).await;
+            let stretch = serve_pull(&streams, NodeId(2), pull).await;
             assert_eq!((stretch.deltas.len(), stretch.refused.len()), (sent, 0), "{subscription}");
         }
         // A sequential read took its snapshot before the split, and checks the overlay after it.
         let own = OriginTimestamps { floor: Timestamp(10), ..OriginTimestamps::default() };
-        assert_eq!(local.own_unfolded(PARENT, &whole.span, &whole, &own), Some(HERE));
-        local.give_up_all_but(|_, _| false);
-        assert!(local.stable(HERE) > Timestamp::ZERO);
+        assert_eq!(streams.own_unfolded(PARENT, &whole.span, &whole, &own), Some(HERE));
+        streams.give_up_all_but(|_, _| false);
+        assert!(streams.stable(HERE) > Timestamp::ZERO);
     }
 }

@@ -26,7 +26,7 @@ use rand::Rng;
 use tokio::time::{Instant, sleep};
 
 use super::retention::RELAYED_MS;
-use super::{Local, State};
+use super::{State, Streams};
 use crate::cluster::liveness::is_live;
 use crate::shared::{NO_PANIC, Shared};
 
@@ -90,9 +90,9 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
         ranges.retain(|range| !skipped.contains(range));
         turn += 1;
         if !ranges.is_empty() {
-            let (left_out, splits) = (skipped.clone(), shared.local().state().splits);
+            let (left_out, splits) = (skipped.clone(), shared.streams().state().splits);
             let ended = subscribe(&shared, Stream { origin, via, ranges, skipped }).await;
-            let mut state = shared.local().state();
+            let mut state = shared.streams().state();
             if state.splits != splits {
                 // Readers of the child wait for its stream, and a refusal may have been about other keys.
                 state.refused_below.retain(|(of, _), _| *of != origin);
@@ -117,7 +117,7 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
 /// The ranges here of which the node is an origin, as far as their bases say, and whose stream it can send from
 /// where they are: below what it still has the base must come first, by the log.
 fn wanted(shared: &Shared, origin: NodeId) -> BTreeSet<RangeId> {
-    shared.local().state().followable(origin).collect()
+    shared.streams().state().followable(origin).collect()
 }
 
 /// The other nodes that are heard and have some of these ranges, with those ranges; the nearest first.
@@ -176,7 +176,7 @@ impl Stream {
         if !skipped.is_empty() && since.elapsed() > SKIPPED_FOR {
             return false;
         }
-        let state = shared.local().state();
+        let state = shared.streams().state();
         state
             .followable(*origin)
             .filter(|range| !skipped.contains(range))
@@ -190,12 +190,12 @@ async fn subscribe(
     shared: &Arc<Shared>,
     stream: Stream,
 ) -> Result<Option<BTreeSet<RangeId>>, Error> {
-    let local = shared.local();
+    let streams = shared.streams();
     let began = Instant::now();
     let mut risen = began;
     let Stream { origin, via, ref ranges, .. } = stream;
-    local.leave_out_what_is_gone(origin, ranges);
-    let mut subscribed = local.subscribed(origin, ranges);
+    streams.leave_out_what_is_gone(origin, ranges);
+    let mut subscribed = streams.subscribed(origin, ranges);
     if subscribed.len() < ranges.len() {
         // A replica has just left.
         return Ok(None);
@@ -204,12 +204,12 @@ async fn subscribe(
     let mut pulls = FuturesOrdered::new();
     let mut told = 0;
     loop {
-        let (held, shown) = local.to_tell(origin, ranges);
+        let (held, shown) = streams.to_tell(origin, ranges);
         while pulls.len() < PULLS as usize {
             let round_trip = shared.peers().state(via).round_trip.unwrap_or_default();
             let gather = (round_trip / PULLS).as_millis() as u32;
             let (noted, applied) = match via == origin {
-                true => local.logs_to_tell(ranges, told),
+                true => streams.logs_to_tell(ranges, told),
                 false => Default::default(),
             };
             told = noted;
@@ -227,7 +227,7 @@ async fn subscribe(
         let Some(answer) = pulls.next().await else { return Ok(None) };
         let stretch = answer.map_err(|error| Error::new(Reason::Unreachable, error.0))?;
         if !stretch.refused.is_empty() {
-            return Ok(Some(local.refused(origin, via, &stretch.refused)));
+            return Ok(Some(streams.refused(origin, via, &stretch.refused)));
         }
         if stretch.unknown {
             return Err(Error::new(Reason::Internal, "it does not know the subscription"));
@@ -236,12 +236,12 @@ async fn subscribe(
             risen = Instant::now();
             shared.withhold().await;
         }
-        let whole = local.take_in(origin, via, ranges, &stretch).await?;
+        let whole = streams.take_in(origin, via, ranges, &stretch).await?;
         shared.show_what_may_be();
-        local.learn_stable(origin, Timestamp(stretch.stable));
-        local.hear_stopped(origin, &stretch.stopped);
+        streams.learn_stable(origin, Timestamp(stretch.stable));
+        streams.hear_stopped(origin, &stretch.stopped);
         if whole && via == origin {
-            local.answered(origin, stretch.nudge, Timestamp(stretch.to));
+            streams.answered(origin, stretch.nudge, Timestamp(stretch.to));
         }
         if !whole || !stream.is_wanted(shared, began, risen) {
             return Ok(None);
@@ -249,7 +249,7 @@ async fn subscribe(
     }
 }
 
-impl Local {
+impl Streams {
     /// What is folded here is not asked for if the origin has refused it, or if it is too old to be relayed.
     fn leave_out_what_is_gone(&self, origin: NodeId, ranges: &BTreeSet<RangeId>) {
         let old = self.inner.clock.hybrid().peek().ms().saturating_sub(RELAYED_MS);

@@ -33,7 +33,7 @@ use tokio::time::sleep;
 
 use super::ownership::NOWHERE;
 use super::runs::Runs;
-use super::{Local, State};
+use super::{State, Streams};
 use crate::shared::Shared;
 
 /// How often the keeper looks.
@@ -52,10 +52,10 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => return,
             () = sleep(LOOK_EVERY) => {}
         }
-        let local = shared.local();
-        let origins = local.state().kept.origins();
+        let streams = shared.streams();
+        let origins = streams.state().kept.origins();
         for origin in origins {
-            if let Err(error) = local.drop_folded(origin).await {
+            if let Err(error) = streams.drop_folded(origin).await {
                 tracing::warn!(%origin, %error, "folded local writes cannot be dropped");
             }
         }
@@ -181,7 +181,7 @@ impl Kept {
     }
 }
 
-impl Local {
+impl Streams {
     /// Drops what may go of an origin's.
     async fn drop_folded(&self, origin: NodeId) -> Result<(), String> {
         // In this order: the look must learn of a row that is stored later in a span that it skips.
@@ -344,7 +344,7 @@ mod tests {
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
 
     use super::super::runs::ROWS;
-    use super::super::testing::{HERE, delta, keyspace, local, origins, row, rows};
+    use super::super::testing::{HERE, delta, keyspace, origins, row, rows, streams};
     use super::*;
 
     const OTHER: NodeId = NodeId(2);
@@ -365,9 +365,9 @@ mod tests {
     }
 
     /// Opens a range that has folded so far.
-    fn open(local: &Local, range: RangeId, folded: &[(NodeId, u64)]) {
-        local.know_members(range, 0, [HERE, OTHER]);
-        local.open_range(range, &origins(range, folded), true);
+    fn open(streams: &Streams, range: RangeId, folded: &[(NodeId, u64)]) {
+        streams.know_members(range, 0, [HERE, OTHER]);
+        streams.open_range(range, &origins(range, folded), true);
     }
 
     fn at(position: u64) -> Timestamp {
@@ -452,14 +452,14 @@ mod tests {
             engine.write(row(OTHER, A, position)).expect("there is room");
         }
         let store = Arc::clone(&engine) as Arc<dyn Engine>;
-        let local = local(&store);
-        open(&local, A, &[(HERE, 0), (OTHER, 60)]);
-        open(&local, B, &[(HERE, 0), (OTHER, 20)]);
+        let streams = streams(&store);
+        open(&streams, A, &[(HERE, 0), (OTHER, 60)]);
+        open(&streams, B, &[(HERE, 0), (OTHER, 20)]);
         *engine.write.lock().expect("nothing panics") = Some(row(OTHER, B, 40));
-        local.drop_folded(OTHER).await.expect("it can be written");
+        streams.drop_folded(OTHER).await.expect("it can be written");
         assert_eq!(rows(&store, OTHER), [40]);
-        assert_eq!(local.state().marks.kept(A, OTHER), Some((at(60), at(60))));
-        assert_eq!(local.state().marks.kept(B, OTHER), Some((at(20), at(20))));
+        assert_eq!(streams.state().marks.kept(A, OTHER), Some((at(60), at(60))));
+        assert_eq!(streams.state().marks.kept(B, OTHER), Some((at(20), at(20))));
     }
 
     #[tokio::test]
@@ -467,18 +467,18 @@ mod tests {
         for origin in [OTHER, HERE] {
             let of = |range, position| (origin, range, position);
             let store = engine(&[of(A, 10), of(B, 20), of(A, 30), of(B, 40), of(B, 60)]);
-            let local = local(&store);
-            open(&local, A, &[(HERE, 5), (OTHER, 5)]);
-            open(&local, B, &[(HERE, 50), (OTHER, 50)]);
+            let streams = streams(&store);
+            open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
+            open(&streams, B, &[(HERE, 50), (OTHER, 50)]);
             // The others hold everything, and share no other range.
-            local.state().standing.share_with([]);
-            local.drop_folded(origin).await.expect("it can be written");
+            streams.state().standing.share_with([]);
+            streams.drop_folded(origin).await.expect("it can be written");
             assert_eq!(rows(&store, origin), [10, 30, 60], "{origin}");
-            let kept_above = |range| local.state().kept_above(HERE, origin, range);
+            let kept_above = |range| streams.state().kept_above(HERE, origin, range);
             // In B as before: what it had folded when it opened.
             assert_eq!((kept_above(A), kept_above(B)), (Some(at(5)), Some(at(50))), "{origin}");
-            local.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
-            local.drop_folded(origin).await.expect("it can be written");
+            streams.folded(A, &origins(A, &[(HERE, 20), (OTHER, 20)]));
+            streams.drop_folded(origin).await.expect("it can be written");
             assert_eq!(rows(&store, origin), [30, 60], "{origin}");
             assert_eq!(kept_above(A), Some(at(10)), "{origin}: as far as it has dropped");
         }
@@ -486,20 +486,20 @@ mod tests {
 
     /// Stores rows as a running node does. `is_readable`: otherwise the keeper fails if it reads one.
     fn stream(
-        local: &Local,
+        streams: &Streams,
         origin: NodeId,
         range: RangeId,
         positions: impl IntoIterator<Item = u64>,
         is_readable: bool,
     ) {
-        let (mut state, mut batch) = (local.state(), Batch::new());
+        let (mut state, mut batch) = (streams.state(), Batch::new());
         for delta in positions.into_iter().map(|position| delta(origin, range, position)) {
             let row = if is_readable { delta.encode() } else { "unreadable".into() };
             state.own_bytes += if origin == HERE { row.len() } else { 0 };
             state.stage(&delta, row, &mut batch);
             state.kept.stored(origin, range, delta.position);
         }
-        local.inner.engine.write(batch).unwrap();
+        streams.inner.engine.write(batch).unwrap();
     }
 
     const RUN: u64 = ROWS as u64;
@@ -508,18 +508,18 @@ mod tests {
     async fn folded_runs_are_dropped_without_being_read() {
         for origin in [OTHER, HERE] {
             let store = engine(&[]);
-            let local = local(&store);
-            open(&local, A, &[(origin, 0)]);
-            local.state().standing.share_with([]);
-            stream(&local, origin, A, 1..=2 * RUN, false);
-            stream(&local, origin, A, 2 * RUN + 1..=3 * RUN, true);
+            let streams = streams(&store);
+            open(&streams, A, &[(origin, 0)]);
+            streams.state().standing.share_with([]);
+            stream(&streams, origin, A, 1..=2 * RUN, false);
+            stream(&streams, origin, A, 2 * RUN + 1..=3 * RUN, true);
             for folded in [2 * RUN, 3 * RUN - 1, 3 * RUN] {
-                local.folded(A, &origins(A, &[(origin, folded)]));
-                local.drop_folded(origin).await.unwrap();
+                streams.folded(A, &origins(A, &[(origin, folded)]));
+                streams.drop_folded(origin).await.unwrap();
                 assert_eq!(rows(&store, origin), Vec::from_iter(folded + 1..=3 * RUN));
-                assert_eq!(local.state().kept_above(HERE, origin, A), Some(at(folded)));
+                assert_eq!(streams.state().kept_above(HERE, origin, A), Some(at(folded)));
             }
-            assert_eq!(local.state().own_bytes, 0);
+            assert_eq!(streams.state().own_bytes, 0);
         }
     }
 
@@ -528,14 +528,14 @@ mod tests {
     async fn a_run_takes_along_no_unfolded_row_of_another_range() {
         for arrival in ["before", "in order", "late"] {
             let store = engine(if arrival == "before" { &[(OTHER, B, 9)] } else { &[] });
-            let local = local(&store);
-            open(&local, A, &[(OTHER, 4 * RUN)]);
-            open(&local, B, &[(OTHER, 0)]);
-            stream(&local, OTHER, A, 1..9, true);
-            stream(&local, OTHER, B, (arrival == "in order").then_some(9), true);
-            stream(&local, OTHER, A, 10..4 * RUN, true);
-            stream(&local, OTHER, B, (arrival == "late").then_some(9), true);
-            local.drop_folded(OTHER).await.unwrap();
+            let streams = streams(&store);
+            open(&streams, A, &[(OTHER, 4 * RUN)]);
+            open(&streams, B, &[(OTHER, 0)]);
+            stream(&streams, OTHER, A, 1..9, true);
+            stream(&streams, OTHER, B, (arrival == "in order").then_some(9), true);
+            stream(&streams, OTHER, A, 10..4 * RUN, true);
+            stream(&streams, OTHER, B, (arrival == "late").then_some(9), true);
+            streams.drop_folded(OTHER).await.unwrap();
             assert_eq!(rows(&store, OTHER), [9], "{arrival}");
         }
     }
@@ -543,12 +543,12 @@ mod tests {
     #[tokio::test]
     async fn a_fold_of_the_parent_drops_no_run_of_the_child() {
         let store = engine(&[]);
-        let local = local(&store);
-        open(&local, A, &[(OTHER, 0)]);
-        stream(&local, OTHER, A, 1..=RUN, true);
-        local.state().shrink(A, b"k");
-        local.folded(A, &origins(A, &[(OTHER, RUN)]));
-        local.drop_folded(OTHER).await.unwrap();
+        let streams = streams(&store);
+        open(&streams, A, &[(OTHER, 0)]);
+        stream(&streams, OTHER, A, 1..=RUN, true);
+        streams.state().shrink(A, b"k");
+        streams.folded(A, &origins(A, &[(OTHER, RUN)]));
+        streams.drop_folded(OTHER).await.unwrap();
         assert_eq!(rows(&store, OTHER).len(), ROWS);
     }
 
@@ -559,24 +559,24 @@ mod tests {
         for origin in [OTHER, HERE] {
             let of = |range, position| (origin, range, position);
             let store = engine(&[of(gone, 10), of(A, 20), of(B, 30), of(not_yet, 40)]);
-            let local = local(&store);
-            open(&local, A, &[(HERE, 5), (OTHER, 5)]);
+            let streams = streams(&store);
+            open(&streams, A, &[(HERE, 5), (OTHER, 5)]);
             let drop_folded = async || {
-                local.drop_folded(origin).await.expect("it can be written");
+                streams.drop_folded(origin).await.expect("it can be written");
                 rows(&store, origin)
             };
             assert_eq!(drop_folded().await, [10, 20, 30, 40], "what has left is not known yet");
-            local.give_up_all_but(|of, _| of != keyspace(gone));
+            streams.give_up_all_but(|of, _| of != keyspace(gone));
             assert_eq!(drop_folded().await, [20, 30, 40]);
             // One never opened, and another one did.
-            local.close_range(B);
-            local.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
-            local.close_range(A);
+            streams.close_range(B);
+            streams.give_up_all_but(|of, _| [keyspace(A), keyspace(not_yet)].contains(&of));
+            streams.close_range(A);
             assert_eq!(drop_folded().await, [40]);
-            assert_eq!(local.state().own_above, BTreeMap::new());
-            let known: Vec<_> = local.state().kept.ranges_of(origin).collect();
+            assert_eq!(streams.state().own_above, BTreeMap::new());
+            let known: Vec<_> = streams.state().kept.ranges_of(origin).collect();
             assert_eq!(known, []);
-            assert!(local.state().unclaimed.has(keyspace(not_yet), b"k"));
+            assert!(streams.state().unclaimed.has(keyspace(not_yet), b"k"));
         }
     }
 

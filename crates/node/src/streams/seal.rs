@@ -21,7 +21,7 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{CommitTimestamp, Error, NodeId, RangeId, Reason, Timestamp};
 use tokio::time::sleep;
 
-use super::Local;
+use super::Streams;
 use crate::shared::Shared;
 
 /// Pause after a failure.
@@ -64,15 +64,15 @@ impl Stopped {
 
 /// Stops where this node is sealed, for as long as it runs.
 pub(crate) async fn keep(shared: Arc<Shared>) {
-    let local = shared.local();
+    let streams = shared.streams();
     loop {
         tokio::select! {
             biased;
             () = shared.stop.cancelled() => return,
-            () = local.inner.sealing.notified() => {}
+            () = streams.inner.sealing.notified() => {}
         }
-        while let Some((range, of)) = local.to_stop() {
-            if let Err(error) = local.stop(range, of).await {
+        while let Some((range, of)) = streams.to_stop() {
+            if let Err(error) = streams.stop(range, of).await {
                 tracing::warn!(%range, %error, "it cannot be said up to where local writes were taken");
                 if shared.stop.is_cancelled() {
                     return;
@@ -83,7 +83,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-impl Local {
+impl Streams {
     /// A range in which this node is sealed and has not said where it stopped.
     fn to_stop(&self) -> Option<(RangeId, Admission)> {
         let state = self.state();

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::batching::STRETCHES;
 use super::ownership::Owner;
-use super::{Local, State};
+use super::{State, Streams};
 use crate::shared::NO_PANIC;
 
 /// How long a sender waits for something to send before it says how far the stream is: while there are local
@@ -74,34 +74,34 @@ pub(super) struct Nudges {
 }
 
 /// Answers a pull, when there is something to say.
-pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::Stretch {
-    let own = local.inner.node;
+pub(crate) async fn serve(streams: &Streams, from: NodeId, pull: pb::Pull) -> pb::Stretch {
+    let own = streams.inner.node;
     let origin = if pull.origin == 0 { own } else { NodeId(pull.origin) };
-    let Some(subscriber) = local.subscriber(from, origin, &pull) else { return unknown() };
+    let Some(subscriber) = streams.subscriber(from, origin, &pull) else { return unknown() };
     if origin == own {
         let ranges = Arc::clone(&subscriber.ranges);
         let told = Told { ranges, held: Timestamp(pull.held), shown: Timestamp(pull.shown) };
-        local.hear(from, told, Arc::clone(&subscriber.by_key));
-        local.hear_applied(from, &pull.applied);
+        streams.hear(from, told, Arc::clone(&subscriber.by_key));
+        streams.hear_applied(from, &pull.applied);
     }
     let mut sent = subscriber.sent.lock().await;
     let gather = Duration::from_millis(pull.gather_ms.into());
     let stretch = if origin == own {
         let batch = STRETCHES.after(subscriber.batched.load(Ordering::Relaxed));
-        let (to, nudge) = local.something_after(from, *sent, gather, batch).await;
-        local.stretch(own, &subscriber, *sent, to).map(|stretch| {
+        let (to, nudge) = streams.something_after(from, *sent, gather, batch).await;
+        streams.stretch(own, &subscriber, *sent, to).map(|stretch| {
             let is_whole = stretch.to >= to.0 && stretch.refused.is_empty();
             pb::Stretch { nudge: if is_whole { nudge } else { 0 }, ..stretch }
         })
     } else {
         // Of ranges that are not here nothing is waited for: they are refused.
-        let to = local.something_streamed_after(origin, &subscriber.wanted, *sent, gather).await;
+        let to = streams.something_streamed_after(origin, &subscriber.wanted, *sent, gather).await;
         let refused = match to {
-            Some(to) if to <= *sent => local.standing_still(origin, &subscriber.wanted, *sent),
+            Some(to) if to <= *sent => streams.standing_still(origin, &subscriber.wanted, *sent),
             _ => Vec::new(),
         };
         match refused.is_empty() {
-            true => local.stretch(origin, &subscriber, *sent, to.unwrap_or(*sent)),
+            true => streams.stretch(origin, &subscriber, *sent, to.unwrap_or(*sent)),
             false => {
                 Mark::StreamRefused.hit();
                 Ok(pb::Stretch { refused, ..pb::Stretch::default() })
@@ -117,8 +117,8 @@ pub(crate) async fn serve(local: &Local, from: NodeId, pull: pb::Pull) -> pb::St
             let bytes: usize = stretch.deltas.iter().map(|delta| delta.len()).sum();
             let batched = if bytes < STRETCH_BYTES_MAX { stretch.deltas.len() } else { 0 };
             subscriber.batched.store(batched, Ordering::Relaxed);
-            let stable = local.stable(origin).0;
-            pb::Stretch { stable, stopped: local.said_by(origin), ..stretch }
+            let stable = streams.stable(origin).0;
+            pb::Stretch { stable, stopped: streams.said_by(origin), ..stretch }
         }
         Err(error) => {
             tracing::error!(%origin, %error, "local writes cannot be read back");
@@ -145,7 +145,7 @@ fn unknown() -> pb::Stretch {
     pb::Stretch { unknown: true, ..pb::Stretch::default() }
 }
 
-impl Local {
+impl Streams {
     /// The subscription a pull goes on with, or begins.
     fn subscriber(&self, from: NodeId, origin: NodeId, pull: &pb::Pull) -> Option<Arc<Subscriber>> {
         let mut subscribers = self.inner.subscribers.lock().expect(NO_PANIC);
@@ -423,31 +423,31 @@ mod tests {
     use latitude_storage::Engine;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
 
-    use super::super::testing::{HERE, local, origins, row};
+    use super::super::testing::{HERE, origins, row, streams};
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn a_busy_stream_gathers_longer_unless_requests_wait_for_it() {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(&MemoryDisk::new()).unwrap());
-        let (local, range, from) = (local(&engine), RangeId(3), NodeId(2));
-        local.open_range(range, &origins(range, &[(HERE, 0)]), true);
+        let (streams, range, from) = (streams(&engine), RangeId(3), NodeId(2));
+        streams.open_range(range, &origins(range, &[(HERE, 0)]), true);
         let ranges = vec![pb::SubscribedRange { range_id: range.0, ..Default::default() }];
         let pull = pb::Pull { subscription: 1, ranges, gather_ms: 2, ..Default::default() };
         let gathered_ms = async |deltas| {
             for _ in 0..deltas {
-                let mut state = local.state();
+                let mut state = streams.state();
                 let position = state.frontier.durable().next();
                 engine.write(row(HERE, range, position.0)).unwrap();
                 state.last_write = state.frontier.lift(position);
             }
             let began = Instant::now();
-            assert_eq!(serve(&local, from, pull.clone()).await.deltas.len(), deltas);
+            assert_eq!(serve(&streams, from, pull.clone()).await.deltas.len(), deltas);
             began.elapsed().as_millis()
         };
         for (deltas, ms) in [(1, 2), (9, 2), (9, 10), (1, 10), (9, 2)] {
             assert_eq!(gathered_ms(deltas).await, ms);
         }
-        local.nudged(from, 1);
+        streams.nudged(from, 1);
         assert_eq!([gathered_ms(9).await, gathered_ms(9).await], [2, 2]);
         sleep(AWAITED_FOR).await;
         assert_eq!(gathered_ms(9).await, 10);
@@ -457,7 +457,7 @@ mod tests {
         }
         let nudge = async {
             sleep(Duration::from_millis(5)).await;
-            local.nudged(from, 2);
+            streams.nudged(from, 2);
         };
         assert_eq!(tokio::join!(gathered_ms(32), nudge).0, 5, "a request ends the batch");
     }

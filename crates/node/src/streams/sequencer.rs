@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Local, State};
+use super::{State, Streams};
 
 /// Writes under way to the disk at once: while one is synced the next are written.
 const IN_FLIGHT: usize = 4;
@@ -62,7 +62,7 @@ enum Attempt {
     AtBound,
 }
 
-impl Local {
+impl Streams {
     /// Takes a local write: it is durable when this resolves.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 use crate::shared::{NO_PANIC, Shared};
 
@@ -68,7 +68,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimesta
         // A pass only reads until it finds something, so its range may stay quiet.
         let passing = ranges.iter().filter(|(_, sweeps)| in_pass(sweeps)).map(|(range, _)| *range);
         handles.extend(passing.filter_map(|range| shared.range(range)));
-        handles.sort_by_key(RangeHandle::id);
+        handles.sort_by_key(Replica::id);
         handles.dedup_by_key(|handle| handle.id());
         for handle in handles {
             let (range, token) = (handle.id(), handle.group.leadership().token);
@@ -115,7 +115,7 @@ impl Sweeps {
     fn step(
         &mut self,
         shared: &Arc<Shared>,
-        handle: &RangeHandle,
+        handle: &Replica,
         stable: &OriginTimestamps,
     ) -> Option<futures::future::BoxFuture<'static, Settled>> {
         let now = now(shared);
@@ -127,7 +127,7 @@ impl Sweeps {
                 let (shared, range) = (Arc::clone(shared), handle.id());
                 Some(Box::pin(async move {
                     // Whom it cannot reach it gives up on, for now.
-                    drop(timeout(PATIENCE, shared.local().propose_fold(range, need)).await);
+                    drop(timeout(PATIENCE, shared.streams().propose_fold(range, need)).await);
                     Settled::Lifted
                 }))
             }
@@ -164,7 +164,7 @@ impl Sweeps {
 /// What an entry proposed now would find at least.
 fn look(
     shared: &Arc<Shared>,
-    handle: &RangeHandle,
+    handle: &Replica,
     now: Timestamp,
     sweep: &Sweep,
 ) -> Result<Looked, latitude_range::ApplyError> {

@@ -13,7 +13,7 @@ use latitude_types::{
 };
 use prometheus_client::metrics::histogram::Histogram;
 
-use super::Local;
+use super::Streams;
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
 
@@ -23,19 +23,19 @@ pub(super) const HERE: NodeId = NodeId(1);
 const NOW: Timestamp = Timestamp::from_ms(1_000_000);
 
 /// The local writes that a store has.
-pub(super) fn local(engine: &Arc<dyn Engine>) -> Local {
+pub(super) fn streams(engine: &Arc<dyn Engine>) -> Streams {
     // No sync is needed: what a test stores is stored at once.
-    local_with(engine, Committer::new(FlushInline(Arc::clone(engine))).0)
+    streams_with(engine, Committer::new(FlushInline(Arc::clone(engine))).0)
 }
 
 /// The same, with a committer that may run.
-pub(super) fn local_with(engine: &Arc<dyn Engine>, committer: Committer) -> Local {
+pub(super) fn streams_with(engine: &Arc<dyn Engine>, committer: Committer) -> Streams {
     let physical = Arc::new(ManualClock::new(NOW.unix_ms() * 1_000));
     let hybrid = HybridClock::start(physical, NOW, MAX_CLOCK_OFFSET_DEFAULT);
     let clock = Clock::new(hybrid, Arc::clone(engine), committer.clone());
     let folded_after = Histogram::new([]);
     let limits = Limits { unfolded_bytes_max: 1 << 20, ..Limits::default() };
-    let opened = Local::open(HERE, clock, Arc::clone(engine), committer, &limits, folded_after);
+    let opened = Streams::open(HERE, clock, Arc::clone(engine), committer, &limits, folded_after);
     opened.expect("it can be read").0
 }
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use latitude_consensus::{Class, Streams, Transport, TransportError};
+use latitude_consensus::{Class, Transport, TransportError};
 use latitude_probe::Mark;
 use latitude_range::NamedEntry;
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 
-use super::Local;
+use super::Streams;
 use super::batching::STRETCHES;
 use crate::cluster::peers::Peers;
 use crate::host::metrics::Metrics;
@@ -22,7 +22,7 @@ use crate::shared::Shared;
 pub(super) const STREAMED_WITHIN: Duration =
     STRETCHES.most().saturating_add(Duration::from_millis(40));
 
-impl Local {
+impl Streams {
     /// Up to where an origin's stream is expected to reach any node before a message that leaves here now. The direct
     /// way is no longer than the way through this node.
     pub(super) fn delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
@@ -36,7 +36,7 @@ impl Local {
 /// The transport of this node's replicas.
 pub(crate) struct WithStreams {
     peers: Peers,
-    local: Local,
+    streams: Streams,
     metrics: Arc<Metrics>,
     promises_lease: bool,
 }
@@ -45,7 +45,7 @@ impl WithStreams {
     pub(crate) fn new(shared: &Shared) -> Self {
         Self {
             peers: shared.peers().clone(),
-            local: shared.local().clone(),
+            streams: shared.streams().clone(),
             metrics: Arc::clone(&shared.metrics),
             promises_lease: shared.leases.any_promised([]),
         }
@@ -63,7 +63,7 @@ impl Transport for WithStreams {
         self.peers.call(to, range, class, body)
     }
 
-    fn streams(&self) -> Option<&dyn Streams> {
+    fn streams(&self) -> Option<&dyn latitude_consensus::Streams> {
         Some(self)
     }
 
@@ -72,18 +72,18 @@ impl Transport for WithStreams {
     }
 }
 
-impl Streams for WithStreams {
+impl latitude_consensus::Streams for WithStreams {
     fn name(&self, to: NodeId, entry: &Bytes) -> Option<NamedEntry> {
         let held = |origin| match origin == to {
             true => Timestamp(u64::MAX),
-            false => self.local.delivered(&self.peers, origin),
+            false => self.streams.delivered(&self.peers, origin),
         };
         NamedEntry::of(entry, held).filter(|_| self.peers.state(to).restores_folds)
     }
 
     fn restore(&self, range: RangeId, entry: &NamedEntry) -> Option<Bytes> {
         let restored = entry.restore(|origin, from, to| {
-            let state = self.local.state();
+            let state = self.streams.state();
             let overlay = state.overlays.get(&range);
             overlay
                 .into_iter()

@@ -6,9 +6,9 @@ use latitude_types::{Error, NodeId, RangeId, Timestamp};
 
 use crate::cluster::liveness::is_live;
 use crate::kv::lookup;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
-use crate::streams::Local;
+use crate::streams::Streams;
 
 /// All that is held here.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,9 +21,9 @@ pub(crate) struct Unfolded {
 
 /// The unfolded local writes at this node, counted.
 pub(crate) fn unfolded_in_all(shared: &Shared) -> Unfolded {
-    let Some(local) = shared.local.get() else { return Unfolded::default() };
+    let Some(streams) = shared.streams.get() else { return Unfolded::default() };
     let now_ms = now_ms(shared);
-    let state = local.state();
+    let state = streams.state();
     let overlays = || state.overlays.values();
     let first = overlays().flat_map(Overlay::origins).map(|(_, _, first)| first.ms()).min();
     Unfolded {
@@ -54,7 +54,7 @@ pub(crate) async fn unfolded(
     let node = shared.node()?;
     let wanted = lookup::listed(shared, &request.keyspace).await?;
     let directory = shared.catalog.current();
-    let name_of = |handle: &RangeHandle| {
+    let name_of = |handle: &Replica| {
         let mut keyspaces = directory.keyspaces();
         let found = keyspaces.find(|keyspace| keyspace.id == handle.record.keyspace);
         found.map(|keyspace| keyspace.name.clone()).unwrap_or_default()
@@ -66,7 +66,7 @@ pub(crate) async fn unfolded(
             continue;
         }
         let origins = handle.group.origins();
-        for OfOrigin { origin, count, first, bytes } in shared.local().unfolded_of(handle.id()) {
+        for OfOrigin { origin, count, first, bytes } in shared.streams().unfolded_of(handle.id()) {
             let (held_back, by) = held_back(shared, &handle, origin, first);
             let folded = origins.borrow().iter().find(|o| o.node == origin).map(|o| o.folded);
             deltas.push(v1::UnfoldedDeltas {
@@ -88,7 +88,7 @@ pub(crate) async fn unfolded(
 /// Why what an origin took is not folded yet, and which nodes have to do with it.
 fn held_back(
     shared: &Shared,
-    handle: &RangeHandle,
+    handle: &Replica,
     origin: NodeId,
     first: Timestamp,
 ) -> (HeldBack, Vec<NodeId>) {
@@ -109,14 +109,14 @@ fn held_back(
         return (HeldBack::LeaderSilent, vec![leader]);
     }
     let holders =
-        shared.local().holders(handle.record.keyspace, handle.record.span.start(), origin, first);
+        shared.streams().holders(handle.record.keyspace, handle.record.span.start(), origin, first);
     match origin == leader || holders.contains(&leader) {
         true => (HeldBack::AtLeader, vec![leader]),
         false => (HeldBack::OnItsWay, vec![leader]),
     }
 }
 
-impl Local {
+impl Streams {
     fn unfolded_of(&self, range: RangeId) -> Vec<OfOrigin> {
         let state = self.state();
         let Some(overlay) = state.overlays.get(&range) else { return Vec::new() };

@@ -2,7 +2,7 @@
 
 use latitude_types::{NodeId, RangeId, Timestamp};
 
-use super::Local;
+use super::Streams;
 
 /// How far a node takes local writes to be durable, held and shown: the numbers that INV-5 to INV-7 are about.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,7 +15,7 @@ pub struct LocalMarks {
     pub shown: Vec<(NodeId, Timestamp)>,
 }
 
-impl Local {
+impl Streams {
     /// All of them, of one moment.
     pub(crate) fn marks(&self) -> LocalMarks {
         let state = self.state();

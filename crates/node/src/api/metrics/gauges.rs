@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 use crate::api::readiness;
 use crate::cluster::catalog::read;
 use crate::cluster::liveness::is_live;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::{NO_PANIC, Shared};
 use crate::streams::unfolded::{Unfolded, unfolded_in_all};
 
@@ -26,14 +26,14 @@ type Seconds = Gauge<f64, AtomicU64>;
 struct Sight<'a> {
     shared: &'a Shared,
     directory: Arc<Directory>,
-    ranges: Vec<RangeHandle>,
+    ranges: Vec<Replica>,
     unfolded: Unfolded,
     usage: Usage,
     health: Option<&'a ClusterHealth>,
 }
 
 impl Sight<'_> {
-    fn ranges_that(&self, is_so: impl Fn(&RangeHandle) -> bool) -> u64 {
+    fn ranges_that(&self, is_so: impl Fn(&Replica) -> bool) -> u64 {
         self.ranges.iter().filter(|handle| is_so(handle)).count() as u64
     }
 }

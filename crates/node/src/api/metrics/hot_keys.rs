@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::admin::preview::name_of_keyspace;
-use crate::auth::access::{Asker, may_see};
+use crate::auth::access::{Principal, may_see};
 use crate::host::metrics::label;
 use crate::shared::Shared;
 
@@ -49,7 +49,7 @@ impl Heat {
         heat
     }
 
-    pub(crate) fn refresh(&self, shared: &Shared, asker: Option<&Asker>) {
+    pub(crate) fn refresh(&self, shared: &Shared, principal: Option<&Principal>) {
         let directory = shared.catalog.current();
         let hot = shared.meters.hot_keys(&shared.config.thresholds, KEYS_MAX);
         self.keys.clear();
@@ -59,7 +59,9 @@ impl Heat {
         // Of keys with equal labels the hottest is set last.
         for (range, key, rate) in hot.iter().rev() {
             let (keyspace, key) = (name_of_keyspace(&directory, *range), key.as_bytes());
-            let key = match asker.is_some_and(|asker| may_see(asker, &keyspace, key, &directory)) {
+            let key = match principal
+                .is_some_and(|principal| may_see(principal, &keyspace, key, &directory))
+            {
                 true => label(key),
                 false => "(hidden)".into(),
             };

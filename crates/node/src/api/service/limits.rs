@@ -7,8 +7,8 @@ use latitude_rpc::pb::v1::limiter_server::Limiter;
 use latitude_types::{Allowance, Error, Key, KeySpan, Rate, Reason};
 use tonic::{Request, Response, Status};
 
-use super::{Doors, asker, status};
-use crate::auth::access::{self, Asker};
+use super::{Services, principal, status};
+use crate::auth::access::{self, Principal};
 use crate::auth::limiter::{self, Limit, Of};
 use crate::auth::quota::Quota;
 use crate::kv::lookup;
@@ -19,24 +19,24 @@ use crate::shared::Shared;
 const KEY_LEN_MAX: usize = 256;
 
 #[tonic::async_trait]
-impl Limiter for Doors {
+impl Limiter for Services {
     async fn take(
         &self,
         request: Request<v1::TakeRequest>,
     ) -> Result<Response<v1::TakeReply>, Status> {
-        let allowance = take(&self.shared, &asker(&request)?, request.get_ref()).await;
+        let allowance = take(&self.shared, &principal(&request)?, request.get_ref()).await;
         Ok(Response::new(allowance.map_err(status)?.into()))
     }
 }
 
 async fn take(
     shared: &Arc<Shared>,
-    asker: &Asker,
+    principal: &Principal,
     request: &v1::TakeRequest,
 ) -> Result<Allowance, Error> {
     shared.begun().await;
     shared.node()?;
-    if let Some(quota) = Quota::of(shared, asker) {
+    if let Some(quota) = Quota::of(shared, principal) {
         quota.admit(shared, request.key.len()).await?;
     }
     if request.key.len() > KEY_LEN_MAX {
@@ -51,7 +51,7 @@ async fn take(
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
-    access::check_limit(asker, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
+    access::check_limit(principal, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
     let keyspace = lookup::keyspace(shared, keyspace).await?;
     let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
     limiter::take(shared, &Limit::new(Of::Application, &name, rate), tokens).await

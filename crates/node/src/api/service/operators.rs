@@ -8,7 +8,7 @@ use latitude_rpc::pb::v1::admin_server::Admin;
 use latitude_types::RangeId;
 use tonic::{Request, Response, Status};
 
-use super::{Doors, asker, status};
+use super::{Services, principal, status};
 use crate::admin::{self, audit, explain, forward, origins, preview};
 use crate::auth::access_log;
 use crate::control::{bootstrap, moves, split};
@@ -17,11 +17,11 @@ use crate::streams::unfolded;
 
 /// The arguments of a call that changes the cluster, once they are in the access log.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
-    access_log::change(&asker(&request)?, request.get_ref());
+    access_log::change(&principal(&request)?, request.get_ref());
     Ok(request.into_inner())
 }
 
-impl Doors {
+impl Services {
     /// Refuses a change of the directory at once if the meta range is known to have no quorum.
     fn check_meta_quorum(&self) -> Result<(), Status> {
         let directory = self.shared.catalog.current();
@@ -32,7 +32,7 @@ impl Doors {
 }
 
 #[tonic::async_trait]
-impl Admin for Doors {
+impl Admin for Services {
     async fn init(
         &self,
         request: Request<v1::InitRequest>,
@@ -177,7 +177,8 @@ impl Admin for Doors {
         &self,
         request: Request<v1::LoadRequest>,
     ) -> Result<Response<v1::LoadReply>, Status> {
-        let reply = admin::load::answer(&self.shared, &asker(&request)?, request.get_ref()).await;
+        let reply =
+            admin::load::answer(&self.shared, &principal(&request)?, request.get_ref()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -225,7 +226,7 @@ impl Admin for Doors {
             shown.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
         // A token may stand in the place of its id, by mistake.
         shown.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
-        access_log::change(&asker(&request)?, &shown);
+        access_log::change(&principal(&request)?, &shown);
         let reply = admin::users::set_user(&self.shared, request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }

@@ -21,9 +21,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Doors, execute, holding, status, unsent};
+use super::{Services, execute, holding, status, unsent};
 use crate::admin::audit;
-use crate::auth::access::Asker;
+use crate::auth::access::Principal;
 use crate::auth::limiter;
 use crate::cluster::identity::Membership;
 use crate::cluster::peers::CLOCK_REFUSED;
@@ -36,7 +36,7 @@ use crate::shared::Shared;
 use crate::streams;
 
 #[tonic::async_trait]
-impl Peer for Doors {
+impl Peer for Services {
     type ExchangeStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send + 'static>>;
 
     async fn exchange(
@@ -50,7 +50,7 @@ impl Peer for Doors {
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let greeting = hello.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let from = check_greeting(&self.shared, &membership, &greeting)?;
-        let met = self.shared.lives.meet(from, &greeting).await;
+        let met = self.shared.incarnations.meet(from, &greeting).await;
         met.map_err(Status::permission_denied)?;
         self.shared.peers().met(from, &greeting);
         let (frames, answers) = mpsc::channel(16);
@@ -111,7 +111,7 @@ impl Peer for Doors {
             (reply, held)
         } else {
             // Its client was checked where the command came in.
-            execute(&self.shared, &Asker::node(), command, held).await
+            execute(&self.shared, &Principal::node(), command, held).await
         };
         Ok(holding(pb::ForwardReply { reply: reply.encode_to_vec().into() }, held))
     }
@@ -181,7 +181,7 @@ async fn serve_peer(
                 Some(Ok(frame)) => {
                     let heard = match shared.catalog.current().is_gone(from) {
                         true => Err(incarnations::has_left(from)),
-                        false => shared.lives.hear(from, &frame),
+                        false => shared.incarnations.hear(from, &frame),
                     };
                     if let Err(why) = heard {
                         drop(frames.send(Err(Status::permission_denied(why))).await);
@@ -248,19 +248,19 @@ async fn take_frame(
         } else if kind == pb::MessageKind::Nudge {
             // One of which nothing can be read is one without a number: it has no number to be answered with.
             let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
-            shared.local().nudged(from, number);
+            shared.streams().nudged(from, number);
             ready.push(answer(Bytes::new(), String::new()));
         } else if kind == pb::MessageKind::Pull
-            && let Some(why) = shared.lives.trial()
+            && let Some(why) = shared.incarnations.trial()
         {
             // What this node took may be missing in its stream, and others would take the gap for silence.
             ready.push(answer(Bytes::new(), why.to_string()));
         } else if kind == pb::MessageKind::Pull {
-            let local = shared.local().clone();
+            let streams = shared.streams().clone();
             let mut served = async move {
                 match pb::Pull::decode(body) {
                     Ok(pull) => {
-                        let stretch = streams::serve_pull(&local, from, pull).await;
+                        let stretch = streams::serve_pull(&streams, from, pull).await;
                         answer(stretch.encode_to_vec().into(), String::new())
                     }
                     Err(error) => answer(Bytes::new(), error.to_string()),

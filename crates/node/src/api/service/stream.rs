@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::{Answered, execute, malformed, too_many_commands};
 use crate::api::backpressure::{Held, Unsent};
-use crate::auth::access::Asker;
+use crate::auth::access::Principal;
 use crate::host::frames::first_of;
 use crate::shared::Shared;
 
@@ -36,7 +36,7 @@ type HeldFrame = (v1::ReplyFrame, Vec<Held>);
 /// tasks serve the rest, so that one connection can use every core.
 struct InHand {
     shared: Arc<Shared>,
-    asker: Asker,
+    principal: Principal,
     here: FuturesUnordered<BoxFuture<'static, Answered>>,
     /// How many other tasks serve.
     elsewhere: usize,
@@ -47,10 +47,10 @@ struct InHand {
 }
 
 impl InHand {
-    fn new(shared: Arc<Shared>, asker: Asker) -> Self {
+    fn new(shared: Arc<Shared>, principal: Principal) -> Self {
         let (answer, answers) = mpsc::unbounded_channel();
         let (here, tasks) = (FuturesUnordered::new(), JoinSet::new());
-        Self { shared, asker, here, elsewhere: 0, answers, answer, tasks }
+        Self { shared, principal, here, elsewhere: 0, answers, answer, tasks }
     }
 
     fn len(&self) -> usize {
@@ -61,8 +61,9 @@ impl InHand {
         let mut commands = commands.into_iter();
         let room = TASK_COMMANDS.saturating_sub(self.here.len());
         for (command, held) in commands.by_ref().take(room) {
-            let (shared, asker) = (Arc::clone(&self.shared), self.asker.clone());
-            self.here.push(async move { execute(&shared, &asker, command, held).await }.boxed());
+            let (shared, principal) = (Arc::clone(&self.shared), self.principal.clone());
+            self.here
+                .push(async move { execute(&shared, &principal, command, held).await }.boxed());
         }
         while self.tasks.try_join_next().is_some() {}
         loop {
@@ -71,8 +72,8 @@ impl InHand {
                 return;
             }
             self.elsewhere += some.len();
-            let (shared, asker) = (Arc::clone(&self.shared), self.asker.clone());
-            self.tasks.spawn(serve_some(shared, asker, some, self.answer.clone()));
+            let (shared, principal) = (Arc::clone(&self.shared), self.principal.clone());
+            self.tasks.spawn(serve_some(shared, principal, some, self.answer.clone()));
         }
     }
 
@@ -93,12 +94,12 @@ impl InHand {
 /// Serves commands side by side, and passes on each answer when it is there.
 async fn serve_some(
     shared: Arc<Shared>,
-    asker: Asker,
+    principal: Principal,
     commands: Vec<(v1::Command, Held)>,
     answer: mpsc::UnboundedSender<Answered>,
 ) {
     let answers =
-        commands.into_iter().map(|(command, held)| execute(&shared, &asker, command, held));
+        commands.into_iter().map(|(command, held)| execute(&shared, &principal, command, held));
     let mut answers: FuturesUnordered<_> = answers.collect();
     while let Some(answered) = answers.next().await {
         // The receiver lives as long as the stream, and this task no longer.
@@ -109,12 +110,12 @@ async fn serve_some(
 /// The replies to a stream of commands.
 pub(super) fn open(
     shared: Arc<Shared>,
-    asker: Asker,
+    principal: Principal,
     unsent: Arc<Unsent>,
     incoming: Streaming<v1::CommandFrame>,
 ) -> impl Stream<Item = Result<v1::ReplyFrame, Status>> + Send + 'static {
     let (frames, replies) = mpsc::channel(FRAMES_AHEAD);
-    tokio::spawn(serve(shared, asker, unsent, incoming, frames));
+    tokio::spawn(serve(shared, principal, unsent, incoming, frames));
     // From here on the bytes themselves are held.
     ReceiverStream::new(replies).map(|frame| frame.map(|(frame, _held)| frame))
 }
@@ -122,14 +123,14 @@ pub(super) fn open(
 /// Serves a stream of commands: replies leave as they are ready, many to a frame.
 async fn serve(
     shared: Arc<Shared>,
-    asker: Asker,
+    principal: Principal,
     unsent: Arc<Unsent>,
     mut incoming: Streaming<v1::CommandFrame>,
     frames: mpsc::Sender<Result<HeldFrame, Status>>,
 ) {
     // Of the last frame, those that have not begun.
     let mut waiting: VecDeque<v1::Command> = VecDeque::new();
-    let mut in_hand = InHand::new(shared, asker);
+    let mut in_hand = InHand::new(shared, principal);
     let mut ready: Vec<v1::Reply> = Vec::new();
     let mut ready_held: Vec<Held> = Vec::new();
     let mut open = true;

@@ -8,14 +8,14 @@ use latitude_rpc::net::Identity;
 use latitude_types::{Error, Reason};
 
 use super::{expiry, is_known, not_known};
-use crate::api::connections::Line;
+use crate::api::connections::Connection;
 use crate::auth::access_log;
 use crate::auth::login::{Attempt, token_hash, wrong_password};
 use crate::shared::Shared;
 
 /// The sender of a call. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Asker(Arc<Inner>);
+pub(crate) struct Principal(Arc<Inner>);
 
 struct Inner {
     name: String,
@@ -37,7 +37,7 @@ pub(super) enum Proof {
     Token(TokenHash),
 }
 
-impl Asker {
+impl Principal {
     pub(super) fn new(name: &str, proof: Proof, from: Arc<str>) -> Self {
         Self(Arc::new(Inner { name: name.to_owned(), proof, from }))
     }
@@ -48,8 +48,8 @@ impl Asker {
     }
 
     /// The opener of a connection.
-    pub(super) fn of(line: &Line, directory: &Directory) -> Self {
-        let (name, proof) = match line.opener() {
+    pub(super) fn of(connection: &Connection, directory: &Directory) -> Self {
+        let (name, proof) = match connection.opener() {
             Identity::Unproven => ("-", Proof::Open),
             Identity::Node => ("node", Proof::Node),
             Identity::Anonymous => (ANONYMOUS, Proof::Nothing),
@@ -61,12 +61,16 @@ impl Asker {
                 )
             }
         };
-        Self::new(name, proof, Arc::clone(line.from()))
+        Self::new(name, proof, Arc::clone(connection.from()))
     }
 
     /// The user that the header `authorization` proves.
-    pub(super) async fn log_in(shared: &Shared, line: &Line, header: &[u8]) -> Result<Self, Error> {
-        let (directory, from) = (shared.catalog.current(), Arc::clone(line.from()));
+    pub(super) async fn log_in(
+        shared: &Shared,
+        connection: &Connection,
+        header: &[u8],
+    ) -> Result<Self, Error> {
+        let (directory, from) = (shared.catalog.current(), Arc::clone(connection.from()));
         if !is_known(&directory) {
             return Err(not_known());
         }
@@ -83,15 +87,15 @@ impl Asker {
             Some(Credentials::Password { user, password }) => {
                 let hash = directory.users().user(&user).and_then(|user| user.password.clone());
                 let proof = Proof::Password(hash.clone().unwrap_or_default());
-                let asker = Self::new(&user, proof, Arc::clone(&from));
+                let principal = Self::new(&user, proof, Arc::clone(&from));
                 if shared
                     .logins
-                    .check(Attempt { from, user, password, hash }, line.password())
+                    .check(Attempt { from, user, password, hash }, connection.password())
                     .await?
                 {
-                    return Ok(asker);
+                    return Ok(principal);
                 }
-                access_log::wrong_password(&asker);
+                access_log::wrong_password(&principal);
                 Err(wrong_password())
             }
         }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
 use crate::control::moves;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
 
 /// How long origins are waited for before a node is admitted. Then it is tried again.
@@ -27,7 +27,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// What steps are taken with.
 pub(super) struct Context<'a> {
     pub(super) shared: &'a Arc<Shared>,
-    pub(super) handle: &'a RangeHandle,
+    pub(super) handle: &'a Replica,
     pub(super) directory: &'a Directory,
     pub(super) record: &'a Arc<RangeRecord>,
     pub(super) configuration: &'a Arc<Configuration>,
@@ -74,7 +74,7 @@ impl Context<'_> {
                 if origin.state == OriginState::Sealing {
                     // It has left for ever. The folder does the rest.
                     let at = self.held_by_any(origin)?;
-                    shared.local().stop_in_place(handle.id(), origin.admission(), at);
+                    shared.streams().stop_in_place(handle.id(), origin.admission(), at);
                     return None;
                 }
                 let sealed = handle.proposer.change_origins(Body::Seal(origin.admission()));
@@ -131,7 +131,7 @@ fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> Outcome {
 /// Has every origin folded up to `clock`, and then lets a node take local writes.
 async fn admit(
     shared: &Arc<Shared>,
-    handle: &RangeHandle,
+    handle: &Replica,
     node: NodeId,
     clock: Timestamp,
 ) -> Result<(), String> {
@@ -151,7 +151,7 @@ async fn admit(
             return Err("local writes of the others have not come".into());
         }
         let folded = async {
-            shared.local().propose_fold(handle.id(), missing).await?;
+            shared.streams().propose_fold(handle.id(), missing).await?;
             drop(timeout(LOOK_AGAIN, origins.changed()).await);
             Ok::<(), latitude_types::Error>(())
         };

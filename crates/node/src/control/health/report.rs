@@ -5,8 +5,8 @@ use latitude_rpc::pb::peer::{
 };
 use latitude_types::{RangeId, ReplicaId};
 
-use crate::replica::handle::RangeHandle;
-use crate::replica::stored::Replicas;
+use crate::replica::handle::Replica;
+use crate::replica::stored::StoredReplicas;
 use crate::shared::{NO_PANIC, Shared};
 
 /// This node's report.
@@ -37,11 +37,11 @@ fn damaged(shared: &Shared) -> Vec<(RangeId, ReplicaId)> {
         return Vec::new();
     }
     // The generation comes from the store: the directory may name the replacement already.
-    let Ok(stored) = Replicas::load(&*shared.engine, own) else { return Vec::new() };
+    let Ok(stored) = StoredReplicas::load(&*shared.engine, own) else { return Vec::new() };
     ranges.into_iter().filter_map(|range| Some((range, stored.of(range)?))).collect()
 }
 
-fn replica(shared: &Shared, handle: &RangeHandle) -> RunningReplica {
+fn replica(shared: &Shared, handle: &Replica) -> RunningReplica {
     let group = &handle.group;
     let leader = group.leadership().token.map(|token| {
         let status = group.status();

@@ -11,7 +11,7 @@ use latitude_types::{Key, KeySpan, RangeId};
 use super::report::bytes;
 use crate::cluster::liveness::is_live;
 use crate::control::split::split;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(super) async fn keep(shared: &Arc<Shared>) {
     }
 }
 
-async fn relieve(shared: &Arc<Shared>, handle: &RangeHandle) {
+async fn relieve(shared: &Arc<Shared>, handle: &Replica) {
     let (range, directory) = (handle.id(), shared.catalog.current());
     let Some(record) = directory.range(range) else { return };
     let Some((at, cause)) = split_point(shared, &directory, record, handle) else {
@@ -55,7 +55,7 @@ fn split_point(
     shared: &Shared,
     directory: &Directory,
     record: &RangeRecord,
-    handle: &RangeHandle,
+    handle: &Replica,
 ) -> Option<(Key, Cause)> {
     let (thresholds, bytes) = (&shared.config.thresholds, bytes(shared, handle));
     let may_split = || why_no_split(shared, directory, record, bytes).is_none();
@@ -100,12 +100,7 @@ pub(crate) fn why_no_split(
 }
 
 /// Hands a range that is busy, or whose keyspace says where to lead, to its preferred leader.
-async fn hand_over(
-    shared: &Shared,
-    directory: &Directory,
-    record: &RangeRecord,
-    handle: &RangeHandle,
-) {
+async fn hand_over(shared: &Shared, directory: &Directory, record: &RangeRecord, handle: &Replica) {
     let Some(&to) = record.voters.first().filter(|to| **to != handle.group.replica()) else {
         return;
     };

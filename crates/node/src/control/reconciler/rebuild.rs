@@ -14,8 +14,8 @@ use latitude_storage::Kind;
 use latitude_types::{RangeId, ReplicaId};
 
 use super::expect;
-use crate::replica::handle::RangeHandle;
-use crate::replica::stored::{Replicas, is_kept};
+use crate::replica::handle::Replica;
+use crate::replica::stored::{StoredReplicas, is_kept};
 use crate::shared::{NO_PANIC, Shared};
 
 pub(super) fn is_quarantined(shared: &Shared, range: RangeId) -> bool {
@@ -29,7 +29,7 @@ pub(super) fn release(shared: &Shared, range: RangeId) {
 
 /// Reports an open replica whose data cannot be read, so that the planner rebuilds it. It keeps running until the
 /// rebuild begins: its log is intact, and the range may have no quorum without it.
-pub(crate) fn report_damage(shared: &Shared, handle: &RangeHandle, cause: &str) {
+pub(crate) fn report_damage(shared: &Shared, handle: &Replica, cause: &str) {
     let (range, replica) = (handle.id(), handle.group.replica());
     let is_open = shared.range(range).is_some_and(|open| open.group.replica() == replica);
     if !is_open || is_quarantined(shared, range) {
@@ -73,16 +73,16 @@ pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
     let reason = with_remedy(shared, cause);
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
     shared.quarantined.lock().expect(NO_PANIC).insert(record.id, reason);
-    shared.local().cannot_open(record.id);
+    shared.streams().cannot_open(record.id);
     if record.log_only {
-        shared.local().expect_no_streams(record.id);
+        shared.streams().expect_no_streams(record.id);
     }
 }
 
 /// Expects a snapshot for each stored replica that is to be replaced.
 pub(super) async fn prepare(
     shared: &Arc<Shared>,
-    replicas: &Replicas,
+    replicas: &StoredReplicas,
     directory: &Directory,
 ) -> Result<(), String> {
     let expected = shared.registry.expected();

@@ -14,7 +14,7 @@ use latitude_types::{Epoch, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::liveness::is_live;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 use crate::shared::Shared;
 
@@ -74,7 +74,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// What a range may lack, as this replica sees it.
-fn lacks(shared: &Shared, directory: &Directory, handle: &RangeHandle) -> Vec<Lack> {
+fn lacks(shared: &Shared, directory: &Directory, handle: &Replica) -> Vec<Lack> {
     if handle.group.epoch() == Epoch(1) {
         return Vec::new();
     }
@@ -94,7 +94,7 @@ fn lacks(shared: &Shared, directory: &Directory, handle: &RangeHandle) -> Vec<La
     unheard.filter(is_other).filter(is_member).map(Lack::Replica).collect()
 }
 
-async fn repair(shared: &Arc<Shared>, handle: &RangeHandle, lack: Lack) -> Result<(), String> {
+async fn repair(shared: &Arc<Shared>, handle: &Replica, lack: Lack) -> Result<(), String> {
     let member = match lack {
         Lack::Record => {
             return super::write_record(shared, &handle.record)

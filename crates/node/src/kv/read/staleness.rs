@@ -87,7 +87,7 @@ impl Serving<'_> {
         self.know_origins(self.handle);
         let closed = self.handle.closing.reached(applied);
         let base = closed.map(|closed| closed.age(self.shared.started.elapsed()));
-        let streams = self.shared.local().as_of(self.handle.id(), shown);
+        let streams = self.shared.streams().as_of(self.handle.id(), shown);
         let streams = streams.map(|(origin, as_of)| (origin, as_of.map(|at| at.elapsed())));
         Age { base, streams }
     }
@@ -101,14 +101,14 @@ impl Serving<'_> {
 
     /// Waits until every origin's stream is known as of `since` or later.
     async fn refresh_streams(&self, shown: bool, since: Instant) {
-        let local = self.shared.local();
-        for origin in local.origins_of(self.handle.id()) {
+        let streams = self.shared.streams();
+        for origin in streams.origins_of(self.handle.id()) {
             self.shared.nudge(origin);
         }
         loop {
             // Before the look: what changes after it is noticed.
-            let mut changes = local.changes();
-            match local.as_of(self.handle.id(), shown) {
+            let mut changes = streams.changes();
+            match streams.as_of(self.handle.id(), shown) {
                 Some((_, as_of)) if as_of.is_none_or(|as_of| as_of < since) => {}
                 _ => return,
             }

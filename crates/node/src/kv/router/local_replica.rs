@@ -12,18 +12,14 @@ use tokio::time::{Instant, timeout_at};
 use super::next_leader;
 use crate::kv::request::Request;
 use crate::kv::serve::{self, Answer};
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
 
 /// How long a request waits for the child of a split to open.
 const OPENED_WITHIN: Duration = Duration::from_millis(200);
 
 /// The replica to ask for a request that the directory routes to `record`.
-pub(super) fn replica(
-    shared: &Shared,
-    record: &RangeRecord,
-    request: &Request,
-) -> Option<RangeHandle> {
+pub(super) fn replica(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<Replica> {
     match shared.range(record.id) {
         Some(named) if has_keys(&named, request) => Some(named),
         Some(parent) => by_keys(shared, record, request).or(Some(parent)),
@@ -34,12 +30,12 @@ pub(super) fn replica(
     }
 }
 
-fn by_keys(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<RangeHandle> {
-    let range = shared.local().range_at(record.keyspace, request.routing_key())?;
+fn by_keys(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<Replica> {
+    let range = shared.streams().range_at(record.keyspace, request.routing_key())?;
     shared.range(range).filter(|handle| has_keys(handle, request))
 }
 
-fn has_keys(handle: &RangeHandle, request: &Request) -> bool {
+fn has_keys(handle: &Replica, request: &Request) -> bool {
     request.routing_key().is_in(&handle.group.span())
 }
 
@@ -57,7 +53,7 @@ pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(),
 /// Serves a request from a replica, or from its child if it splits first. A write keeps its id.
 pub(super) async fn serve(
     shared: &Arc<Shared>,
-    handle: &RangeHandle,
+    handle: &Replica,
     request: &Request,
     started: Instant,
 ) -> Result<Answer, Error> {
@@ -101,6 +97,6 @@ pub(super) async fn serve(
 }
 
 /// Whether the replica is a child whose first election is under way.
-fn is_new(handle: &RangeHandle) -> bool {
+fn is_new(handle: &Replica) -> bool {
     handle.record.epoch.0 > 1 && handle.group.applied_position().0.index == 0
 }

@@ -22,7 +22,7 @@ use crate::cluster::liveness::{self, is_live, is_mute};
 use crate::kv::quorum;
 use crate::kv::request::Request;
 use crate::kv::serve::give_up_at;
-use crate::replica::handle::{RangeHandle, no_quorum};
+use crate::replica::handle::{Replica, no_quorum};
 use crate::shared::Shared;
 
 /// Pause before all are asked again: doubles up to the last.
@@ -105,7 +105,7 @@ impl<'a> Search<'a> {
     }
 
     /// What to do next for a key of this range, of which `here` is the replica of this node.
-    pub(super) fn next(&mut self, record: &RangeRecord, here: Option<&RangeHandle>) -> Next {
+    pub(super) fn next(&mut self, record: &RangeRecord, here: Option<&Replica>) -> Next {
         if self.told.is_some() && Instant::now() >= self.until {
             return Next::GiveUp(self.late(record));
         }
@@ -172,8 +172,8 @@ impl<'a> Search<'a> {
     }
 
     /// The nearest other node that may serve it; before it the one that leads if all is well.
-    fn nearest(&self, record: &RangeRecord, here: Option<&RangeHandle>) -> Option<NodeId> {
-        let active_origins = |handle: &RangeHandle| {
+    fn nearest(&self, record: &RangeRecord, here: Option<&Replica>) -> Option<NodeId> {
+        let active_origins = |handle: &Replica| {
             let origins = handle.group.origins();
             let active: Vec<_> = origins
                 .borrow()
@@ -185,7 +185,7 @@ impl<'a> Search<'a> {
         };
         let wants_origin = match self.request.plan.route {
             Route::LocalWrite => true,
-            Route::CausalRead => here.is_some_and(RangeHandle::has_streams),
+            Route::CausalRead => here.is_some_and(Replica::has_streams),
             _ => false,
         };
         let nodes = match here.filter(|_| wants_origin) {

@@ -111,23 +111,25 @@ impl Serving<'_> {
             return Err(latitude_range::Refusal::IdExpired.into_error());
         }
         if request.ack_replicas > 1 {
-            shared.local().note_awaited();
+            shared.streams().note_awaited();
         }
         let taken = match in_base {
             // Folded already: every node with the base has it.
             true => None,
-            false => Some(shared.local().write(draft).await?),
+            false => Some(shared.streams().write(draft).await?),
         };
         let durable_on = match taken {
             Some(taken) => {
                 let (node, position) = taken.delta;
                 let holders = || {
-                    shared.local().holders(handle.record.keyspace, key.as_bytes(), node, position)
+                    shared.streams().holders(handle.record.keyspace, key.as_bytes(), node, position)
                 };
                 self.on_enough_disks(holders).await?
             }
             // A node that has applied as much of the log as is applied here has it.
-            None => self.on_enough_disks(|| shared.local().have_applied(handle.id(), base)).await?,
+            None => {
+                self.on_enough_disks(|| shared.streams().have_applied(handle.id(), base)).await?
+            }
         };
         let version = WriteTime::of_local_write(&id);
         let mut receipt = self.receipt();
@@ -186,11 +188,11 @@ impl Serving<'_> {
         let span = KeySpan::of_key(key);
         // It ends what a read of its level shows here.
         let shown = match request.plan.level == Level::Causal {
-            true => shared.local().causal_look(handle.id(), &span),
-            false => shared.local().eventual_look(handle.id(), &span),
+            true => shared.streams().causal_look(handle.id(), &span),
+            false => shared.streams().eventual_look(handle.id(), &span),
         };
         // Before the look at the base: what is not here any more then is there.
-        let in_overlay = shared.local().holds(handle.id(), id);
+        let in_overlay = shared.streams().holds(handle.id(), id);
         let snapshot = handle.group.base(Some(key));
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);

@@ -17,7 +17,7 @@ use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::write::local::may_write;
-use crate::replica::handle::RangeHandle;
+use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
 use crate::shared::OwnId;
 
@@ -63,7 +63,7 @@ impl Serving<'_> {
         if let Some(session) =
             request.session.as_ref().filter(|_| ends_what_it_saw(handle.record.value_type, op))
         {
-            need.join(&shared.local().all_it_may_have_seen(&session.past().seen));
+            need.join(&shared.streams().all_it_may_have_seen(&session.past().seen));
             let origins = Arc::clone(&handle.group.origins().borrow());
             let own = handle.group.replica().node;
             if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
@@ -185,7 +185,7 @@ pub(crate) fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
 }
 
 /// Adds who is silent to an error for want of a quorum.
-fn with_silent(handle: &RangeHandle, error: Error) -> Error {
+fn with_silent(handle: &Replica, error: Error) -> Error {
     if error.reason != Reason::NoQuorum {
         return error;
     }
