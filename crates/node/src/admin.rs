@@ -32,17 +32,14 @@ use latitude_types::{
 };
 use tokio::time::{Instant, sleep};
 
-pub(crate) use steer::{alter_keyspace, set_node, set_rebalancer};
-
-use crate::admin::forward;
+use self::forward;
 use crate::auth::access::{self, Principal};
 use crate::cluster::liveness::{self, is_live};
 use crate::control::bootstrap::put_if_absent;
 use crate::control::health;
-use crate::kv::lookup;
-use crate::kv::router;
-use crate::kv::values;
-use crate::shared::{NO_PANIC, Shared, StartupPhase};
+use crate::kv::{lookup, router, values};
+use crate::shared::{Shared, StartupPhase};
+pub(crate) use steer::{alter_keyspace, set_node, set_rebalancer};
 
 /// How long an operator's command may take on the server.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -530,7 +527,7 @@ pub(crate) async fn status(shared: &Shared) -> v1::StatusReply {
     let health = health::of_cluster(shared, Duration::ZERO).await;
     let membership = shared.membership();
     let ranges = shared.all_ranges();
-    let identity = shared.identity.lock().expect(NO_PANIC).clone();
+    let identity = shared.identity.lock().clone();
     let reading = shared.clock.hybrid().reading();
     v1::StatusReply {
         cluster_id: membership
@@ -564,7 +561,7 @@ pub(crate) async fn status(shared: &Shared) -> v1::StatusReply {
 
 /// Why replicas here neither vote nor serve: the whole store's reason first.
 fn quarantine(shared: &Shared, store: Option<String>) -> String {
-    let replicas = shared.quarantined.lock().expect(NO_PANIC);
+    let replicas = shared.quarantined.lock();
     let reasons: Vec<_> = store.into_iter().chain(replicas.values().cloned()).collect();
     reasons.join("; ")
 }

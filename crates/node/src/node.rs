@@ -1,6 +1,6 @@
 //! A node's life: from its store and its ports to the last task.
 
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use latitude_rpc::net::{self, Incoming};
 use latitude_rpc::pb::peer::Greeting;
 use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_storage::Batch;
+use parking_lot::{Mutex, RwLock};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -43,7 +44,7 @@ use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
 use crate::kv::meters;
 use crate::replica::{closed_timestamps, quiescence};
-use crate::shared::{NO_PANIC, OwnIds, Shared, StartupPhase};
+use crate::shared::{OwnIds, Shared, StartupPhase};
 use crate::streams::{self, LocalMarks, Streams};
 
 /// How long a stopping node waits for others to take over its ranges.
@@ -283,7 +284,7 @@ async fn begin(shared: Arc<Shared>) {
     }
     tokio::spawn(shared.clock.clone().keep(shared.stop.clone()));
     let (membership, founding) = {
-        let identity = shared.identity.lock().expect(NO_PANIC);
+        let identity = shared.identity.lock();
         (identity.membership.clone(), identity.plan.is_some())
     };
     let alone = shared.config.join.is_empty();
@@ -375,7 +376,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
         reports_health: true,
         address: shared.address.default.clone(),
         region_addresses: region_addresses(&shared.address),
-        store_starts: shared.identity.lock().expect(NO_PANIC).starts,
+        store_starts: shared.identity.lock().starts,
         lease_us: shared.leases.promised_us(),
         lives: shared.incarnations.told(),
         ..Greeting::default()

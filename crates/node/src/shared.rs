@@ -1,7 +1,7 @@
 //! What the tasks of a node share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use latitude_consensus::{Committer, GroupContext, Registry, Snapshots};
@@ -11,6 +11,7 @@ use latitude_types::{
     ClientId, ClusterIdentity, Error, NodeId, OperationId, OperationKind, RangeId, Reason,
     Timestamp,
 };
+use parking_lot::{Mutex, RwLock};
 use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -187,22 +188,20 @@ impl OwnId {
     /// A new id, born now.
     pub(crate) async fn make(shared: &Arc<Shared>, kind: OperationKind) -> Result<Self, Error> {
         let now = shared.clock.now().await?;
-        let id = shared.own_ids.lock().expect(NO_PANIC).next(now, kind);
+        let id = shared.own_ids.lock().next(now, kind);
         Ok(Self { id, shared: Arc::clone(shared) })
     }
 }
 
 impl Drop for OwnId {
     fn drop(&mut self) {
-        self.shared.own_ids.lock().expect(NO_PANIC).outstanding.remove(&self.id.id.sequence);
+        self.shared.own_ids.lock().outstanding.remove(&self.id.id.sequence);
     }
 }
 
 /// What a node says that has left the cluster.
 pub(crate) const HAS_LEFT: &str =
     "the node has left the cluster for ever: stop it; to join again it needs an empty store";
-
-pub(crate) const NO_PANIC: &str = "nothing panics while it holds this";
 
 impl Shared {
     /// The node's place in a cluster.
@@ -302,18 +301,18 @@ impl Shared {
 
     /// Why no replica of this node votes or serves, if none does: its store may lack what it acknowledged.
     pub(crate) fn quarantine(&self) -> Option<String> {
-        let quarantine = self.identity.lock().expect(NO_PANIC).quarantine.clone();
+        let quarantine = self.identity.lock().quarantine.clone();
         quarantine.or_else(|| self.incarnations.trial().map(str::to_string))
     }
 
     /// The node's replica of a range.
     pub(crate) fn range(&self, id: RangeId) -> Option<Replica> {
-        self.ranges.read().expect(NO_PANIC).get(&id).cloned()
+        self.ranges.read().get(&id).cloned()
     }
 
     /// Every replica of the node.
     pub(crate) fn all_ranges(&self) -> Vec<Replica> {
-        self.ranges.read().expect(NO_PANIC).values().cloned().collect()
+        self.ranges.read().values().cloned().collect()
     }
 
     /// What a Raft group needs of the node.

@@ -43,7 +43,7 @@ pub(crate) mod unfolded;
 mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consensus::{Bases, Committer, Origins};
@@ -55,6 +55,7 @@ use latitude_types::{
     Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
     Reason, Timestamp,
 };
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -64,8 +65,6 @@ use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
 use crate::kv::request::RoutingKey;
-use crate::shared::NO_PANIC;
-
 pub(crate) use checkpoint::keep as keep_standing;
 pub(crate) use dependencies::{
     behind_told, demand_of, follow_base, has_logs, keep as keep_showing, unmet_logs,
@@ -618,7 +617,7 @@ impl Streams {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().expect(NO_PANIC)
+        self.inner.state.lock()
     }
 
     /// Writes rows before it returns, and resolves once they are durable.

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::forward::likely_leaders;
 use crate::control::reconciler;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How long an audit may take unless the operator says.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -91,7 +91,7 @@ async fn answer_here(
     question: pb::AuditQuestion,
 ) -> Result<pb::AuditAnswer, Error> {
     let Some(handle) = shared.range(range) else {
-        let quarantined = shared.quarantined.lock().expect(NO_PANIC).get(&range).cloned();
+        let quarantined = shared.quarantined.lock().get(&range).cloned();
         return Err(match quarantined {
             Some(why) => Error::new(Reason::ReplicaQuarantined, why),
             None => Error::new(Reason::RangeNotHere, format!("no replica of range {range} here")),

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use futures::task::AtomicWaker;
 use latitude_rpc::net::{self, Identity, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use latitude_types::{Error, Reason};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
@@ -32,7 +33,6 @@ use tonic::transport::server::Connected;
 
 use crate::api::backpressure::{Room, Unsent};
 use crate::auth::login::Remembered;
-use crate::shared::NO_PANIC;
 
 /// One seat in so many is for other nodes only.
 const PEERS_SHARE: usize = 4;
@@ -159,11 +159,11 @@ impl Connections {
 
     /// Takes a connection in, unless there are too many and none gives way.
     fn admit(self: &Arc<Self>, io: net::Connection) -> Option<Guarded> {
-        let is_full = self.open.lock().expect(NO_PANIC).by_number.len() >= self.open_max;
+        let is_full = self.open.lock().by_number.len() >= self.open_max;
         if is_full && !self.make_room("there are as many connections as this node takes") {
             return None;
         }
-        let mut open = self.open.lock().expect(NO_PANIC);
+        let mut open = self.open.lock();
         let number = open.next;
         open.next += 1;
         let connection = Connection(Arc::new(State {
@@ -184,7 +184,7 @@ impl Connections {
 
     /// Has the oldest connection without a seat give way; false if there is none.
     fn make_room(&self, why: &str) -> bool {
-        let mut open = self.open.lock().expect(NO_PANIC);
+        let mut open = self.open.lock();
         if open.warned.is_none_or(|warned| warned.elapsed() > WARN_INTERVAL) {
             open.warned = Some(Instant::now());
             tracing::warn!(open = open.by_number.len(), most = self.open_max, "{why}");
@@ -210,7 +210,7 @@ impl Connections {
             _ => None,
         };
         if connection.0.seat.set(seat).is_ok() {
-            self.open.lock().expect(NO_PANIC).without_seat.remove(&connection.0.number);
+            self.open.lock().without_seat.remove(&connection.0.number);
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ impl Connections {
                 () = sleep(STUCK_INTERVAL) => {}
             }
             if self.room.is_overfull() {
-                let open = self.open.lock().expect(NO_PANIC);
+                let open = self.open.lock();
                 let stuck =
                     open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
                 let closed = stuck.inspect(|connection| connection.close()).count();
@@ -284,7 +284,7 @@ impl Guarded {
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let mut open = self.connections.open.lock().expect(NO_PANIC);
+        let mut open = self.connections.open.lock();
         open.by_number.remove(&self.connection.0.number);
         open.without_seat.remove(&self.connection.0.number);
     }

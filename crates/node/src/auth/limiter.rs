@@ -1,18 +1,19 @@
 //! This node's parts of all rate limits, and the messages to their homes. The rules are in `latitude_ratelimit`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use latitude_ratelimit::{Escrow, Fetch, Grant, Step};
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{Allowance, Error, NodeId, Rate, Reason};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::liveness::is_live;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// The most limits of applications in one keyspace. Those of users are as many as operators make.
 const LIMITS_MAX: usize = 100_000;
@@ -96,7 +97,7 @@ fn with<T>(
     limit: &Limit,
     act: impl FnOnce(&mut Escrow, Duration) -> T,
 ) -> Result<T, Error> {
-    let mut table = shared.limiter.table.lock().expect(NO_PANIC);
+    let mut table = shared.limiter.table.lock();
     let now = shared.started.elapsed();
     Ok(act(table.escrow(limit, now)?, now))
 }
@@ -174,7 +175,7 @@ async fn ask(shared: &Shared, limit: &Limit, fetch: Fetch) -> Result<Grant, Erro
 }
 
 async fn ask_node(shared: &Shared, home: NodeId, limit: &Limit, fetch: Fetch) -> Option<Grant> {
-    let silent = || shared.limiter.silent.lock().expect(NO_PANIC);
+    let silent = || shared.limiter.silent.lock();
     if silent().get(&home).is_some_and(|since| since.elapsed() < AVOID_FOR) {
         return None;
     }

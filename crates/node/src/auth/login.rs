@@ -12,17 +12,17 @@
 //! out every other client of its host.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::TokenHash;
 use latitude_ratelimit::Bucket;
 use latitude_types::{Error, Rate, Reason};
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};
 
 use crate::host::ports::Secrets;
-use crate::shared::NO_PANIC;
 
 /// Wrong passwords from one host for one user.
 const FAILURES_FOR_USER: Rate = Rate::per_second(1, 10);
@@ -81,7 +81,7 @@ impl Logins {
 
     /// A new token.
     pub(crate) fn new_token(&self) -> String {
-        format!("lat_{}", hex(&self.secrets.random()))
+        format!("lat_{}", hex::encode(self.secrets.random()))
     }
 
     /// The hash of a new password.
@@ -100,7 +100,7 @@ impl Logins {
         let hash = Sha256::digest(attempt.hash.as_deref().unwrap_or_default());
         let fingerprint = Sha256::new().chain_update(hash).chain_update(&attempt.password);
         let fingerprint: Fingerprint = fingerprint.finalize().into();
-        if *remembered.0.lock().expect(NO_PANIC) == Some(fingerprint) {
+        if *remembered.0.lock() == Some(fingerprint) {
             return Ok(true);
         }
         let busy = || {
@@ -113,7 +113,7 @@ impl Logins {
         let checked = tokio::spawn(async move { checker.check(attempt, fingerprint).await });
         let is_right = checked.await.map_err(|_| busy())??;
         if is_right {
-            *remembered.0.lock().expect(NO_PANIC) = Some(fingerprint);
+            *remembered.0.lock() = Some(fingerprint);
         }
         Ok(is_right)
     }
@@ -177,11 +177,7 @@ pub(crate) fn token_hash(token: &str) -> TokenHash {
 
 /// The name by which an operator revokes a token.
 pub(crate) fn token_id(hash: &TokenHash) -> String {
-    hex(&hash[..4])
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&hash[..4])
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 
 use std::future::{pending, ready};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -26,13 +26,14 @@ use latitude_storage::{Batch, Column, Engine, View, key};
 use latitude_types::{
     CommitTimestamp, Error, Key, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::identity::Membership;
 use crate::cluster::peers::Peers;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How often a node without the meta range asks, unless it is told that it is behind.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -451,7 +452,7 @@ async fn ask_around(shared: &Shared) {
                 if others_with_meta(shared) != holders {
                     return;
                 }
-                let silent = answered.lock().expect(NO_PANIC).elapsed();
+                let silent = answered.lock().elapsed();
                 if silent > UNANSWERED {
                     ask_everyone(shared).await;
                 }
@@ -469,7 +470,7 @@ async fn keep_asking(shared: &Shared, node: NodeId, answered: &Mutex<Instant>) {
     let mut behind = shared.catalog.behind.subscribe();
     loop {
         if let Some(news) = ask(shared, node).await {
-            *answered.lock().expect(NO_PANIC) = Instant::now();
+            *answered.lock() = Instant::now();
             if let Some(directory) = news {
                 shared.catalog.offer(directory);
             }

@@ -27,21 +27,22 @@
 //! serves until it has heard a node that remembers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use latitude_consensus::Committer;
 use latitude_directory::RangeRecord;
 use latitude_rpc::pb::peer::{self as pb, Frame, Greeting};
 use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{NodeId, StoreId};
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
 use crate::cluster::identity::IdentityError;
 use crate::control::bootstrap;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
 const LIVES_MAX: usize = 64;
@@ -288,7 +289,7 @@ impl Incarnations {
             durable: lives.first().map_or(0, |life| life.held),
         };
         let is_new = {
-            let mut known = self.inner.known.lock().expect(NO_PANIC);
+            let mut known = self.inner.known.lock();
             let former = known.get(&node).filter(|former| former.store == store).copied();
             if let Some(former) = &former
                 && let Err(why) = former.goes_on_as(new.starts, &lives)
@@ -303,7 +304,7 @@ impl Incarnations {
             }
             is_new
         };
-        self.inner.refused.lock().expect(NO_PANIC).remove(&node);
+        self.inner.refused.lock().remove(&node);
         if is_new {
             self.note([(node, new)]).await;
         }
@@ -313,7 +314,7 @@ impl Incarnations {
     /// Takes in which incarnation has sent a frame and how far it is durable; or refuses it, if a later one was
     /// heard.
     pub(crate) fn hear(&self, node: NodeId, frame: &Frame) -> Result<(), String> {
-        let mut known = self.inner.known.lock().expect(NO_PANIC);
+        let mut known = self.inner.known.lock();
         let Some(peer) = known.get_mut(&node).filter(|_| frame.life != 0) else { return Ok(()) };
         if peer.life == frame.life {
             peer.durable = peer.durable.max(frame.durable);
@@ -329,7 +330,7 @@ impl Incarnations {
         let why = format!(
             "{STORE_REFUSED}{node}'s store lacks what {node} had acknowledged, or is in use twice: {why}"
         );
-        let mut refused = self.inner.refused.lock().expect(NO_PANIC);
+        let mut refused = self.inner.refused.lock();
         if refused.get(&node) != Some(&why) {
             tracing::warn!(peer = %node, reason = why, "refused");
             refused.insert(node, why.clone());
@@ -391,7 +392,7 @@ impl Incarnations {
 
     /// Notes how far the others were durable, before this node stops.
     pub(crate) async fn note_all(&self) {
-        let known = self.inner.known.lock().expect(NO_PANIC).clone();
+        let known = self.inner.known.lock().clone();
         self.note(known).await;
     }
 
@@ -441,7 +442,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 true => tracing::info!("the node has left the cluster: it can be stopped"),
                 false => tracing::error!(%reason, "the store is quarantined"),
             }
-            let mut identity = shared.identity.lock().expect(NO_PANIC).clone();
+            let mut identity = shared.identity.lock().clone();
             identity.quarantine.get_or_insert(reason);
             if let Err(error) = bootstrap::save(&shared, identity).await {
                 shared.fail(format!(

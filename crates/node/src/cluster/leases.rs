@@ -10,7 +10,7 @@
 //! was longer: a leader may have counted on either, and the next incarnation begins with a silence.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_clock::PhysicalClock;
@@ -18,11 +18,11 @@ use latitude_consensus::{Group, ReadError};
 use latitude_consistency::{ClockLook, Grant, LeaseRule, silence_after_start};
 use latitude_storage::{Batch, Column, Engine, Kind, key};
 use latitude_types::{NodeId, Timestamp};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::host::clock::Clock;
 use crate::host::config::{NodeConfig, ReadMode};
-use crate::shared::NO_PANIC;
 
 /// What a node keeps of its promises over its restarts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,19 +134,19 @@ impl Leases {
 
     /// Takes in what a peer said when a connection to it was made, before any answer of its on it.
     pub(crate) fn heard(&self, node: NodeId, starts: u32, lease_us: u64) {
-        let mut peers = self.inner.peers.lock().expect(NO_PANIC);
+        let mut peers = self.inner.peers.lock();
         let known = peers.entry(node).or_default();
         *known = (starts, lease_us > 0).max(*known);
         drop(peers);
         if let Some(rule) = &self.inner.rule {
-            let mut rule = rule.lock().expect(NO_PANIC);
+            let mut rule = rule.lock();
             rule.promised(node, starts, Duration::from_micros(lease_us), self.look());
         }
     }
 
     /// Whether this node promises a lease, or one of `others` is known to.
     pub(crate) fn any_promised(&self, others: impl IntoIterator<Item = NodeId>) -> bool {
-        let peers = self.inner.peers.lock().expect(NO_PANIC);
+        let peers = self.inner.peers.lock();
         let promises = |node| peers.get(&node).is_some_and(|(_, promises)| *promises);
         self.promised_us() > 0 || others.into_iter().any(promises)
     }
@@ -154,7 +154,7 @@ impl Leases {
     /// Whether a node may have started so lately that it would refuse to take over.
     pub(crate) fn may_be_silent(&self, node: NodeId) -> bool {
         let rule = self.inner.rule.as_ref();
-        rule.is_some_and(|rule| rule.lock().expect(NO_PANIC).may_be_silent(node, self.look()))
+        rule.is_some_and(|rule| rule.lock().may_be_silent(node, self.look()))
     }
 
     /// The index that a strict read which began before this call must see applied, if this replica's lease
@@ -174,12 +174,12 @@ impl Leases {
         let own = group.replica().node;
         let voters = group.voters().into_iter().map(|replica| replica.node);
         let others = voters.filter(|node| *node != own);
-        rule.lock().expect(NO_PANIC).grant(others, stands, self.look())
+        rule.lock().grant(others, stands, self.look())
     }
 
     fn still_holds(&self, grant: Grant) -> bool {
         let rule = self.inner.rule.as_ref();
-        rule.is_some_and(|rule| rule.lock().expect(NO_PANIC).still_holds(grant, self.look()))
+        rule.is_some_and(|rule| rule.lock().still_holds(grant, self.look()))
     }
 
     /// Looks at the clocks. Under the rule's lock, so that looks are taken in in their order.

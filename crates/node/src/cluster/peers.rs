@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::iter::successors;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_rpc::pb::peer::{self as pb, Frame, Greeting, Message};
 use latitude_streams::Silences;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -179,7 +180,7 @@ impl Peers {
 
     /// A channel for unary calls to an address. It is kept until a connection to the node there breaks.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, TransportError> {
-        let mut channels = self.inner.channels.lock().expect(NO_PANIC);
+        let mut channels = self.inner.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
@@ -195,7 +196,7 @@ impl Peers {
     /// nothing is asked as often as on the others.
     fn renew_channel(&self, node: NodeId) {
         if let Some(address) = self.address_of(node) {
-            self.inner.channels.lock().expect(NO_PANIC).remove(&address);
+            self.inner.channels.lock().remove(&address);
         }
     }
 
@@ -211,21 +212,21 @@ impl Peers {
         // Nodes that have left hear nothing, and are not heard.
         let takes_part = !directory.is_gone(node) && !directory.is_gone(own);
         let record = directory.node(node).filter(|_| takes_part)?;
-        let told = self.inner.addresses.lock().expect(NO_PANIC);
+        let told = self.inner.addresses.lock();
         let told = told.get(&node).filter(|told| !told.is_doubtful);
         Some(told.map_or(&record.address, |told| &told.address).clone())
     }
 
     /// A node was found at an address of the join list. That counts while it is not heard.
     pub(crate) fn found(&self, node: NodeId, address: Address) {
-        let mut addresses = self.inner.addresses.lock().expect(NO_PANIC);
+        let mut addresses = self.inner.addresses.lock();
         let starts = addresses.get(&node).map_or(0, |told| told.starts);
         addresses.insert(node, Told { starts, address, is_doubtful: false });
     }
 
     /// No connection to a node came about: the next attempt goes to its other address, if it has two.
     fn not_reached(&self, node: NodeId) {
-        if let Some(told) = self.inner.addresses.lock().expect(NO_PANIC).get_mut(&node) {
+        if let Some(told) = self.inner.addresses.lock().get_mut(&node) {
             told.is_doubtful = !told.is_doubtful;
         }
     }
@@ -254,7 +255,7 @@ impl Peers {
         });
         if let Some((physical_us, silent)) = body.split_first_chunk() {
             let received_us = self.inner.clock.hybrid().physical_us();
-            let mut offsets = self.inner.offsets.lock().expect(NO_PANIC);
+            let mut offsets = self.inner.offsets.lock();
             offsets.observe_round_trip(
                 node,
                 sent_us,
@@ -282,7 +283,7 @@ impl Peers {
 
     /// Which nodes do not hear which.
     pub(crate) fn silences(&self) -> MutexGuard<'_, Silences> {
-        self.inner.silences.lock().expect(NO_PANIC)
+        self.inner.silences.lock()
     }
 
     /// Asks the node that leads a range to close a time that is not before this question.
@@ -391,7 +392,7 @@ impl Peers {
 
     /// What is known of a peer.
     pub(crate) fn state(&self, node: NodeId) -> PeerState {
-        self.inner.states.lock().expect(NO_PANIC).get(&node).copied().unwrap_or_default()
+        self.inner.states.lock().get(&node).copied().unwrap_or_default()
     }
 
     /// A connection on which so long nothing is heard of what is asked is given up.
@@ -401,13 +402,13 @@ impl Peers {
 
     /// The largest round trip to any peer.
     pub(crate) fn round_trip_max(&self) -> Duration {
-        let states = self.inner.states.lock().expect(NO_PANIC);
+        let states = self.inner.states.lock();
         states.values().filter_map(|state| state.round_trip).max().unwrap_or_default()
     }
 
     /// How far a peer's clock is ahead, in milliseconds.
     pub(crate) fn clock_offset_ms(&self, node: NodeId) -> i64 {
-        let offsets = self.inner.offsets.lock().expect(NO_PANIC);
+        let offsets = self.inner.offsets.lock();
         offsets.offset(node).map_or(0, |offset| offset.ahead_us / 1000)
     }
 
@@ -415,20 +416,20 @@ impl Peers {
     /// refused and taken in turns.
     pub(crate) fn is_unsynced(&self) -> bool {
         let was_at_odds = |at: Instant| at.elapsed() < CALM;
-        self.is_at_odds() || self.inner.at_odds.lock().expect(NO_PANIC).is_some_and(was_at_odds)
+        self.is_at_odds() || self.inner.at_odds.lock().is_some_and(was_at_odds)
     }
 
     fn is_at_odds(&self) -> bool {
         let nodes = self.inner.catalog.current().nodes().count();
-        self.inner.offsets.lock().expect(NO_PANIC).is_unsynced(nodes)
+        self.inner.offsets.lock().is_unsynced(nodes)
     }
 
     /// Notes whether a message of a peer was refused for its clock, or the peer refused one of ours, and says so
     /// when that changes.
     pub(crate) fn observe_refusal(&self, node: NodeId, judge: Judge, refused: bool) {
-        let changed = self.inner.offsets.lock().expect(NO_PANIC).observe(node, judge, refused);
+        let changed = self.inner.offsets.lock().observe(node, judge, refused);
         if refused && self.is_at_odds() {
-            *self.inner.at_odds.lock().expect(NO_PANIC) = Some(Instant::now());
+            *self.inner.at_odds.lock() = Some(Instant::now());
         }
         match (changed, refused, judge) {
             (false, ..) => {}
@@ -448,7 +449,7 @@ impl Peers {
     }
 
     fn note(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
-        change(self.inner.states.lock().expect(NO_PANIC).entry(node).or_default());
+        change(self.inner.states.lock().entry(node).or_default());
     }
 
     fn heard(&self, node: NodeId) {
@@ -660,7 +661,7 @@ impl Peers {
         }
         let (starts, address) =
             (greeting.store_starts, address_from(&greeting.address, &greeting.region_addresses));
-        let mut addresses = self.inner.addresses.lock().expect(NO_PANIC);
+        let mut addresses = self.inner.addresses.lock();
         if addresses.get(&node).is_none_or(|told| told.starts <= starts) {
             addresses.insert(node, Told { starts, address, is_doubtful: false });
         }
@@ -716,7 +717,6 @@ pub(crate) fn region_addresses(address: &Address) -> Vec<pb::RegionAddress> {
     special.map(|(region, address)| pb::RegionAddress { region, address }).collect()
 }
 
-const NO_PANIC: &str = "nothing panics while it holds the peers";
 /// How the failure of a message refused for its sender's clock begins.
 pub(crate) const CLOCK_REFUSED: &str = "clock refused: ";
 
@@ -760,7 +760,7 @@ impl Peers {
         let (answer, received) = oneshot::channel();
         let call = Call { kind, range, to, body, answer };
         {
-            let mut queues = self.inner.queues.lock().expect(NO_PANIC);
+            let mut queues = self.inner.queues.lock();
             let queue = queues.entry((to.node, class)).or_insert_with(|| {
                 let (sender, queue) = mpsc::unbounded_channel();
                 tokio::spawn(self.clone().run(to.node, class, queue));

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::catalog;
 use crate::node::unary_peer;
-use crate::shared::{self, Shared, StartupPhase};
+use crate::shared::{Shared, StartupPhase};
 
 /// How often a clock that is in doubt is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -204,7 +204,7 @@ async fn ask_one(shared: &Shared, node: &NodeRecord) -> Option<OtherClocks> {
 
 /// The other nodes of this one's cluster, as its store knows them.
 fn others_in_store(shared: &Shared) -> Vec<NodeRecord> {
-    let identity = shared.identity.lock().expect(shared::NO_PANIC).clone();
+    let identity = shared.identity.lock().clone();
     let Some(membership) = identity.membership else { return Vec::new() };
     let mut nodes = catalog::stored_nodes(&*shared.engine, &membership);
     nodes.retain(|node| node.id != membership.node);

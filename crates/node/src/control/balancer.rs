@@ -16,7 +16,7 @@ use crate::admin::node_info;
 use crate::cluster::liveness::{is_live, patience};
 use crate::control::health::is_short_of_disk;
 use crate::replica::handle::Replica;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
@@ -71,7 +71,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             continue;
         }
         resting.retain(|_, since| since.elapsed() < rest);
-        let replicas = shared.ranges.read().expect(NO_PANIC).len();
+        let replicas = shared.ranges.read().len();
         if resting.is_empty() && left_out < replicas / REPLICAS_PER_LOOK {
             left_out += 1;
             continue;

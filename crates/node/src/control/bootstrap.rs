@@ -35,7 +35,7 @@ use crate::cluster::{incarnations, liveness, wall_clock};
 use crate::control::moves;
 use crate::host::log_throttle::LogThrottle;
 use crate::kv::router::execute_meta;
-use crate::shared::{NO_PANIC, Shared, StartupPhase};
+use crate::shared::{Shared, StartupPhase};
 use crate::{admin, node};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -92,7 +92,7 @@ pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1:
     // A node that makes a cluster of itself may be told to at the same time.
     let alone = timeout_at(deadline, shared.founding.lock()).await;
     let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
-    let planned = shared.identity.lock().expect(NO_PANIC).plan.clone();
+    let planned = shared.identity.lock().plan.clone();
     if let (Some(membership), None) = (shared.membership(), &planned) {
         // Another node may still be at it; a cluster is one once it serves.
         wait_until_furnished(shared, deadline).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1:
                     return init_elsewhere(shared, &address, deadline).await;
                 }
             };
-            let mut identity = shared.identity.lock().expect(NO_PANIC).clone();
+            let mut identity = shared.identity.lock().clone();
             identity.plan = Some(plan.clone());
             save(shared, identity).await?;
             plan
@@ -127,7 +127,7 @@ pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1:
     };
     become_member(shared, membership.clone()).await?;
     furnish(shared, &plan, deadline).await?;
-    let mut identity = shared.identity.lock().expect(NO_PANIC).clone();
+    let mut identity = shared.identity.lock().clone();
     identity.plan = None;
     save(shared, identity).await?;
     init_reply(shared, &membership, true)
@@ -198,7 +198,7 @@ async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Err
     let nodes: Vec<_> = founders.iter().map(admin::node_info).collect();
     let voters = admin::first_generation(latitude_placement::founders(&nodes));
     let mut id = [0; 16];
-    shared.random.lock().expect(NO_PANIC).fill_bytes(&mut id);
+    shared.random.lock().fill_bytes(&mut id);
     Ok(DrawnUp::Here(Box::new(Plan {
         cluster: ClusterIdentity { id: ClusterId(id), incarnation: 1 },
         founders,
@@ -321,7 +321,7 @@ async fn become_member(shared: &Arc<Shared>, membership: Membership) -> Result<(
             format!("this node is {} of cluster {} already", current.node, current.cluster);
         return Err(Error::new(Reason::AlreadyInitialized, message));
     }
-    let mut identity = shared.identity.lock().expect(NO_PANIC).clone();
+    let mut identity = shared.identity.lock().clone();
     identity.membership = Some(membership.clone());
     save(shared, identity).await?;
     node::join_cluster(shared, membership);
@@ -334,7 +334,7 @@ pub(crate) async fn save(shared: &Shared, identity: identity::Identity) -> Resul
     let mut batch = Batch::new();
     identity.stage(&mut batch);
     shared.engine.write(batch).map_err(|error| internal(error.to_string()))?;
-    *shared.identity.lock().expect(NO_PANIC) = identity;
+    *shared.identity.lock() = identity;
     shared.committer.durable().await.map_err(|error| internal(error.to_string()))
 }
 

@@ -31,7 +31,7 @@ use crate::cluster::liveness::is_live;
 use crate::control::members;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How often the ranges are compared with their records.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -124,7 +124,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             working.extend(changing.step(&shared, &handle, &directory, record));
         }
         ranges.retain(|range, changing| led.contains(range) || !changing.under_way.is_empty());
-        shared.progress.lock().expect(NO_PANIC).retain(|range, _| led.contains(range));
+        shared.progress.lock().retain(|range, _| led.contains(range));
     }
 }
 
@@ -241,7 +241,7 @@ impl Changing {
             self.compare(shared, handle, directory, record, &configuration, &origins);
         let mut steps = next_steps(&desired, &actual);
         if let Some(waits_for) = progress::tell(&desired, &actual) {
-            shared.progress.lock().expect(NO_PANIC).insert(range, waits_for);
+            shared.progress.lock().insert(range, waits_for);
         }
         // A first replica that never began can only be made like later ones.
         let missing = actual.peers.iter().filter(|(replica, peer)| {

@@ -11,7 +11,7 @@ mod report;
 mod rule;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -19,12 +19,13 @@ use latitude_directory::{Directory, RangeRecord};
 use latitude_rpc::pb::peer::{HealthReport, HealthRequest};
 use latitude_rpc::pb::v1;
 use latitude_types::{Generation, NodeId, RangeId, ReplicaId};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::report::report;
 use self::rule::Survey;
 use crate::cluster::liveness::{self, is_live};
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
 pub(crate) const FOR_PROBES: Duration = Duration::from_secs(1);
@@ -122,7 +123,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             let (others, directory) = (liveness::others(&shared), shared.catalog.current());
             let request = HealthRequest::default();
             let reports = collect(&shared, &directory, request, |id| others.contains(&id)).await;
-            *shared.evidence.polled.lock().expect(NO_PANIC) = reports;
+            *shared.evidence.polled.lock() = reports;
         }
     };
     shared.stop.run_until_cancelled(poll).await;
@@ -131,7 +132,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 /// The replicas that their nodes have lately reported as quarantined.
 pub(crate) fn damaged_replicas(shared: &Shared) -> BTreeSet<(RangeId, ReplicaId)> {
     let own = shared.node().ok().map(|own| (own, report(shared, HealthRequest::default())));
-    let polled = shared.evidence.polled.lock().expect(NO_PANIC);
+    let polled = shared.evidence.polled.lock();
     let reports = polled.iter().chain(own.as_ref().map(|(own, report)| (own, report)));
     let replicas = reports.flat_map(|(&node, report)| {
         report.damaged.iter().map(move |damaged| {
@@ -155,7 +156,7 @@ pub(crate) fn is_short_of_disk(shared: &Shared, node: NodeId) -> bool {
 fn has_reported(shared: &Shared, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
     match shared.node() == Ok(node) {
         true => fault(&report(shared, HealthRequest::default())),
-        false => shared.evidence.polled.lock().expect(NO_PANIC).get(&node).is_some_and(fault),
+        false => shared.evidence.polled.lock().get(&node).is_some_and(fault),
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::liveness::{is_live, unheard};
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
 use crate::kv::router;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How long a record may take to be written.
 pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
@@ -225,7 +225,7 @@ pub(crate) async fn cancel(
 pub(crate) async fn list(shared: &Shared, passed_on: bool) -> Result<v1::ListMovesReply, Error> {
     shared.node()?;
     if passed_on {
-        let told = shared.progress.lock().expect(NO_PANIC).clone();
+        let told = shared.progress.lock().clone();
         let moves = told.into_iter().map(|(range, progress)| v1::MoveStatus {
             range_id: range.0,
             progress,
@@ -259,7 +259,7 @@ async fn progress(shared: &Shared) -> BTreeMap<RangeId, String> {
     let told = ask_all(shared, |mut admin| async move { admin.list_moves(request()).await }).await;
     let told = told.into_iter().flat_map(|reply| reply.moves);
     let mut progress: BTreeMap<_, _> = told.map(|of| (RangeId(of.range_id), of.progress)).collect();
-    progress.extend(shared.progress.lock().expect(NO_PANIC).clone());
+    progress.extend(shared.progress.lock().clone());
     progress
 }
 

@@ -32,7 +32,7 @@ use crate::replica::handle::{Replica, ReplicaParts};
 use crate::replica::proposer::Proposer;
 use crate::replica::single_flight::SingleFlight;
 use crate::replica::stored::{StoredReplicas, stage_replica};
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 use crate::streams;
 
 /// Reconciles whenever the directory changes, for as long as the node runs.
@@ -55,7 +55,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 
 async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     let Ok(node) = shared.node() else { return Ok(()) };
-    if shared.identity.lock().expect(NO_PANIC).quarantine.is_some() {
+    if shared.identity.lock().quarantine.is_some() {
         // It may have been found while they were open.
         for handle in shared.all_ranges() {
             close(shared, handle.id()).await;
@@ -230,7 +230,7 @@ pub(crate) fn expect(
 
 /// Stops a replica if it is open, and keeps its rows.
 async fn close(shared: &Shared, range: RangeId) {
-    let handle = shared.ranges.write().expect(NO_PANIC).remove(&range);
+    let handle = shared.ranges.write().remove(&range);
     shared.registry.remove(range);
     if let Some(handle) = handle {
         handle.stop().await;
@@ -372,7 +372,7 @@ async fn open(
     // The range may have split since a replica that this one replaces claimed its keys.
     shared.streams().folded(record.id, &origins);
     shared.streams().open_range(record.id, &origins, is_new);
-    shared.ranges.write().expect(NO_PANIC).insert(record.id, handle.clone());
+    shared.ranges.write().insert(record.id, handle.clone());
     // Ends with the group it follows.
     tokio::spawn(streams::follow_base(Arc::clone(shared), handle));
     shared.registry.insert(group.clone());
@@ -403,7 +403,7 @@ async fn bury(
     range: RangeId,
     replica: ReplicaId,
 ) -> Result<(), String> {
-    let handle = shared.ranges.write().expect(NO_PANIC).remove(&range);
+    let handle = shared.ranges.write().remove(&range);
     shared.registry.remove(range);
     let mut batch = Batch::new();
     shared.streams().close_range(range);

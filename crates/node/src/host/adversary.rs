@@ -21,7 +21,7 @@ use latitude_consensus::{Failpoints, Step};
 use latitude_types::{Error, RangeId, Reason};
 use rand::RngExt;
 
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How long changes are withheld.
 const WITHHELD: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ impl Shared {
     pub(crate) fn maybe_unanswered(&self, range: RangeId) -> Result<(), Error> {
         // Asked before and after a write.
         let one_in = 2 * UNANSWERED;
-        let random = || self.random.lock().expect(NO_PANIC).random_ratio(1, one_in);
+        let random = || self.random.lock().random_ratio(1, one_in);
         if !self.config.adversary || range == RangeId::META || !random() {
             return Ok(());
         }

@@ -1,12 +1,10 @@
 //! What happens again and again, and is logged once a minute.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::shared::NO_PANIC;
 
 const EVERY: Duration = Duration::from_secs(60);
 
@@ -23,7 +21,7 @@ impl<T> Default for LogThrottle<T> {
 impl<T: Ord> LogThrottle<T> {
     /// Whether to log this now: it was not logged in the last minute.
     pub(crate) fn is_news(&self, what: T) -> bool {
-        let mut logged = self.0.lock().expect(NO_PANIC);
+        let mut logged = self.0.lock();
         logged.retain(|_, at| at.elapsed() < EVERY);
         if logged.contains_key(&what) {
             return false;

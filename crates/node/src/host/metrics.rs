@@ -4,7 +4,6 @@
 
 mod elections;
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use latitude_consensus::Group;
@@ -13,6 +12,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Level, RangeId};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::{encode, encode_registry};
@@ -28,7 +28,7 @@ use crate::api::metrics::gauges::Readings;
 use crate::api::metrics::hot_keys::Heat;
 use crate::api::metrics::process::Process;
 use crate::auth::access::Principal;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
@@ -290,7 +290,7 @@ impl Metrics {
         principal: Option<&Principal>,
         health: Option<&v1::ClusterHealth>,
     ) -> String {
-        let registry = self.registry.lock().expect(NO_PANIC);
+        let registry = self.registry.lock();
         self.readings.refresh(shared, health);
         self.certificates.refresh(shared);
         self.heat.refresh(shared, principal);

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::catalog;
 use crate::cluster::peers::Peers;
 use crate::kv::router::DEFAULT;
-use crate::shared::{NO_PANIC, Shared, StartupPhase};
+use crate::shared::{Shared, StartupPhase};
 
 /// A call without a deadline waits so long for a refresh, and so many round trips.
 ///
@@ -48,7 +48,7 @@ pub(crate) async fn keyspace_until(
     let is_current = refresh_until(shared, until()).await;
     let directory = shared.catalog.current();
     if directory.version() == 0 {
-        if let Some(why) = shared.identity.lock().expect(NO_PANIC).quarantine.clone() {
+        if let Some(why) = shared.identity.lock().quarantine.clone() {
             return Err(Error::new(Reason::ReplicaQuarantined, why));
         }
         let message =

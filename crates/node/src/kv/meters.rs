@@ -2,18 +2,18 @@
 //! also if its replica leaves: the planner adds the rates of all nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use latitude_consistency::Route;
 use latitude_placement::load::{Kind, Meter, Thresholds};
 use latitude_types::{Epoch, Key, RangeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::kv::request::{Operation, Request};
 use crate::replica::handle::Replica;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Requests to different ranges rarely wait for the same lock.
@@ -70,7 +70,7 @@ pub(crate) async fn keep(shared: &Shared) {
         let elapsed = now - std::mem::replace(&mut ticked, now);
         let mut of_node = 0;
         for shard in &meters.shards {
-            shard.lock().expect(NO_PANIC).retain(|id, (epoch, meter)| {
+            shard.lock().retain(|id, (epoch, meter)| {
                 meter.tick(elapsed, thresholds);
                 let present = shared.range(*id).map_or(*epoch, |handle| handle.group.epoch());
                 if std::mem::replace(epoch, present) != present {
@@ -84,7 +84,7 @@ pub(crate) async fn keep(shared: &Shared) {
             meters.each(|_, meter| meter.end_period(now - began, of_node));
             began = now;
             // A flush or a compaction changes a size without an entry.
-            meters.sizes.lock().expect(NO_PANIC).clear();
+            meters.sizes.lock().clear();
             meters.period_ended.notify_one();
         }
     }
@@ -115,11 +115,11 @@ impl Meters {
 
     pub(crate) fn each(&self, mut visit: impl FnMut(RangeId, &mut Meter)) {
         for shard in &self.shards {
-            shard.lock().expect(NO_PANIC).iter_mut().for_each(|(id, (_, meter))| visit(*id, meter));
+            shard.lock().iter_mut().for_each(|(id, (_, meter))| visit(*id, meter));
         }
     }
 
     fn shard(&self, id: RangeId) -> MutexGuard<'_, Shard> {
-        self.shards[id.0 as usize % SHARDS].lock().expect(NO_PANIC)
+        self.shards[id.0 as usize % SHARDS].lock()
     }
 }

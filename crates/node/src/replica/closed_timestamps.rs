@@ -10,18 +10,19 @@
 //! wait. The messages of all ranges that are due leave together, in one frame for each other node. A range
 //! without requests costs nothing.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use latitude_consensus::LogPosition;
 use latitude_consistency::{Closed, ClosedTimes, LogPlace};
 use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::proposer::not_leader;
 use crate::replica::single_flight::SingleFlight;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How often closed timestamps in use are refreshed.
 const REFRESH_EVERY: Duration = Duration::from_millis(150);
@@ -71,7 +72,7 @@ impl Closing {
             let (shared, learn) = (Arc::clone(&shared), Arc::clone(&learn));
             async move {
                 let closed = ask(&shared, range).await?;
-                learn.lock().expect(NO_PANIC).times.learn(closed);
+                learn.lock().times.learn(closed);
                 Ok(closed)
             }
             .boxed()
@@ -99,8 +100,8 @@ impl Closing {
         self.state().read = Some(Instant::now());
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().expect(NO_PANIC)
+    fn state(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::cluster::liveness::{is_live, is_mute, others};
 use crate::replica::handle::Replica;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How often a loop visits the quiet replicas too.
 const ALL_EVERY: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ impl Shared {
     /// The node's replicas that are not quiet.
     pub(crate) fn awake_ranges(&self) -> Vec<Replica> {
         let awake = self.registry.awake();
-        let ranges = self.ranges.read().expect(NO_PANIC);
+        let ranges = self.ranges.read();
         awake.iter().filter_map(|range| ranges.get(range).cloned()).collect()
     }
 }

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 use super::retention::RELAYED_MS;
 use super::{State, Streams};
 use crate::cluster::liveness::is_live;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// Pulls under way to one origin.
 const PULLS: u32 = 8;
@@ -200,7 +200,7 @@ async fn subscribe(
         // A replica has just left.
         return Ok(None);
     }
-    let subscription = shared.random.lock().expect(NO_PANIC).next_u64();
+    let subscription = shared.random.lock().next_u64();
     let mut pulls = FuturesOrdered::new();
     let mut told = 0;
     loop {

@@ -337,11 +337,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
     use latitude_storage::key::Span;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};
+    use parking_lot::Mutex;
 
     use super::super::runs::ROWS;
     use super::super::testing::{HERE, delta, keyspace, origins, row, rows, streams};
@@ -388,7 +387,7 @@ mod tests {
 
         fn scan(&self, column: Column, scan: Scan) -> Rows<'_> {
             let rows: Vec<_> = self.memory.scan(column, scan).collect();
-            if let Some(batch) = self.write.lock().expect("nothing panics").take() {
+            if let Some(batch) = self.write.lock().take() {
                 self.memory.write(batch).expect("there is room");
             }
             Box::new(rows.into_iter())
@@ -455,7 +454,7 @@ mod tests {
         let streams = streams(&store);
         open(&streams, A, &[(HERE, 0), (OTHER, 60)]);
         open(&streams, B, &[(HERE, 0), (OTHER, 20)]);
-        *engine.write.lock().expect("nothing panics") = Some(row(OTHER, B, 40));
+        *engine.write.lock() = Some(row(OTHER, B, 40));
         streams.drop_folded(OTHER).await.expect("it can be written");
         assert_eq!(rows(&store, OTHER), [40]);
         assert_eq!(streams.state().marks.kept(A, OTHER), Some((at(60), at(60))));

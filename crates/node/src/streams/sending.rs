@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::batching::STRETCHES;
 use super::ownership::Owner;
 use super::{State, Streams};
-use crate::shared::NO_PANIC;
 
 /// How long a sender waits for something to send before it says how far the stream is: while there are local
 /// writes, and while there are none. A subscriber in need nudges.
@@ -148,7 +147,7 @@ fn unknown() -> pb::Stretch {
 impl Streams {
     /// The subscription a pull goes on with, or begins.
     fn subscriber(&self, from: NodeId, origin: NodeId, pull: &pb::Pull) -> Option<Arc<Subscriber>> {
-        let mut subscribers = self.inner.subscribers.lock().expect(NO_PANIC);
+        let mut subscribers = self.inner.subscribers.lock();
         let known = subscribers.get(&(from, origin));
         if let Some(known) = known.filter(|known| known.subscription == pull.subscription) {
             return Some(Arc::clone(known));
@@ -350,7 +349,7 @@ impl Streams {
     /// Another node waits for what this one has not said yet.
     pub(crate) fn nudged(&self, from: NodeId, number: u64) {
         self.note_awaited();
-        let mut nudged = self.inner.nudged.lock().expect(NO_PANIC);
+        let mut nudged = self.inner.nudged.lock();
         let nudges = nudged.entry(from).or_default();
         *nudges = Nudges { last: number.max(nudges.last), waits: true };
         drop(nudged);
@@ -359,12 +358,12 @@ impl Streams {
 
     /// Whether a nudge of that node has come since one was last answered.
     fn is_nudged(&self, from: NodeId) -> bool {
-        self.inner.nudged.lock().expect(NO_PANIC).get(&from).is_some_and(|nudges| nudges.waits)
+        self.inner.nudged.lock().get(&from).is_some_and(|nudges| nudges.waits)
     }
 
     /// The last nudge of that node, which is about to be answered.
     fn answer_nudge(&self, from: NodeId) -> u64 {
-        let mut nudged = self.inner.nudged.lock().expect(NO_PANIC);
+        let mut nudged = self.inner.nudged.lock();
         let nudges = nudged.entry(from).or_default();
         nudges.waits = false;
         nudges.last

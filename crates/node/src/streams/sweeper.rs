@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// How often to see whether there is something to sweep.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimesta
                 settling.push(async move { (range, token, step.await) });
             }
         }
-        let here = shared.ranges.read().expect(NO_PANIC);
+        let here = shared.ranges.read();
         ranges.retain(|range, _| here.contains_key(range));
     }
 }

@@ -17,7 +17,7 @@ use crate::api::readiness;
 use crate::cluster::catalog::read;
 use crate::cluster::liveness::is_live;
 use crate::replica::handle::Replica;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 use crate::streams::unfolded::{Unfolded, unfolded_in_all};
 
 type Seconds = Gauge<f64, AtomicU64>;
@@ -66,7 +66,7 @@ const LEVELS: &[Reading] = &[
         let own = at.shared.node().unwrap_or_default();
         match of_store {
             true => at.directory.replicas_on(own).count() as u64,
-            false => at.shared.quarantined.lock().expect(NO_PANIC).len() as u64,
+            false => at.shared.quarantined.lock().len() as u64,
         }
     }),
     ("store_free_bytes", "Bytes free where the store lives", |at| {

@@ -10,7 +10,7 @@ use latitude_types::{Error, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::catalog;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -24,7 +24,7 @@ pub(crate) async fn keep_confirmed(shared: Arc<Shared>) {
             let asked = Instant::now();
             let is_confirmed = catalog::refresh(&shared).await;
             if is_confirmed {
-                *shared.permissions_confirmed.lock().expect(NO_PANIC) = Some(asked);
+                *shared.permissions_confirmed.lock() = Some(asked);
             }
             let warning = warning(&shared);
             match (&warning, was_expired) {
@@ -42,7 +42,7 @@ pub(crate) async fn keep_confirmed(shared: Arc<Shared>) {
 /// What to tell an operator, if the users and roles were not confirmed for too long.
 pub(crate) fn warning(shared: &Shared) -> Option<String> {
     let most = shared.config.limits.permissions_age_max;
-    let confirmed = shared.permissions_confirmed.lock().expect(NO_PANIC).unwrap_or(shared.started);
+    let confirmed = shared.permissions_confirmed.lock().unwrap_or(shared.started);
     (shared.net.is_encrypted() && confirmed.elapsed() > most).then(|| {
         format!(
             "the node serves only root: it reaches no quorum of the meta range, and could not confirm its users and \
@@ -57,7 +57,7 @@ pub(super) fn check(shared: &Shared) -> Result<(), Error> {
         return Err(Error::new(Reason::NoQuorum, warning));
     }
     // The directory of another node may be older than the one that this node enforced before its restart.
-    let is_confirmed = shared.permissions_confirmed.lock().expect(NO_PANIC).is_some();
+    let is_confirmed = shared.permissions_confirmed.lock().is_some();
     if is_confirmed || shared.range(RangeId::META).is_some() {
         Ok(())
     } else {

@@ -7,7 +7,7 @@ use latitude_types::{RangeId, ReplicaId};
 
 use crate::replica::handle::Replica;
 use crate::replica::stored::StoredReplicas;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 /// This node's report.
 pub(crate) fn report(shared: &Shared, request: HealthRequest) -> HealthReport {
@@ -16,7 +16,7 @@ pub(crate) fn report(shared: &Shared, request: HealthRequest) -> HealthReport {
         range_id: range.0,
         generation: replica.generation.0,
     });
-    let store_damaged = shared.identity.lock().expect(NO_PANIC).quarantine.is_some();
+    let store_damaged = shared.identity.lock().quarantine.is_some();
     HealthReport {
         store_damaged,
         quarantine: shared.quarantine().unwrap_or_default(),
@@ -32,7 +32,7 @@ pub(crate) fn report(shared: &Shared, request: HealthRequest) -> HealthReport {
 /// The replicas that are quarantined on their own.
 fn damaged(shared: &Shared) -> Vec<(RangeId, ReplicaId)> {
     let Ok(own) = shared.node() else { return Vec::new() };
-    let ranges: Vec<_> = shared.quarantined.lock().expect(NO_PANIC).keys().copied().collect();
+    let ranges: Vec<_> = shared.quarantined.lock().keys().copied().collect();
     if ranges.is_empty() {
         return Vec::new();
     }

@@ -9,7 +9,7 @@ use latitude_rpc::pb::v1::Heat;
 use latitude_storage::{Column, key};
 
 use crate::replica::handle::Replica;
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 use crate::streams::unfolded::unfolded_in_all;
 
 const KEYS_MAX: usize = 16;
@@ -57,7 +57,7 @@ pub(crate) fn own(shared: &Shared) -> LoadAnswer {
 
 /// The bytes of a replica on disk, about. An idle one is estimated once in a period, however often `top` asks.
 pub(super) fn bytes(shared: &Shared, handle: &Replica) -> u64 {
-    let sizes = || shared.meters.sizes.lock().expect(NO_PANIC);
+    let sizes = || shared.meters.sizes.lock();
     let state = (handle.group.epoch(), handle.group.applied_position().0.index);
     let known = sizes().get(&handle.id()).copied().filter(|(at, _)| *at == state);
     known.map(|(_, bytes)| bytes).unwrap_or_else(|| {

@@ -16,15 +16,15 @@ use latitude_types::{RangeId, ReplicaId};
 use super::expect;
 use crate::replica::handle::Replica;
 use crate::replica::stored::{StoredReplicas, is_kept};
-use crate::shared::{NO_PANIC, Shared};
+use crate::shared::Shared;
 
 pub(super) fn is_quarantined(shared: &Shared, range: RangeId) -> bool {
-    shared.quarantined.lock().expect(NO_PANIC).contains_key(&range)
+    shared.quarantined.lock().contains_key(&range)
 }
 
 /// Ends the quarantine of a replica that is deleted or replaced.
 pub(super) fn release(shared: &Shared, range: RangeId) {
-    shared.quarantined.lock().expect(NO_PANIC).remove(&range);
+    shared.quarantined.lock().remove(&range);
 }
 
 /// Reports an open replica whose data cannot be read, so that the planner rebuilds it. It keeps running until the
@@ -38,7 +38,7 @@ pub(crate) fn report_damage(shared: &Shared, handle: &Replica, cause: &str) {
     let reason =
         with_remedy(shared, &format!("replica {replica} of range {range} cannot be read: {cause}"));
     tracing::error!(%reason, "replica damaged");
-    shared.quarantined.lock().expect(NO_PANIC).insert(range, reason);
+    shared.quarantined.lock().insert(range, reason);
     shared.reconcile.notify_one();
 }
 
@@ -72,7 +72,7 @@ fn with_remedy(shared: &Shared, cause: &str) -> String {
 pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
     let reason = with_remedy(shared, cause);
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
-    shared.quarantined.lock().expect(NO_PANIC).insert(record.id, reason);
+    shared.quarantined.lock().insert(record.id, reason);
     shared.streams().cannot_open(record.id);
     if record.log_only {
         shared.streams().expect_no_streams(record.id);

@@ -1,15 +1,14 @@
 //! The leaderships that this node's replicas win and lose.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consensus::Group;
 use latitude_types::RangeId;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
-
-use crate::shared::NO_PANIC;
 
 /// How long a lost leadership is remembered.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -30,7 +29,7 @@ impl Elections {
             if now.token != seen.token {
                 self.won.inc_by(u64::from(now.token.is_some()));
                 if seen.token.is_some_and(|lost| group.handed_over_to(lost).is_none()) {
-                    let mut deposed = self.deposed.lock().expect(NO_PANIC);
+                    let mut deposed = self.deposed.lock();
                     let times = deposed.entry(group.range()).or_default();
                     times.retain(|at| at.elapsed() < WINDOW);
                     times.push_back(Instant::now());
@@ -41,7 +40,7 @@ impl Elections {
     }
 
     pub(super) fn times_deposed(&self, range: RangeId) -> u32 {
-        let deposed = self.deposed.lock().expect(NO_PANIC);
+        let deposed = self.deposed.lock();
         let times = deposed.get(&range).into_iter().flatten();
         times.filter(|at| at.elapsed() < WINDOW).count() as u32
     }
