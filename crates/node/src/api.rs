@@ -2,6 +2,7 @@
 
 pub(crate) mod backpressure;
 pub(crate) mod connections;
+pub(crate) mod gateway;
 pub(crate) mod http;
 pub(crate) mod metrics;
 pub(crate) mod probes;

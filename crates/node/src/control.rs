@@ -10,7 +10,7 @@ pub(crate) mod health;
 pub(crate) mod loads;
 pub(crate) mod members;
 pub(crate) mod move_history;
-pub(crate) mod moves;
 pub(crate) mod planner;
 pub(crate) mod reconciler;
+pub(crate) mod records;
 pub(crate) mod split;

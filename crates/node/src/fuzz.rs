@@ -10,7 +10,7 @@ use latitude_types::{
     StoreId,
 };
 
-use crate::api::service::parse_timeout;
+use crate::api::http::parse_timeout;
 use crate::cluster::catalog;
 use crate::cluster::identity::{Identity, Membership, Plan};
 

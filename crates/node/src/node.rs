@@ -9,7 +9,6 @@ use latitude_consensus::{Committer, Failpoints, Registry, Snapshots};
 use latitude_directory::{Address, LEVEL};
 use latitude_rpc::net::{self, Incoming};
 use latitude_rpc::pb::peer::Greeting;
-use latitude_rpc::pb::peer::peer_client::PeerClient;
 use latitude_storage::Batch;
 use parking_lot::{Mutex, RwLock};
 use rand::SeedableRng;
@@ -18,7 +17,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Channel, Server};
+use tonic::transport::Server;
 
 use crate::api::connections::Connections;
 use crate::api::service;
@@ -30,7 +29,8 @@ use crate::cluster::identity::{Identity, IdentityError, Membership};
 use crate::cluster::incarnations::{self, History, Incarnations, REPLACE_STORE};
 use crate::cluster::leases::{Leases, Promise};
 use crate::cluster::peers::{Peers, PeersConfig, region_addresses};
-use crate::cluster::{liveness, wall_clock};
+use crate::cluster::startup::StartupPhase;
+use crate::cluster::{discovery, liveness, wall_clock};
 use crate::control::{
     announce, balancer, bootstrap, controller, events, failover, health, loads, planner,
     reconciler, split,
@@ -43,8 +43,9 @@ use crate::host::log_throttle::LogThrottle;
 use crate::host::metrics::Metrics;
 use crate::host::ports::Ports;
 use crate::kv::meters;
-use crate::replica::{closed_timestamps, quiescence};
-use crate::shared::{OwnIds, Shared, StartupPhase};
+use crate::kv::write_ids::OwnIds;
+use crate::replica::{catalog_sync, closed_timestamps, quiescence};
+use crate::shared::Shared;
 use crate::streams::{self, LocalMarks, Streams};
 
 /// How long a stopping node waits for others to take over its ranges.
@@ -443,7 +444,7 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(streams::keep_standing(Arc::clone(shared)));
     tokio::spawn(reconciler::keep(Arc::clone(shared)));
     tokio::spawn(incarnations::keep(Arc::clone(shared)));
-    tokio::spawn(catalog::keep(Arc::clone(shared)));
+    tokio::spawn(catalog_sync::keep(Arc::clone(shared)));
     tokio::spawn(catalog::keep_noted(Arc::clone(shared)));
     tokio::spawn(liveness::keep(Arc::clone(shared)));
     tokio::spawn(health::keep(Arc::clone(shared)));
@@ -458,16 +459,10 @@ pub(crate) fn join_cluster(shared: &Arc<Shared>, membership: Membership) {
     tokio::spawn(loads::keep(Arc::clone(shared)));
     tokio::spawn(wall_clock::keep(Arc::clone(shared)));
     tokio::spawn(announce::keep(Arc::clone(shared)));
-    tokio::spawn(bootstrap::look_for_others(Arc::clone(shared)));
+    tokio::spawn(discovery::look_for_others(Arc::clone(shared)));
     if shared.net.is_encrypted() {
         tokio::spawn(access::expiry::keep_confirmed(Arc::clone(shared)));
     }
-}
-
-/// A client for calls to a node that may be in no cluster yet.
-pub(crate) fn unary_peer(shared: &Shared, address: &str) -> Result<PeerClient<Channel>, String> {
-    let channel = net::channel(Arc::clone(&shared.net), address, Duration::from_secs(2));
-    Ok(PeerClient::new(channel.map_err(|error| format!("{address} is no address: {error}"))?))
 }
 
 /// The port's flush, as the committer takes it.

@@ -1,18 +1,13 @@
 //! What the tasks of a node share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use latitude_consensus::{Committer, GroupContext, Registry, Snapshots};
 use latitude_rpc::net::Net;
 use latitude_storage::Engine;
-use latitude_types::{
-    ClientId, ClusterIdentity, Error, NodeId, OperationId, OperationKind, RangeId, Reason,
-    Timestamp,
-};
+use latitude_types::{ClusterIdentity, Error, NodeId, RangeId, Reason};
 use parking_lot::{Mutex, RwLock};
-use rand::Rng;
 use rand::rngs::SmallRng;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -27,14 +22,15 @@ use crate::cluster::identity::{Identity, Membership};
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
 use crate::cluster::peers::Peers;
-use crate::cluster::{liveness, wall_clock};
+use crate::cluster::startup::{BEGINS_WITHIN, StartupPhase};
+use crate::cluster::{HAS_LEFT, liveness, wall_clock};
 use crate::control::health::Evidence;
 use crate::host::clock::Clock;
 use crate::host::config::NodeConfig;
 use crate::host::log_throttle::LogThrottle;
 use crate::host::metrics::Metrics;
 use crate::kv::meters::Meters;
-use crate::kv::request::WriteId;
+use crate::kv::write_ids::OwnIds;
 use crate::replica::handle::Replica;
 use crate::streams::{Streams, WithStreams};
 
@@ -102,106 +98,6 @@ pub(crate) struct Shared {
     pub(crate) own_ids: Mutex<OwnIds>,
     pub(crate) random: Mutex<SmallRng>,
 }
-
-/// What a node does before it serves.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum StartupPhase {
-    /// It opens what its store holds.
-    Opening,
-    /// Its clock must not give times yet, and why.
-    Settling(String),
-    /// It looks for the cluster that it was told to join.
-    Looking,
-    /// It makes a cluster of its own.
-    Founding,
-    /// It is in a cluster, and learns what that holds.
-    Learning,
-}
-
-impl StartupPhase {
-    /// What it does, for a person.
-    pub(crate) fn why(&self) -> &str {
-        match self {
-            Self::Opening => "the node has just started and opens its store",
-            Self::Settling(why) => why,
-            Self::Looking => "the node has just started and looks for its cluster",
-            Self::Founding => "the node has just started and makes its cluster",
-            Self::Learning => "the node has just come into its cluster and learns what that holds",
-        }
-    }
-
-    /// The error of a request that comes too early. Clients try again by themselves.
-    pub(crate) fn error(&self) -> Error {
-        let reason = match self {
-            Self::Settling(_) => Reason::ClockUnsynced,
-            _ => Reason::NoLeader,
-        };
-        Error::new(reason, format!("not yet: {}", self.why())).retry_after(TRY_AGAIN)
-    }
-}
-
-/// How long a request waits for a node that begins. Clients give up on a node that is silent for a second.
-const BEGINS_WITHIN: Duration = Duration::from_millis(600);
-/// When to ask again a node that is about to serve.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
-
-/// Makes the ids of writes that came without one.
-pub(crate) struct OwnIds {
-    client: ClientId,
-    next: u64,
-    last_birth: Timestamp,
-    /// Sequences given and not yet finished.
-    outstanding: BTreeSet<u64>,
-}
-
-impl OwnIds {
-    pub(crate) fn new(random: &mut SmallRng) -> Self {
-        let mut client = [0; 16];
-        random.fill_bytes(&mut client);
-        Self {
-            client: ClientId(client),
-            next: 1,
-            last_birth: Timestamp::ZERO,
-            outstanding: BTreeSet::new(),
-        }
-    }
-
-    fn next(&mut self, now: Timestamp, kind: OperationKind) -> WriteId {
-        self.last_birth = self.last_birth.max(now);
-        let sequence = self.next;
-        self.next += 1;
-        self.outstanding.insert(sequence);
-        let answered_below = self.outstanding.first().copied().unwrap_or(sequence);
-        let id = OperationId { birth: self.last_birth, client: self.client, sequence, kind };
-        WriteId { id, answered_below }
-    }
-}
-
-/// An id of this node's own, for one write. Dropped once nothing sends the write any more, for only then
-/// may its answer be forgotten.
-pub(crate) struct OwnId {
-    pub(crate) id: WriteId,
-    shared: Arc<Shared>,
-}
-
-impl OwnId {
-    /// A new id, born now.
-    pub(crate) async fn make(shared: &Arc<Shared>, kind: OperationKind) -> Result<Self, Error> {
-        let now = shared.clock.now().await?;
-        let id = shared.own_ids.lock().next(now, kind);
-        Ok(Self { id, shared: Arc::clone(shared) })
-    }
-}
-
-impl Drop for OwnId {
-    fn drop(&mut self) {
-        self.shared.own_ids.lock().outstanding.remove(&self.id.id.sequence);
-    }
-}
-
-/// What a node says that has left the cluster.
-pub(crate) const HAS_LEFT: &str =
-    "the node has left the cluster for ever: stop it; to join again it needs an empty store";
 
 impl Shared {
     /// The node's place in a cluster.

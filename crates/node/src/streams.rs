@@ -28,6 +28,7 @@ mod freshness;
 mod fuzz;
 mod overlays;
 mod ownership;
+mod ranges;
 mod receiving;
 mod retention;
 mod runs;
@@ -40,6 +41,7 @@ mod tail;
 mod testing;
 mod thin;
 pub(crate) mod unfolded;
+mod visibility;
 mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,14 +49,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consensus::{Bases, Committer, Origins};
-use latitude_probe::InjectedBug;
-use latitude_range::{Delta, Origin, OriginState, Overlay, Reader, Shown};
+use latitude_range::{Delta, Origin};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_streams::{Followers, Frontier, Spans, Unmet, Visible, Watermarks};
-use latitude_types::{
-    Dependencies, Error, KeySpan, KeyspaceId, NodeId, OperationId, OriginTimestamps, RangeId,
-    Reason, Timestamp,
-};
+use latitude_streams::{Followers, Frontier, Spans, Visible, Watermarks};
+use latitude_types::{Error, KeySpan, KeyspaceId, NodeId, RangeId, Reason, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
@@ -64,7 +62,6 @@ use self::overlays::Overlays;
 use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
-use crate::kv::request::RoutingKey;
 pub(crate) use checkpoint::keep as keep_standing;
 pub(crate) use dependencies::{
     behind_told, demand_of, follow_base, has_logs, keep as keep_showing, unmet_logs,
@@ -270,318 +267,6 @@ impl Streams {
         Ok((Self { inner: Arc::new(inner) }, Folder::new(folder)))
     }
 
-    /// A replica of the range is open here, with such a base. It takes part in the streams of local writes if this node
-    /// is an origin of the range, or if the range is new (`is_new`); else from when it is one, or
-    /// [leads](Streams::lead). Before that its old base would hold up what this node shows of all ranges.
-    ///
-    /// [`Streams::know_members`] was called for it, and no client can write to it yet.
-    pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
-        let mut state = self.state();
-        state.claim(range, origins.keyspace, &origins.span);
-        state.apart.insert(range);
-        if is_new || self.is_among(origins) {
-            self.take_part(&mut state, range, origins);
-        }
-    }
-
-    fn is_among(&self, origins: &[Origin]) -> bool {
-        origins.iter().any(|origin| origin.node == self.inner.node)
-    }
-
-    /// Whether the replica of a range here takes no part in streams yet.
-    pub(crate) fn is_apart(&self, range: RangeId) -> bool {
-        self.state().apart.contains(&range)
-    }
-
-    /// This node leads the range, and is to fold what its origins take.
-    pub(crate) fn lead(&self, range: RangeId, origins: &Arc<Origins>) {
-        self.take_part(&mut self.state(), range, origins);
-    }
-
-    /// Begins to hold and to show the local writes of a range.
-    fn take_part(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
-        let here = self.inner.node;
-        if !state.apart.remove(&range) {
-            return;
-        }
-        origins.span.end().into_iter().for_each(|end| state.shrink(range, end));
-        let State { overlays, visible, unclaimed, folded, kept, last_write, removed, keys, .. } =
-            state;
-        let overlay = overlays.open(range);
-        let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
-        let mut stored = OriginTimestamps::default();
-        for delta in claimed.unwrap_or_default() {
-            kept.stored(delta.origin, range, delta.position);
-            let is_known = origins.iter().any(|origin| origin.node == delta.origin);
-            if !is_known && delta.admitted <= origins.stamp {
-                // Its origin was removed: the base has it.
-                removed.insert((range, delta.origin));
-                continue;
-            }
-            if delta.origin != here {
-                stored.raise(delta.origin, delta.position);
-                visible.hold(
-                    range,
-                    delta.origin,
-                    delta.position,
-                    receiving::causes(&delta, origins),
-                );
-            }
-            overlay.insert(delta);
-        }
-        // What this node takes in it comes after all that it has taken so far.
-        kept.expect(here, range, last_write.next());
-        folded.remove(&range);
-        state.unfolded.insert(range);
-        self.fold(state, range, origins);
-        // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
-        // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
-        let State { marks, standing, .. } = state;
-        // A node reports a delta as held before it notes the mark. Stretches are stored in order and only folded rows
-        // go, so the last row proves the mark. Rows of an earlier replica are below the fold of this node's admission.
-        let proving =
-            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_among(origins));
-        let proved = proving.map(|of| (of.node, stored.of(of.node)));
-        for (origin, noted) in standing.take_former(range).into_iter().chain(proved) {
-            let folded = marks.of(range, origin).unwrap_or_default();
-            marks.lift(range, origin, folded, noted);
-        }
-        // What an earlier incarnation has dropped is folded.
-        state.keep_own_above(range, folded_of(origins, here));
-        self.tell();
-    }
-
-    /// The replica of a range cannot be opened here. This node takes nothing in it, but what it took goes on to the
-    /// others: the store has all of that that the base does not. Unless they are told so, they wait for it, and
-    /// show nothing of this node in any range (B13).
-    pub(crate) fn cannot_open(&self, range: RangeId) {
-        match Reader::new(range, &*self.inner.engine) {
-            Ok(base) => {
-                let folded = folded_of(&base.meta().origins, self.inner.node);
-                let mut state = self.state();
-                state.claim(range, base.meta().keyspace, &base.meta().span);
-                state.keep_own_above(range, folded);
-                self.tell();
-            }
-            Err(error) => {
-                tracing::error!(%range, %error, "what this node took in a range cannot be sent");
-            }
-        }
-    }
-
-    /// The replica has left this node.
-    pub(crate) fn close_range(&self, range: RangeId) {
-        let mut state = self.state();
-        state.overlays.close(range);
-        state.apart.remove(&range);
-        state.removed.retain(|(of, _)| *of != range);
-        state.release(range);
-        state.folded.remove(&range);
-        state.marks.forget(range);
-        state.visible.forget(range);
-        state.own_above.remove(&range);
-        state.own_changes += 1;
-        state.stopped.forget(range);
-        state.refused_below.retain(|(_, refused), _| *refused != range);
-        state.standing.take_former(range);
-        state.standing.logs.leave(range);
-        state.standing.leave(range);
-        let last = state.frontier.last();
-        state.kept.leave(self.inner.node, range, last);
-        drop(state);
-        self.forget_marks(range);
-        self.tell();
-    }
-
-    /// The base of a range has folded so far; every later snapshot shows it.
-    ///
-    /// Called by the task that follows the base, and before anything is concluded from which origins there are: an
-    /// answer that follows an origin's admission must not be given without it (pitfall 12).
-    pub(crate) fn folded(&self, range: RangeId, origins: &Arc<Origins>) {
-        let mut state = self.state();
-        match state.apart.contains(&range) && self.is_among(origins) {
-            true => self.take_part(&mut state, range, origins),
-            false => self.fold(&mut state, range, origins),
-        }
-    }
-
-    fn fold(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
-        if let Some(end) = origins.span.end() {
-            state.shrink(range, end);
-        }
-        let State { overlays, marks, visible, folded, standing, stopped, removed, .. } = state;
-        let Some(overlay) = overlays.get_mut(&range) else { return };
-        // A late report brings nothing new; and an origin that has stopped must not seem to go on.
-        if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
-            return;
-        }
-        let before = folded.insert(range, Arc::clone(origins));
-        self.observe_folded(overlay, origins);
-        stopped.retain(range, origins);
-        overlay.prune(origins);
-        let is_origin = |node: NodeId| origins.iter().any(|origin| origin.node == node);
-        removed.retain(|(of, node)| *of != range || !is_origin(*node));
-        let before = before.iter().flat_map(|before| before.iter());
-        for gone in before.map(|origin| origin.node).filter(|node| !is_origin(*node)) {
-            overlay.remove_origin(gone);
-            marks.retain_origins(range, |origin| origin != gone);
-            visible.retain_origins(range, |origin| origin != gone);
-            removed.insert((range, gone));
-        }
-        for origin in origins.iter() {
-            if marks.of(range, origin.node).is_some_and(|mark| mark < origin.folded) {
-                standing.hear(range, origin.node, origin.folded);
-            }
-            marks.folded(range, origin.node, origin.folded);
-            visible.folded(range, origin.node, origin.folded);
-            marks.seal(range, origin.node, origin.state == OriginState::Sealed);
-            if origin.node == self.inner.node && origin.state == OriginState::Sealing {
-                self.inner.sealing.notify_one();
-            }
-        }
-        self.tell();
-    }
-
-    /// Shows what may be shown by now.
-    pub(crate) fn advance(&self, logs_met: impl FnMut(&Dependencies) -> bool) {
-        let mut state = self.state();
-        let State { marks, visible, .. } = &mut *state;
-        let changed = visible.advance(self.inner.node, marks, logs_met);
-        drop(state);
-        if changed {
-            self.tell();
-        }
-    }
-
-    /// Whether a delta is held and not shown.
-    pub(crate) fn is_blocked(&self) -> bool {
-        self.state().visible.blocked().next().is_some()
-    }
-
-    /// The dependencies that keep the first hidden delta of each origin from being shown.
-    pub(crate) fn blocked(&self) -> Vec<Dependencies> {
-        self.state().visible.blocked().map(|(_, _, past)| past.clone()).collect()
-    }
-
-    /// What of these origin timestamps, and of what tokens need not say, cannot be read here yet: in one range or,
-    /// without one, in every range here.
-    pub(crate) fn unreadable(
-        &self,
-        range: Option<RangeId>,
-        seen: &OriginTimestamps,
-    ) -> Option<Unmet> {
-        let seen = self.with_unsaid(seen);
-        let state = self.state();
-        state.visible.unreadable(self.inner.node, range, &seen, &state.marks)
-    }
-
-    /// Of which other origin of a range local writes up to such an origin timestamp are not held here.
-    pub(crate) fn lacked(&self, range: RangeId, positions: &OriginTimestamps) -> Option<NodeId> {
-        let state = self.state();
-        let is_lacked = |(origin, held): &(NodeId, Timestamp)| {
-            *origin != self.inner.node && *held < positions.of(*origin)
-        };
-        state.marks.taking_in(range).find(is_lacked).map(|(origin, _)| origin)
-    }
-
-    /// How far the streams of a range's origins are held and shown here, at least.
-    pub(crate) fn readable(&self, range: RangeId) -> OriginTimestamps {
-        let state = self.state();
-        let own = self.inner.node;
-        let mut readable = OriginTimestamps::default();
-        for (origin, held) in state.marks.taking_in(range) {
-            let shown = state.visible.of(origin);
-            readable.raise(origin, if origin == own { shown } else { shown.min(held) });
-        }
-        readable
-    }
-
-    /// Whether a copy of the write is held here and not folded yet.
-    pub(crate) fn holds(&self, range: RangeId, id: &OperationId) -> bool {
-        self.state().overlays.get(&range).is_some_and(|overlay| overlay.of_id(id).is_some())
-    }
-
-    /// The other origins of a range that may take more.
-    pub(crate) fn origins_of(&self, range: RangeId) -> Vec<NodeId> {
-        let state = self.state();
-        let origins = state.marks.taking_in(range).map(|(origin, _)| origin);
-        origins.filter(|origin| *origin != self.inner.node).collect()
-    }
-
-    /// The deltas that a causal read of these keys shows: of each origin those whose causes are met here. To be
-    /// asked before the read takes its snapshot of the base.
-    pub(crate) fn causal_look(&self, range: RangeId, span: &KeySpan) -> Shown {
-        self.state().shown(range, span, |state, origin| state.visible.of(origin))
-    }
-
-    /// The same for an eventual read: everything that is durable here.
-    pub(crate) fn eventual_look(&self, range: RangeId, span: &KeySpan) -> Shown {
-        self.state().shown(range, span, |state, origin| match origin == self.inner.node {
-            true => state.frontier.durable(),
-            false => state.marks.of(range, origin).unwrap_or_default(),
-        })
-    }
-
-    /// Whether a base that has folded so far, or this node's overlay beside it, shows that none of the session's
-    /// own writes in the range is missing from the base (contract 1.2 rule 4). If not: of which origin
-    /// something is, or may be.
-    pub(crate) fn own_unfolded(
-        &self,
-        range: RangeId,
-        span: &KeySpan,
-        origins: &[Origin],
-        own: &OriginTimestamps,
-    ) -> Option<NodeId> {
-        let cut = InjectedBug::OwnCut.is_on().then(|| self.state().visible.clone());
-        let behind = |origin: &&Origin| {
-            let needed = own.of(origin.node);
-            let is_cut = cut.as_ref().is_some_and(|cut| needed <= cut.of(origin.node));
-            !is_cut && origin.folded < origin.capped(needed)
-        };
-        let mut behind = origins.iter().filter(behind).peekable();
-        behind.peek().filter(|_| !InjectedBug::OwnIgnored.is_on())?;
-        let state = self.state();
-        let first = behind.peek().map(|origin| origin.node);
-        // After a later split the overlay lacks deltas of that base's keys.
-        let is_same = state.keys.get(&range).is_some_and(|(_, now)| now == span);
-        let Some(overlay) = state.overlays.get(&range).filter(|_| is_same) else { return first };
-        let here = self.inner.node;
-        behind
-            .find(|origin| {
-                let held = if origin.node == here {
-                    state.frontier.durable()
-                } else {
-                    state.marks.of(range, origin.node).unwrap_or_default()
-                };
-                let needed = origin.capped(own.of(origin.node));
-                held < needed || !overlay.has_none(origin.node, origin.folded, needed)
-            })
-            .map(|origin| origin.node)
-    }
-
-    /// Up to where this node has taken local writes of these keys that the base may lack: of those that are durable,
-    /// and may be acknowledged.
-    pub(crate) fn own_beside(
-        &self,
-        keyspace: KeyspaceId,
-        at: RoutingKey<'_>,
-        span: impl FnOnce() -> KeySpan,
-    ) -> Option<Timestamp> {
-        let mut state = self.state();
-        let own = self.inner.node;
-        let Owner::Range(range) = *state.owner(keyspace, at)? else {
-            return Some(state.frontier_of_writes()).filter(|last| *last > Timestamp::ZERO);
-        };
-        // Nearly always there is none.
-        state.overlays.get(&range)?.first_of(own)?;
-        let durable = |state: &State, origin| match origin == own {
-            true => state.frontier.durable(),
-            false => Timestamp::ZERO,
-        };
-        let unfolded = state.shown(range, &span(), durable).unfolded(state.folded.get(&range)?);
-        unfolded.get(&own).map(|(_, highest)| *highest)
-    }
-
     /// Something of what is held, shown or durable here changes.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         let mut changes = self.inner.changed.subscribe();
@@ -599,17 +284,6 @@ impl Streams {
             state.visible.show_own(self.inner.node, durable);
         }
         state.frontier.durable()
-    }
-
-    /// Counts how long the writes taken here that are folded now were on their way into the log.
-    fn observe_folded(&self, overlay: &Overlay, origins: &[Origin]) {
-        let Inner { node, clock, folded_after, .. } = &*self.inner;
-        let Some(own) = origins.iter().find(|origin| origin.node == *node) else { return };
-        let now_ms = clock.hybrid().physical_us() / 1_000;
-        for delta in overlay.of_origin(*node, Timestamp::ZERO, own.folded) {
-            let took_ms = now_ms.saturating_sub(delta.position.unix_ms());
-            folded_after.observe(took_ms as f64 / 1_000.0);
-        }
     }
 
     fn tell(&self) {
@@ -637,18 +311,6 @@ fn folded_of(origins: &[Origin], node: NodeId) -> Timestamp {
 }
 
 impl State {
-    /// The deltas of these keys, of each origin up to the origin timestamp that `limit` returns.
-    fn shown(
-        &mut self,
-        range: RangeId,
-        span: &KeySpan,
-        limit: impl Fn(&Self, NodeId) -> Timestamp,
-    ) -> Shown {
-        let Some(overlay) = self.overlays.get_mut(&range) else { return Shown::default() };
-        overlay.index();
-        self.overlays[&range].shown(span, |origin| limit(self, origin))
-    }
-
     fn is_active(&self) -> bool {
         self.active.is_some_and(|active| active.elapsed() < ACTIVE)
     }

@@ -194,6 +194,29 @@ impl fmt::Debug for KeySpan {
     }
 }
 
+
+/// Where among the ranges a request begins.
+#[derive(Clone, Copy, Debug)]
+pub enum RoutingKey<'a> {
+    /// In the range that holds it.
+    At(&'a [u8]),
+    /// In the range that holds the greatest key below it.
+    Below(&'a [u8]),
+    /// In the last range.
+    Last,
+}
+
+impl RoutingKey<'_> {
+    /// Whether the request begins in a range with these keys.
+    pub fn is_in(&self, span: &KeySpan) -> bool {
+        match *self {
+            Self::At(key) => span.contains(key),
+            Self::Below(key) => span.start() < key && span.end().is_none_or(|end| key <= end),
+            Self::Last => span.end().is_none(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

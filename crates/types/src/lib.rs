@@ -23,7 +23,7 @@ pub use id::{
     ClientId, ClusterId, ClusterIdentity, Epoch, Generation, KeyspaceId, NodeId, ParseIdError,
     RangeId, ReplicaId, StoreId,
 };
-pub use key::{KEY_LEN_MAX, Key, KeySpan};
+pub use key::{KEY_LEN_MAX, Key, KeySpan, RoutingKey};
 pub use level::{Level, ParseLevelError};
 pub use operation_id::{OPERATION_ID_LIFETIME, OperationId, OperationKind, WriteTime, Writer};
 pub use rate::{Allowance, Rate};

@@ -119,7 +119,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m31-folded-before-divided",
-        file: "crates/node/src/streams.rs",
+        file: "crates/node/src/streams/ranges.rs",
         right: "if let Some(end) = origins.span.end() {",
         wrong: "if let Some(end) = None::<&[u8]> {",
         program: "-p latitude-node --lib",
@@ -127,7 +127,7 @@ pub(super) const ALL: &[Patch] = &[
     },
     Patch {
         name: "m32-delta-under-parent",
-        file: "crates/node/src/streams.rs",
+        file: "crates/node/src/streams/ranges.rs",
         right: "unclaimed.take(*keyspace, span)",
         wrong: "unclaimed.take(*keyspace, &KeySpan::all())",
         program: "-p latitude-node --lib",

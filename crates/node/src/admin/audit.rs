@@ -25,7 +25,7 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::forward::likely_leaders;
-use crate::control::reconciler;
+use crate::replica::quarantine;
 use crate::shared::Shared;
 
 /// How long an audit may take unless the operator says.
@@ -108,7 +108,7 @@ async fn answer_here(
             Some(Outcome::Sum(pb::AuditSum { checksum, rows, keys }))
         }
         Some(AuditOutcome::Unreadable(why)) => {
-            reconciler::report_damage(shared, &handle, &why);
+            quarantine::report_damage(shared, &handle, &why);
             Some(Outcome::Unreadable(why))
         }
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),

@@ -9,7 +9,7 @@ use latitude_placement::load::{Kind, Rate, Traffic};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, RangeId};
 
-use crate::admin::preview::name_of_keyspace;
+use crate::admin::name_of_keyspace;
 use crate::auth::access::{Principal, may_see};
 use crate::control::loads::{Loads, add_traffic};
 use crate::kv::lookup;

@@ -1,14 +1,23 @@
-//! The ranges, for operators: no node knows the leaders of all.
+//! Lists ranges, splits them and transfers their leaderships.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use latitude_directory::RangeRecord;
+use latitude_rpc::error_from_status;
 use latitude_rpc::pb::v1;
-use latitude_types::Error;
+use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
+use tokio::time::Instant;
 
-use crate::admin::forward::{ask_all, passed_on};
-use crate::kv::lookup;
-use crate::kv::router::DEFAULT;
+use crate::admin::forward::{self, ask_all, passed_on};
+use crate::cluster::liveness;
+use crate::control::split::split;
+use crate::kv::lookup::{self, DEFAULT};
+use crate::kv::meta;
+use crate::kv::router::find_range;
+use crate::replica::catalog_sync;
+use crate::replica::handle::no_quorum;
 use crate::shared::Shared;
 
 /// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.
@@ -79,4 +88,96 @@ async fn known_here(
         }
     });
     Ok(v1::ListRangesReply { ranges: statuses.collect() })
+}
+
+/// Answers an operator, here or at the range's leader.
+pub(crate) async fn split_range(
+    shared: &Arc<Shared>,
+    request: &v1::SplitRangeRequest,
+    passed_on: bool,
+) -> Result<v1::SplitRangeReply, Error> {
+    shared.node()?;
+    let at = Key::new(&request.key)?;
+    if !catalog_sync::refresh(shared).await {
+        let meta = shared.catalog.current().range(RangeId::META).cloned();
+        meta.iter().try_for_each(|meta| check_quorum(shared, meta))?;
+        meta::newest(shared, Instant::now()).await?;
+    }
+    let directory = shared.catalog.current();
+    let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
+    let keyspace = directory.keyspace(name, None)?;
+    let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;
+    let right = find_range(&directory, keyspace, RoutingKey::At(at.as_bytes()))?;
+    let reply = |right: RangeId, created| v1::SplitRangeReply {
+        left_range_id: left.id.0,
+        right_range_id: right.0,
+        created,
+    };
+    if left.id != right.id {
+        return Ok(reply(right.id, false));
+    }
+    check_quorum(shared, &left)?;
+    if shared.range(left.id).is_some_and(|handle| handle.leads()) {
+        return Ok(reply(Box::pin(split(shared, left.id, at)).await?, true));
+    }
+    let pass_on = |node| async move {
+        let reply =
+            forward::admin_of(shared, node)?.split_range(forward::passed_on(request.clone())).await;
+        reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
+    };
+    let reply = forward::at_leader(shared, &left, passed_on, pass_on).await?;
+    // The operator's next question to this node must find the new range.
+    catalog_sync::refresh(shared).await;
+    Ok(reply)
+}
+
+/// Names the silent voters of a range that has no quorum without them.
+fn check_quorum(shared: &Shared, record: &RangeRecord) -> Result<(), Error> {
+    let silent = liveness::silent(shared, &record.voters);
+    match silent.len() * 2 < record.voters.len() {
+        true => Ok(()),
+        false => Err(no_quorum(record.id, record.voters.len(), silent)),
+    }
+}
+
+/// Hands a range to another of its nodes; passed on, once, to the leader if that is elsewhere.
+pub(crate) async fn transfer_leader(
+    shared: &Arc<Shared>,
+    request: v1::TransferLeaderRequest,
+    passed_on: bool,
+) -> Result<v1::TransferLeaderReply, Error> {
+    let own = shared.node()?;
+    let range = RangeId(request.range_id);
+    let directory = shared.catalog.current();
+    let record = directory.range(range);
+    let record = record
+        .ok_or_else(|| Error::new(Reason::ArgumentInvalid, format!("there is no range {range}")))?;
+    let to = NodeId(request.to_node);
+    if record.replica_on(to).is_none() {
+        return Err(Error::new(
+            Reason::ArgumentInvalid,
+            format!("{to} holds no replica of range {range}"),
+        ));
+    }
+    let handle = shared.range(range);
+    let leader = handle.as_ref().and_then(|handle| handle.group.leadership().leader);
+    match (handle, leader) {
+        (Some(handle), Some(leader)) if leader.node == own => {
+            handle
+                .group
+                .transfer_leader(to)
+                .await
+                .map_err(|error| Error::new(Reason::NoLeader, error.to_string()))?;
+            Ok(v1::TransferLeaderReply {})
+        }
+        _ => {
+            let pass_on = |node| async move {
+                let reply = forward::admin_of(shared, node)?
+                    .transfer_leader(forward::passed_on(request))
+                    .await;
+                reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
+            };
+            forward::at_leader(shared, record, passed_on, pass_on).await
+        }
+    }
 }

@@ -8,13 +8,14 @@ use latitude_directory::{ANONYMOUS, Directory, ROOT, Right, Role, User, key};
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::set_user_request::Change;
 use latitude_rpc::{FromWire, ToWire};
-use latitude_types::{Error, KEY_LEN_MAX, Level, Rate, Reason};
+use latitude_types::{Error, KEY_LEN_MAX, Level, Rate};
 use tokio::time::Instant;
 
 use crate::admin::forward::ask_all;
+use crate::admin::invalid;
 use crate::auth::login::{token_hash, token_id};
-use crate::cluster::catalog;
-use crate::control::moves;
+use crate::kv::meta;
+use crate::replica::catalog_sync;
 use crate::shared::Shared;
 
 const NAME_LEN_MAX: usize = 64;
@@ -24,10 +25,6 @@ const TOKENS_MAX: usize = 16;
 /// The limits that the user `anonymous` begins with.
 const ANONYMOUS_OPERATIONS: Rate = Rate::per_second(100, 100);
 const ANONYMOUS_BYTES: Rate = Rate::per_second(1 << 20, 1 << 20);
-
-fn invalid(message: String) -> Error {
-    Error::new(Reason::ArgumentInvalid, message)
-}
 
 fn name_of_nodes(name: &str) -> Error {
     invalid(format!("{name:?} is the name in the certificates of nodes: choose another one"))
@@ -46,7 +43,7 @@ pub(crate) async fn set_user(
             "{ROOT:?} may do everything, and logs in with its certificate only"
         )));
     }
-    let directory = moves::newest(shared, Instant::now()).await?;
+    let directory = meta::newest(shared, Instant::now()).await?;
     let known = directory.users().user(&name);
     let missing = || {
         invalid(format!(
@@ -69,7 +66,7 @@ pub(crate) async fn set_user(
         (_, Some(known)) => known.clone(),
     };
     if change == Change::Remove {
-        moves::delete(shared, &key::user(&name)).await?;
+        meta::delete(shared, &key::user(&name)).await?;
         spread(shared).await;
         return Ok(v1::SetUserReply::default());
     }
@@ -171,7 +168,7 @@ async fn spread(shared: &Shared) {
 /// Learns the newest users, durably: entries are applied without a sync, and a node that restarts while it is cut off
 /// would not know that they were committed.
 async fn learn(shared: &Shared) {
-    catalog::refresh(shared).await;
+    catalog_sync::refresh(shared).await;
     // A failed sync stops the node.
     let _ = shared.committer.durable().await;
 }
@@ -184,14 +181,14 @@ pub(crate) async fn set_role(
     shared.node()?;
     let wire = request.role.ok_or_else(|| invalid("name the role".into()))?;
     check_name(&wire.name)?;
-    let directory = moves::newest(shared, Instant::now()).await?;
+    let directory = meta::newest(shared, Instant::now()).await?;
     let known = directory.users().role(&wire.name);
     if request.remove {
         if known.is_none() {
             return Err(invalid(format!("there is no role {:?}", wire.name)));
         }
         // First, so that it allows nothing from now on.
-        moves::delete(shared, &key::role(&wire.name)).await?;
+        meta::delete(shared, &key::role(&wire.name)).await?;
         take_away(shared, &directory, &wire.name).await?;
         spread(shared).await;
         return Ok(v1::SetRoleReply {});
@@ -207,7 +204,7 @@ pub(crate) async fn set_role(
         // A removal that did not finish has left its name with users.
         take_away(shared, &directory, &role.name).await?;
     }
-    moves::swap(shared, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
+    meta::swap(shared, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
     spread(shared).await;
     Ok(v1::SetRoleReply {})
 }
@@ -226,7 +223,7 @@ async fn write_user(shared: &Arc<Shared>, known: Option<&User>, user: &User) -> 
     if known == Some(user) {
         return Ok(());
     }
-    moves::swap(shared, &key::user(&user.name), known.map(User::encode), user.encode()).await
+    meta::swap(shared, &key::user(&user.name), known.map(User::encode), user.encode()).await
 }
 
 /// Every user and every role: the newest, if the meta range answers.

@@ -15,7 +15,6 @@ use latitude_types::{Error, Kind, Reason};
 use tokio::time::timeout;
 
 use crate::api::probes;
-use crate::api::service::parse_timeout;
 use crate::shared::Shared;
 
 const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
@@ -80,4 +79,25 @@ async fn in_time(request: Request, next: Next) -> Response {
         let message = format!("the call was to take {within:?}, and its answer is not there yet");
         status_from_error(&Error::unknown(Reason::DeadlineExceeded, message)).into_http()
     })
+}
+
+/// A deadline as gRPC carries it: at most eight digits and a unit. Anything else is no deadline, as for the gRPC
+/// library.
+pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
+    const DIGITS_MAX: usize = 8;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    // A sign would parse.
+    if digits.len() > DIGITS_MAX || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return None;
+    }
+    let amount: u64 = digits.parse().ok()?;
+    match unit {
+        "H" => Some(Duration::from_secs(amount * 3600)),
+        "M" => Some(Duration::from_secs(amount * 60)),
+        "S" => Some(Duration::from_secs(amount)),
+        "m" => Some(Duration::from_millis(amount)),
+        "u" => Some(Duration::from_micros(amount)),
+        "n" => Some(Duration::from_nanos(amount)),
+        _ => None,
+    }
 }

@@ -14,10 +14,11 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::cluster::HAS_LEFT;
 use crate::cluster::liveness::is_live;
 use crate::control::health;
-use crate::replica::handle::Replica;
-use crate::shared::{HAS_LEFT, Shared};
+use crate::replica::handle::is_led;
+use crate::shared::Shared;
 
 /// How often it is looked for who watches.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -92,16 +93,6 @@ fn unled(shared: &Shared, level: Level) -> Option<String> {
         silent => format!("it does not hear {}", silent.join(", ")),
     };
     Some(format!("none of the node's {} replicas knows a leader: {silent}", ranges.len()))
-}
-
-/// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
-pub(crate) fn is_led(shared: &Shared, handle: &Replica) -> bool {
-    let leadership = handle.group.leadership();
-    if leadership.token.is_some() {
-        let status = handle.group.status();
-        return status.silent_voters().len() * 2 < status.voters.len();
-    }
-    leadership.leader.is_some_and(|leader| is_live(shared, leader.node))
 }
 
 /// The standard health service.

@@ -2,8 +2,10 @@
 
 use latitude_directory::{NodeRecord, RangeRecord};
 use latitude_storage::{Batch, Column, Engine, key};
-use latitude_types::{ClusterIdentity, NodeId, StoreId};
+use latitude_types::{ClusterIdentity, Error, NodeId, Reason, StoreId};
 use serde::{Deserialize, Serialize};
+
+use crate::shared::Shared;
 
 const VERSION: u8 = 2;
 
@@ -86,4 +88,14 @@ impl Identity {
         let row = postcard::to_extend(self, vec![VERSION]).expect("our records serialize");
         batch.put(Column::Node, key::node::ident(), row);
     }
+}
+
+/// Changes the store's record of its node, durably.
+pub(crate) async fn save(shared: &Shared, identity: Identity) -> Result<(), Error> {
+    let internal = |message: String| Error::new(Reason::Internal, message);
+    let mut batch = Batch::new();
+    identity.stage(&mut batch);
+    shared.engine.write(batch).map_err(|error| internal(error.to_string()))?;
+    *shared.identity.lock() = identity;
+    shared.committer.durable().await.map_err(|error| internal(error.to_string()))
 }

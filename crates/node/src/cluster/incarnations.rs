@@ -40,8 +40,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
-use crate::cluster::identity::IdentityError;
-use crate::control::bootstrap;
+use crate::cluster::identity::{self, IdentityError};
 use crate::shared::Shared;
 
 /// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
@@ -444,7 +443,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             }
             let mut identity = shared.identity.lock().clone();
             identity.quarantine.get_or_insert(reason);
-            if let Err(error) = bootstrap::save(&shared, identity).await {
+            if let Err(error) = identity::save(&shared, identity).await {
                 shared.fail(format!(
                     "the store is to be quarantined, and that cannot be noted: {error}"
                 ));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::shared::Shared;
 
@@ -137,4 +137,25 @@ pub(crate) fn silence(shared: &Shared, node: NodeId) -> Duration {
 /// The nodes of these replicas that are not live.
 pub(crate) fn silent(shared: &Shared, replicas: &[ReplicaId]) -> Vec<NodeId> {
     replicas.iter().map(|replica| replica.node).filter(|node| !is_live(shared, *node)).collect()
+}
+
+/// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
+
+/// Reports the nodes that have given no sign of life, and drops what they have reported.
+pub(crate) fn report_silent(shared: &Shared, awake_since: Instant) {
+    let Ok(own) = shared.node() else { return };
+    let is_silent = |node: &NodeId| {
+        let state = shared.peers().state(*node);
+        let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
+        match state.seen() {
+            Some(seen) => seen.max(awake_since).elapsed() > patience,
+            // Never heard since the start, or its process has ended.
+            None => state.heard.is_some() || awake_since.elapsed() > patience,
+        }
+    };
+    let silent: BTreeSet<_> = others(shared).into_iter().filter(is_silent).collect();
+    let mut silences = shared.peers().silences();
+    silent.iter().for_each(|node| silences.forget(*node));
+    silences.report(own, silent);
 }

@@ -21,8 +21,9 @@ use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::catalog;
-use crate::node::unary_peer;
-use crate::shared::{Shared, StartupPhase};
+use crate::cluster::discovery::unary_peer;
+use crate::cluster::startup::StartupPhase;
+use crate::shared::Shared;
 
 /// How often a clock that is in doubt is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

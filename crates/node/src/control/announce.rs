@@ -12,7 +12,7 @@ use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::control::bootstrap::decode_node;
-use crate::control::moves;
+use crate::kv::meta;
 use crate::shared::Shared;
 
 /// The pause after a failed attempt.
@@ -55,11 +55,11 @@ async fn announce(shared: &Arc<Shared>, node: NodeId) {
 }
 
 async fn update(shared: &Arc<Shared>, node: NodeId) -> Result<(), Error> {
-    let stored = moves::get(shared, &key::node(node), Instant::now() + READ_WITHIN).await?;
+    let stored = meta::get(shared, &key::node(node), Instant::now() + READ_WITHIN).await?;
     let missing = || Error::new(Reason::Internal, "the meta range has no record of this node");
     let known = decode_node(&stored.ok_or_else(missing)?)?;
     match moved_here(shared, &known) {
-        Some(moved) => moves::write_node(shared, &known, &moved).await,
+        Some(moved) => meta::write_node(shared, &known, &moved).await,
         None => Ok(()),
     }
 }

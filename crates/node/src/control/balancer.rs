@@ -12,9 +12,9 @@ use latitude_rpc::pb::peer::HealthRequest;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin::node_info;
 use crate::cluster::liveness::{is_live, patience};
 use crate::control::health::is_short_of_disk;
+use crate::control::records::node_info;
 use crate::replica::handle::Replica;
 use crate::shared::Shared;
 

@@ -20,15 +20,16 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::{Configuration, LeaderToken, Origins};
-use latitude_directory::{Directory, Placement, RangeRecord};
+use latitude_directory::{Directory, RangeRecord};
 use latitude_placement::{Actual, Desired, OriginState, Peer, Replicas, Step, next_steps};
 use latitude_rpc::pb::peer::MemberAnswer;
 use latitude_types::{CommitTimestamp, Generation, RangeId, ReplicaId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::catalog;
 use crate::cluster::liveness::is_live;
 use crate::control::members;
+use crate::control::records::to_replicas;
+use crate::replica::catalog_sync;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
 use crate::shared::Shared;
@@ -223,7 +224,7 @@ impl Changing {
         if !self.is_current {
             let shared = Arc::clone(shared);
             let refresh = async move {
-                match catalog::refresh(&shared).await {
+                match catalog_sync::refresh(&shared).await {
                     true => Outcome::Done,
                     false => Outcome::Failed("the newest directory is not known".into()),
                 }
@@ -378,8 +379,4 @@ impl Changing {
         };
         (desired, actual)
     }
-}
-
-fn to_replicas(placement: &Placement) -> Replicas {
-    Replicas { voters: placement.voters.clone(), learners: placement.learners.clone() }
 }

@@ -10,8 +10,8 @@ use latitude_consensus::LeaderToken;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::{Instant, sleep};
 
-use crate::api::readiness::is_led;
 use crate::cluster::liveness::{self, patience, silence};
+use crate::replica::handle::is_led;
 use crate::shared::Shared;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);

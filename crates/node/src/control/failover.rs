@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use latitude_types::{NodeId, RangeId, ReplicaId};
+use latitude_types::{RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::liveness;
@@ -22,8 +22,6 @@ use crate::replica::handle::Replica;
 use crate::replica::quiescence;
 use crate::shared::Shared;
 
-/// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
 /// If this task runs so much later than it should, the whole machine may have stood still: then silence proves nothing.
 const LATE: Duration = Duration::from_millis(150);
 /// The next voter in line waits for so long, and two round trips.
@@ -48,7 +46,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         if due.elapsed() > LATE {
             awake_since = Instant::now();
         }
-        report(&shared, awake_since);
+        liveness::report_silent(&shared, awake_since);
         quiescence::follow_nodes(&shared);
         if *shared.draining.borrow() {
             continue;
@@ -89,24 +87,6 @@ async fn succeed(shared: &Shared, handle: &Replica, lost: ReplicaId) {
     if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
         tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
     }
-}
-
-/// Reports the nodes that have given no sign of life, and drops what they have reported.
-fn report(shared: &Shared, awake_since: Instant) {
-    let Ok(own) = shared.node() else { return };
-    let is_silent = |node: &NodeId| {
-        let state = shared.peers().state(*node);
-        let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
-        match state.seen() {
-            Some(seen) => seen.max(awake_since).elapsed() > patience,
-            // Never heard since the start, or its process has ended.
-            None => state.heard.is_some() || awake_since.elapsed() > patience,
-        }
-    };
-    let silent: BTreeSet<_> = liveness::others(shared).into_iter().filter(is_silent).collect();
-    let mut silences = shared.peers().silences();
-    silent.iter().for_each(|node| silences.forget(*node));
-    silences.report(own, silent);
 }
 
 /// The leader of a range, if most of the voters do not hear it: of each set, while the configuration is joint.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
-use latitude_rpc::pb::v1::{self, command::Operation};
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Error, Generation, NodeId};
 use tokio::time::Instant;
 
-use crate::control::moves::WRITE_WITHIN;
-use crate::kv::router::execute_meta;
+use crate::kv::meta::{WRITE_WITHIN, execute_meta, write_record};
 use crate::shared::Shared;
 
 /// Moves that have ended are kept up to this number.
@@ -35,11 +35,7 @@ pub(crate) fn now_ms(shared: &Shared) -> u64 {
 }
 
 /// Notes a change that is about to be written into the range's record.
-pub(crate) async fn begin(
-    shared: &Arc<Shared>,
-    changed: &RangeRecord,
-    why: Why,
-) -> Result<Move, Error> {
+async fn announce(shared: &Arc<Shared>, changed: &RangeRecord, why: Why) -> Result<Move, Error> {
     let Why { reason, from, to, bytes } = why;
     let generation = Generation(changed.next_generation().0 - 1);
     let (range, began_ms) = (changed.id, now_ms(shared));
@@ -49,7 +45,7 @@ pub(crate) async fn begin(
 }
 
 /// Drops the note of a change that did not begin, or ended long ago.
-pub(crate) async fn forget(shared: &Arc<Shared>, old: &Move) -> Result<(), Error> {
+async fn forget(shared: &Arc<Shared>, old: &Move) -> Result<(), Error> {
     let key = Bytes::copy_from_slice(old.key().as_bytes());
     let delete = Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
     execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await.map(drop)
@@ -102,4 +98,25 @@ fn tell(noted: &Move, ending: Ending, took_ms: u64) {
 
 fn name(node: Option<NodeId>) -> String {
     node.map_or_else(|| "-".into(), |node| node.to_string())
+}
+
+/// Begins a change of a range's replicas, and notes it.
+pub(crate) async fn begin(
+    shared: &Arc<Shared>,
+    record: &RangeRecord,
+    changed: &RangeRecord,
+    why: Why,
+) -> Result<(), Error> {
+    let range = record.id;
+    let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
+    let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
+    let noted = announce(shared, changed, why).await?;
+    let written = write_record(shared, record, changed).await;
+    match &written {
+        Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
+        // If it was written after all, the note is missing, and nothing else.
+        Err(error) if !error.may_have_applied() => drop(forget(shared, &noted).await),
+        Err(_) => {}
+    }
+    written
 }

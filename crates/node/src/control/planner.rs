@@ -21,13 +21,12 @@ use latitude_placement::{Replicas, plan};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
-use departures::Departures;
-use view::cluster;
-
+use self::departures::Departures;
+use self::view::cluster;
 use crate::cluster::liveness::{is_live, silence};
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
-use crate::control::moves;
+use crate::kv::meta;
 use crate::shared::Shared;
 
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -102,7 +101,7 @@ async fn follow_nodes(
 ) -> Result<(), Error> {
     let (level, _) = shared.peers().lowest_level(shared.node()?);
     if level.min(LEVEL) > directory.level() {
-        moves::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
+        meta::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
     }
     move_history::keep(shared, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
@@ -119,7 +118,7 @@ async fn follow_nodes(
             None
         };
         if let Some(changed) = changed {
-            moves::write_node(shared, node, &changed).await?;
+            meta::write_node(shared, node, &changed).await?;
             tracing::info!(node = %node.id, "the node has left the cluster");
         }
     }
@@ -154,14 +153,14 @@ async fn begin(
     match proposal.action {
         Action::Begin(Replicas { voters, learners }) => {
             let changed = record.begin(Placement { voters, learners }, directory, level);
-            moves::begin(shared, record, &changed.map_err(refused)?, why).await
+            move_history::begin(shared, record, &changed.map_err(refused)?, why).await
         }
         Action::Cancel => {
-            moves::write_record(shared, record, &record.cancel().map_err(refused)?).await
+            meta::write_record(shared, record, &record.cancel().map_err(refused)?).await
         }
         Action::Prefer(node) => {
             let changed = record.prefer(node, level).map_err(refused)?;
-            moves::write_record(shared, record, &changed).await
+            meta::write_record(shared, record, &changed).await
         }
     }
 }

@@ -21,17 +21,18 @@ use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group, ReadEr
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::RangeMeta;
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId};
+use latitude_types::{
+    Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId, RoutingKey,
+};
 
-use self::rebuild::is_quarantined;
-pub(crate) use self::rebuild::report_damage;
 use crate::control::split;
-use crate::kv::request::RoutingKey;
 use crate::replica::closed_timestamps::{Closing, gone};
 use crate::replica::handle::{Replica, ReplicaParts};
 use crate::replica::proposer::Proposer;
+use crate::replica::quarantine::{self, is_quarantined};
 use crate::replica::single_flight::SingleFlight;
 use crate::replica::stored::{StoredReplicas, stage_replica};
+use crate::replica::{self};
 use crate::shared::Shared;
 use crate::streams;
 
@@ -58,7 +59,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     if shared.identity.lock().quarantine.is_some() {
         // It may have been found while they were open.
         for handle in shared.all_ranges() {
-            close(shared, handle.id()).await;
+            replica::close(shared, handle.id()).await;
         }
         return Ok(());
     }
@@ -211,7 +212,7 @@ pub(crate) fn expect(
     let note = move |batch: &mut Batch| {
         // Before the batch is written: the new replica must never be reported as damaged.
         if let Some(shared) = of_note.upgrade() {
-            rebuild::release(&shared, range);
+            quarantine::release(&shared, range);
         }
         stage_replica(range, replica, batch);
     };
@@ -226,15 +227,6 @@ pub(crate) fn expect(
         None => creation,
     });
     Ok(())
-}
-
-/// Stops a replica if it is open, and keeps its rows.
-async fn close(shared: &Shared, range: RangeId) {
-    let handle = shared.ranges.write().remove(&range);
-    shared.registry.remove(range);
-    if let Some(handle) = handle {
-        handle.stop().await;
-    }
 }
 
 /// A range without entries, as its record describes it.
@@ -319,8 +311,8 @@ async fn open(
         let (shared, group) = (Arc::clone(shared), group.clone());
         async move {
             let reason = group.failed().await;
-            if rebuild::is_corruption(&reason) {
-                rebuild::quarantine_failed(shared, group.range(), &reason).await;
+            if quarantine::is_corruption(&reason) {
+                quarantine::quarantine_failed(shared, group.range(), &reason).await;
                 return;
             }
             // A replica that cannot apply or store what it must would differ from the others.
@@ -430,7 +422,7 @@ async fn bury(
     for (column, rows) in large {
         shared.engine.reclaim(column, rows);
     }
-    rebuild::release(shared, range);
+    quarantine::release(shared, range);
     tracing::debug!(%range, %replica, "replica removed");
     Ok(())
 }

@@ -17,74 +17,16 @@ use latitude_directory::{
     Change, Counter, Directory, RangeRecord, SPLIT_LEVEL, key as directory_key,
 };
 use latitude_range::{Body, RangeMeta, Split};
-use latitude_rpc::error_from_status;
-use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin;
-use crate::admin::forward;
-use crate::cluster::{catalog, liveness};
-use crate::control::bootstrap::put_if_absent;
+use crate::cluster::liveness;
 use crate::control::controller;
-use crate::control::moves::{self, WRITE_WITHIN};
-use crate::kv::request::RoutingKey;
-use crate::kv::router::{DEFAULT, find_range};
+use crate::kv::meta::{self, WRITE_WITHIN, put_if_absent};
 use crate::replica::closed_timestamps::gone;
-use crate::replica::handle::{Replica, no_quorum};
+use crate::replica::handle::Replica;
 use crate::shared::Shared;
-
 pub(crate) use repair::keep;
-
-/// Answers an operator, here or at the range's leader.
-pub(crate) async fn answer(
-    shared: &Arc<Shared>,
-    request: &v1::SplitRangeRequest,
-    passed_on: bool,
-) -> Result<v1::SplitRangeReply, Error> {
-    shared.node()?;
-    let at = Key::new(&request.key)?;
-    if !catalog::refresh(shared).await {
-        let meta = shared.catalog.current().range(RangeId::META).cloned();
-        meta.iter().try_for_each(|meta| check_quorum(shared, meta))?;
-        moves::newest(shared, Instant::now()).await?;
-    }
-    let directory = shared.catalog.current();
-    let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
-    let keyspace = directory.keyspace(name, None)?;
-    let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;
-    let right = find_range(&directory, keyspace, RoutingKey::At(at.as_bytes()))?;
-    let reply = |right: RangeId, created| v1::SplitRangeReply {
-        left_range_id: left.id.0,
-        right_range_id: right.0,
-        created,
-    };
-    if left.id != right.id {
-        return Ok(reply(right.id, false));
-    }
-    check_quorum(shared, &left)?;
-    if shared.range(left.id).is_some_and(|handle| handle.leads()) {
-        return Ok(reply(Box::pin(split(shared, left.id, at)).await?, true));
-    }
-    let pass_on = |node| async move {
-        let reply =
-            forward::admin_of(shared, node)?.split_range(forward::passed_on(request.clone())).await;
-        reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
-    };
-    let reply = forward::at_leader(shared, &left, passed_on, pass_on).await?;
-    // The operator's next question to this node must find the new range.
-    catalog::refresh(shared).await;
-    Ok(reply)
-}
-
-/// Names the silent voters of a range that has no quorum without them.
-fn check_quorum(shared: &Shared, record: &RangeRecord) -> Result<(), Error> {
-    let silent = liveness::silent(shared, &record.voters);
-    match silent.len() * 2 < record.voters.len() {
-        true => Ok(()),
-        false => Err(no_quorum(record.id, record.voters.len(), silent)),
-    }
-}
 
 /// Splits a range that this node leads. Returns the child once the directory here has it.
 pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Result<RangeId, Error> {
@@ -92,9 +34,9 @@ pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Resu
     let handle = shared.range(range).ok_or_else(gone)?;
     let checked = check(shared, &handle, at.clone())?;
     if !shared.catalog.current().has_splits() {
-        moves::put(shared, &directory_key::splits(), "true".into()).await?;
+        meta::put(shared, &directory_key::splits(), "true".into()).await?;
     }
-    let child = RangeId(admin::allocate(shared, Counter::Range, 1, deadline).await?);
+    let child = RangeId(meta::allocate(shared, Counter::Range, 1, deadline).await?);
     let divide = async {
         handle.proposer.change_origins(Body::Split(Split { child, ..checked })).await?;
         if Bases::read(&*shared.engine, child).is_err() {
@@ -178,7 +120,7 @@ pub(crate) fn record_of(
 
 /// Writes a child's record unless it has one. A range without a record neither moves nor splits, so every member
 /// writes the same span and replicas.
-async fn write_record(shared: &Arc<Shared>, record: &RangeRecord) -> Result<(), Error> {
+pub(super) async fn write_record(shared: &Arc<Shared>, record: &RangeRecord) -> Result<(), Error> {
     let deadline = Instant::now() + WRITE_WITHIN;
     put_if_absent(shared, directory_key::range(record.id), record.encode(), deadline).await?;
     shared.catalog.is_behind();

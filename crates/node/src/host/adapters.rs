@@ -13,7 +13,6 @@ use latitude_storage::{Engine, Error, Kind, Result};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
-use crate::control::reconciler::expect;
 use crate::host::ports::Secrets;
 
 /// The system's clocks.

@@ -7,10 +7,10 @@ use latitude_directory::KeyspaceRecord;
 use latitude_types::{Error, KeyspaceId, Reason};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::catalog;
 use crate::cluster::peers::Peers;
-use crate::kv::router::DEFAULT;
-use crate::shared::{Shared, StartupPhase};
+use crate::cluster::startup::StartupPhase;
+use crate::replica::catalog_sync;
+use crate::shared::Shared;
 
 /// A call without a deadline waits so long for a refresh, and so many round trips.
 ///
@@ -72,5 +72,8 @@ pub(crate) async fn keyspace_until(
 /// Refreshes the directory. Returns whether it was current by then.
 pub(crate) async fn refresh_until(shared: &Shared, until: Instant) -> bool {
     // Boxed, or every command would carry the room for it.
-    timeout_at(until, Box::pin(catalog::refresh(shared))).await.unwrap_or(false)
+    timeout_at(until, Box::pin(catalog_sync::refresh(shared))).await.unwrap_or(false)
 }
+
+/// The keyspace that every cluster has.
+pub(crate) const DEFAULT: &str = "default";

@@ -11,8 +11,7 @@ use latitude_directory::RangeRecord;
 use latitude_types::{Error, NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::liveness::{is_mute, patience, silence};
-use crate::control::failover::SILENT_AFTER;
+use crate::cluster::liveness::{SILENT_AFTER, is_mute, patience, silence};
 use crate::replica::handle::{Replica, no_quorum};
 use crate::shared::Shared;
 

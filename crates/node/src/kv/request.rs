@@ -9,13 +9,15 @@ mod write;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use latitude_consistency::{self as levels, Plan, Token};
+use latitude_consistency as levels;
+use latitude_consistency::{Plan, Token};
 use latitude_directory::KeyspaceRecord;
 use latitude_range::{Op, ValueType};
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
-    ClusterIdentity, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, RangeId, Reason,
+    ClusterIdentity, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind, RangeId,
+    Reason, RoutingKey,
 };
 use tokio::time::Instant;
 
@@ -275,28 +277,6 @@ fn accepted(
         plans.extend(plan(accept).ok());
     }
     Ok(plans)
-}
-
-/// Where among the ranges a request begins.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum RoutingKey<'a> {
-    /// In the range that holds it.
-    At(&'a [u8]),
-    /// In the range that holds the greatest key below it.
-    Below(&'a [u8]),
-    /// In the last range.
-    Last,
-}
-
-impl RoutingKey<'_> {
-    /// Whether the request begins in a range with these keys.
-    pub(crate) fn is_in(&self, span: &KeySpan) -> bool {
-        match *self {
-            Self::At(key) => span.contains(key),
-            Self::Below(key) => span.start() < key && span.end().is_none_or(|end| key <= end),
-            Self::Last => span.end().is_none(),
-        }
-    }
 }
 
 /// How long a command may take.

@@ -5,6 +5,7 @@
 //!                                                └─ no ─▶ NOT_LEADER with a hint, or passed on (search.rs)
 //! ```
 
+mod forward;
 mod local_replica;
 mod search;
 
@@ -14,142 +15,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use latitude_consistency::Token;
 use latitude_directory::{Directory, KeyspaceRecord, RangeRecord};
-use latitude_probe::Mark;
-use latitude_rpc::pb::{peer, v1};
-use latitude_rpc::{FromWire, ToWire, error_from_status, error_to_pb};
-use latitude_types::{
-    Error, KeySpan, KeyspaceId, Kind, NodeId, OperationKind, Outcome, Reason, ReplicaId,
-};
-use prost::Message;
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, KeySpan, KeyspaceId, Kind, Reason, ReplicaId, RoutingKey};
 use tokio::time::{Instant, sleep, timeout_at};
-use tracing::Instrument;
 
 use self::local_replica::serve;
 use self::search::{Next, Search};
-use crate::auth::access::{self, Principal};
-use crate::auth::access_log;
-use crate::auth::quota::Quota;
-use crate::cluster::catalog::meta_keyspace;
 use crate::host::clock::in_time;
-use crate::host::metrics::Asked;
+use crate::kv::lookup;
 use crate::kv::own_writes::session_of_own_writes;
-use crate::kv::request::{Request, RoutingKey, WriteId, timeout_of};
+use crate::kv::request::{Request, WriteId};
 use crate::kv::serve::{Answer, give_up_at};
-use crate::kv::{lookup, meters};
+use crate::kv::write_ids::OwnId;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
-use crate::shared::{OwnId, Shared};
+use crate::shared::Shared;
 
 /// How long a request waits for the end of an election at a node that does not lead.
 const ELECTED_WITHIN: Duration = Duration::from_millis(500);
-/// The keyspace that every cluster has.
-pub(crate) const DEFAULT: &str = "default";
 
-/// Does what a client's command says; every error becomes part of the reply.
-///
-/// The command and the request are passed down by reference: each level would hold two copies in its future.
-pub(crate) async fn execute(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-) -> v1::Reply {
-    let started = Instant::now();
-    let tag = command.tag;
-    let mut asked = Asked::of(command);
-    let result = metered(shared, principal, command, started, &mut asked).await;
-    let mut reply = match result
-        .inspect_err(|error| access_log::call(shared, principal, "command", Some(error)))
-    {
-        Ok(reply) => reply,
-        Err(error) => v1::Reply {
-            result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-            ..v1::Reply::default()
-        },
-    };
-    reply.tag = tag;
-    // Until it has settled the clock stands at its durable bound, seconds ahead, and clients name writes by it.
-    if shared.clock.is_settled() {
-        // Read last: above everything the reply tells of (INV-2).
-        reply.clock = shared.clock.hybrid().peek().0;
-    }
-    shared.metrics.observe_reply(asked, &reply, started.elapsed());
-    reply
-}
-
-/// Serves a command within the limits of its user.
-async fn metered(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-    started: Instant,
-    asked: &mut Asked,
-) -> Result<v1::Reply, Error> {
-    principal.confirm(shared)?;
-    let quota = Quota::of(shared, principal);
-    if let Some(quota) = &quota {
-        let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
-        quota.admit(shared, bytes).await?;
-    }
-    let reply = admitted(shared, principal, command, started, asked).await?;
-    if let Some(quota) = &quota {
-        quota.charge(shared, &reply);
-    }
-    Ok(reply)
-}
-
-async fn admitted(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-    started: Instant,
-    asked: &mut Asked,
-) -> Result<v1::Reply, Error> {
-    if shared.joined.borrow().is_none() {
-        return Err(shared.not_joined());
-    }
-    let permit = shared.admission.try_acquire();
-    // Looked at second: a node that drains takes all permits, and they are not what is wrong then.
-    if *shared.draining.borrow() {
-        return Err(Error::new(Reason::ShuttingDown, "the node is stopping: ask another one"));
-    }
-    let Ok(_permit) = permit else {
-        let message = format!(
-            "the node has {} requests in hand, as many as it takes: wait and retry",
-            shared.config.limits.requests_in_flight_max
-        );
-        return Err(
-            Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(50))
-        );
-    };
-    let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
-    let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
-    let deadline = started + timeout_of(command, shared.config.limits.default_timeout);
-    let until = || give_up_at(shared, deadline, started);
-    let keyspace = lookup::keyspace_until(shared, name, known, until).await?;
-    let mut request = parse(shared, command.clone(), &keyspace, started)?;
-    asked.at(request.level_asked);
-    let allowed =
-        access::check_command(principal, &request, &keyspace.name, &shared.catalog.current());
-    access_log::command(principal, &request, &keyspace.name, &allowed);
-    allowed?;
-    if let Some(session) = &request.session {
-        let until = until();
-        check_nodes(shared, session, until).await?;
-        // Before the request has any effect (INV-2): what it leads to is above all the session has seen.
-        in_time(until, shared.clock.admit_session(session.clock())).await?;
-    }
-    let span =
-        tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
-    let result = at_an_accepted_level(shared, command, &mut request, &keyspace, started)
-        .instrument(span.clone())
-        .await;
-    if let Err(error) = &result {
-        span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
-    }
-    result
-}
-
-fn parse(
+pub(crate) fn parse(
     shared: &Shared,
     command: v1::Command,
     keyspace: &KeyspaceRecord,
@@ -161,7 +47,11 @@ fn parse(
 
 /// A token names only nodes that there are, or were: their numbers bound its size. One that is made up would
 /// otherwise grow every session that meets what was written with it.
-async fn check_nodes(shared: &Shared, session: &Token, until: Instant) -> Result<(), Error> {
+pub(crate) async fn check_nodes(
+    shared: &Shared,
+    session: &Token,
+    until: Instant,
+) -> Result<(), Error> {
     let unknown = || {
         let highest = shared.catalog.current().last_node();
         session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
@@ -190,7 +80,7 @@ async fn check_nodes(shared: &Shared, session: &Token, until: Instant) -> Result
 }
 
 /// Serves a request at its level or, if that cannot be had and its client said so, at a weaker one.
-async fn at_an_accepted_level(
+pub(crate) async fn at_an_accepted_level(
     shared: &Arc<Shared>,
     command: &mut v1::Command,
     request: &mut Request,
@@ -229,7 +119,7 @@ async fn at_an_accepted_level(
 }
 
 /// Serves a request here or, for a client that does not route by itself, wherever it can be served.
-async fn route(
+pub(super) async fn route(
     shared: &Arc<Shared>,
     command: &v1::Command,
     request: &Request,
@@ -316,7 +206,7 @@ async fn route_anywhere(
                     // In a later keyspace of the same name it would be another write.
                     command.keyspace_id = keyspace.id.0;
                 }
-                forward(shared, node, &command, request.deadline, search.patience()).await
+                forward::forward(shared, node, &command, request.deadline, search.patience()).await
             }
             (Next::Pause(pause), _) => {
                 sleep(pause).await;
@@ -366,11 +256,6 @@ fn named_by_client(mut reply: v1::Reply, is_named: bool) -> v1::Reply {
     reply
 }
 
-/// The error of a command that was passed on: an earlier node may have done what the last one refused.
-fn after_passes(error: Error, unknown: bool) -> Error {
-    if unknown { Error { outcome: Outcome::Unknown, ..error } } else { error }
-}
-
 /// The range that a request begins in.
 pub(crate) fn find_range(
     directory: &Directory,
@@ -398,124 +283,11 @@ fn elsewhere(record: &RangeRecord) -> Error {
     Error { reason: Reason::RangeNotHere, ..error }
 }
 
-/// Has another node serve a command, if it can.
-async fn forward(
-    shared: &Shared,
-    target: NodeId,
-    command: &v1::Command,
-    deadline: Instant,
-    patience: Duration,
-) -> Result<v1::Reply, Error> {
-    let passed = passed_to(shared, target, command, deadline, patience).await;
-    let reply = passed.inspect_err(|error| {
-        Mark::PassedOnInVain.hit();
-        tracing::debug!(%target, %error, "a command could not be passed on");
-    })?;
-    match reply.result {
-        Some(v1::reply::Result::Error(wire)) => {
-            let error = Error::from_wire(wire)?;
-            if error.kind() == Kind::Redirect {
-                shared.catalog.is_behind();
-            }
-            Err(error)
-        }
-        _ => {
-            Mark::PassedOn.hit();
-            shared.metrics.observe_passed_on();
-            Ok(reply)
-        }
-    }
-}
-
-/// What another node says to a command. An error says that the node was not heard.
-async fn passed_to(
-    shared: &Shared,
-    target: NodeId,
-    command: &v1::Command,
-    deadline: Instant,
-    patience: Duration,
-) -> Result<v1::Reply, Error> {
-    let now = Instant::now();
-    let left = deadline.saturating_duration_since(now);
-    let command = v1::Command {
-        no_forward: true,
-        region: meters::region_of(shared, &command.region, command.no_forward).into(),
-        timeout_ms: (left.as_millis() as u32).max(1),
-        ..command.clone()
-    };
-    let mut client = shared
-        .peers()
-        .client(target)
-        .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
-    let call = client.forward(peer::ForwardRequest { command: command.encode_to_vec().into() });
-    let reply = match timeout_at(deadline.min(now + patience), call).await {
-        Ok(Ok(reply)) => reply.into_inner().reply,
-        Ok(Err(status)) => {
-            let error = error_from_status(&status);
-            let message = format!("{target}: {}", error.message);
-            return Err(Error { reason: Reason::Unreachable, message, ..error });
-        }
-        Err(_) => {
-            let message = format!("{target} has not answered in time");
-            return Err(Error::unknown(Reason::Unreachable, message));
-        }
-    };
-    v1::Reply::decode(reply)
-        .map_err(|error| Error::unknown(Reason::Unreachable, format!("{target}: {error}")))
-}
-
-/// A command of this node's own, on the meta range.
-pub(crate) async fn execute_meta(
-    shared: &Arc<Shared>,
-    operation: v1::command::Operation,
-    deadline: Instant,
-) -> Result<v1::Reply, Error> {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let own_id = OwnId::make(shared, OperationKind::Log).await?;
-    let command = v1::Command {
-        // How the node it is passed on to knows that the meta range is meant.
-        keyspace_id: KeyspaceId::META.0,
-        operation: Some(operation),
-        timeout_ms: (left.as_millis() as u32).max(1),
-        id: Some(id_to_wire(&own_id.id)),
-        ..v1::Command::default()
-    };
-    execute_on_meta(shared, command).await
-}
-
-fn id_to_wire(id: &WriteId) -> v1::OperationId {
+pub(super) fn id_to_wire(id: &WriteId) -> v1::OperationId {
     v1::OperationId {
         birth: id.id.birth.0,
         client: Bytes::copy_from_slice(&id.id.client.0),
         sequence: id.id.sequence,
         answered_below: id.answered_below,
-    }
-}
-
-/// Does what a command says on the meta range, here or at another node.
-pub(crate) async fn execute_on_meta(
-    shared: &Arc<Shared>,
-    command: v1::Command,
-) -> Result<v1::Reply, Error> {
-    let keyspace = meta_keyspace();
-    let started = Instant::now();
-    let request = parse(shared, command.clone(), &keyspace, started)?;
-    let mut unknown = false;
-    loop {
-        let result = route(shared, &command, &request, &keyspace, started).await;
-        let error = match result {
-            Ok(v1::Reply { result: Some(v1::reply::Result::Error(wire)), .. }) => {
-                Error::from_wire(wire)?
-            }
-            Ok(reply) => return Ok(reply),
-            Err(error) => error,
-        };
-        // The id is the same each time, so it may be sent again after any outcome of an earlier attempt; but that one
-        // may have happened.
-        unknown |= error.may_have_applied();
-        if !error.is_retryable() || Instant::now() >= request.deadline || request.no_forward {
-            return Err(after_passes(error, unknown));
-        }
-        sleep(Duration::from_millis(100)).await;
     }
 }

@@ -17,11 +17,11 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Outcome, Reason};
 use tokio::time::Instant;
 
-use crate::control::reconciler;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
+use crate::replica::quarantine;
 use crate::shared::Shared;
 
 /// How long a replica waits for what may come soon, on top of round trips.
@@ -65,7 +65,7 @@ pub(crate) async fn serve(
     if let Err(error) = &served
         && error.reason == Reason::ReplicaQuarantined
     {
-        reconciler::report_damage(shared, handle, &error.message);
+        quarantine::report_damage(shared, handle, &error.message);
     }
     let mut answer = served.map_err(|error| explained(shared, handle, error))?;
     if is_write {

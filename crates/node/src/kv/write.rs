@@ -3,3 +3,88 @@
 mod acks;
 mod local;
 mod log;
+
+use std::sync::Arc;
+
+use latitude_probe::Mark;
+use latitude_range::{Done, Op, ValueType};
+use latitude_rpc::ToWire;
+use latitude_rpc::pb::v1;
+use latitude_types::{Error, RangeId, Reason};
+
+use crate::shared::Shared;
+
+/// Whether the node takes this write now.
+fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result<(), Error> {
+    // What makes room goes on, and so does the meta range: keyspaces are dropped there.
+    if *shared.disk_full.borrow() && range != RangeId::META && !removes(op) {
+        Mark::DiskFull.hit();
+        return Err(Error::new(
+            Reason::DiskFull,
+            "the node's disk has less free space than its floor: until there is room only deletes are taken, reads go on",
+        )
+        .retry_after(std::time::Duration::from_secs(1)));
+    }
+    if shared.peers().is_unsynced() {
+        Mark::FencedWriteRefused.hit();
+        return Err(Error::new(
+            Reason::ClockUnsynced,
+            "the node's clock differs from those of most nodes",
+        ));
+    }
+    Ok(())
+}
+
+/// Whether the operation only takes something away.
+fn removes(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::Delete
+            | Op::SetRemove { .. }
+            | Op::MapRemove { .. }
+            | Op::Disable
+            | Op::CompareAndSet { new_value: None, .. }
+    )
+}
+
+/// Whether an operation ends what its session saw. In the log it does not name it, so all of that must be folded ahead
+/// of it (pitfall B9); a local one names what is here.
+fn ends_what_it_saw(value_type: ValueType, op: &Op) -> bool {
+    // A register's delete wins by its commit timestamp, in every order of folds.
+    value_type != ValueType::Register
+        && matches!(
+            op,
+            Op::Delete | Op::Reset | Op::SetRemove { .. } | Op::MapRemove { .. } | Op::Disable
+        )
+}
+
+/// The version written, or the one found instead.
+fn version_of(done: &Done) -> Option<v1::Version> {
+    match done {
+        Done::Written { version } | Done::Added { version, .. } => Some(version.to_wire()),
+        Done::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
+        Done::OutOfBounds { .. } => None,
+    }
+}
+
+/// What a client of the operation is told.
+fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
+    use v1::reply::Result;
+    let version = version_of(done);
+    match op {
+        Op::CompareAndSet { .. } => {
+            let applied = matches!(done, Done::Written { .. });
+            Result::CompareAndSet(v1::CompareAndSetResult { applied, version })
+        }
+        Op::Add { .. } | Op::AddWithin { .. } => {
+            let (applied, sum) = match done {
+                Done::OutOfBounds { found } => (false, Some(*found)),
+                Done::Added { sum, .. } => (true, Some(*sum)),
+                // A local one: its sum is not known.
+                Done::Written { .. } | Done::Mismatch { .. } => (true, None),
+            };
+            Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
+        }
+        _ => Result::Write(v1::WriteResult { version }),
+    }
+}

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use latitude_consensus::{Group, LogPosition, ReadError, Role};
-
 use latitude_directory::RangeRecord;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_rpc::pb::v1::{self, Proof};
@@ -14,9 +13,11 @@ use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Rea
 use tokio::task::AbortHandle;
 
 use crate::cluster::leases::Leases;
+use crate::cluster::liveness::is_live;
 use crate::replica::closed_timestamps::Closing;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
+use crate::shared::Shared;
 use crate::streams::Streams;
 
 /// One replica of this node. Cheap to clone.
@@ -233,4 +234,14 @@ pub(crate) fn no_quorum(range: RangeId, voters: usize, mut silent: Vec<NodeId>) 
     let missing = MissingQuorum { range, needed: voters as u32 / 2 + 1, silent };
     let message = missing.to_string();
     Error { missing_quorum: Some(missing), ..Error::new(Reason::NoQuorum, message) }
+}
+
+/// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
+pub(crate) fn is_led(shared: &Shared, handle: &Replica) -> bool {
+    let leadership = handle.group.leadership();
+    if leadership.token.is_some() {
+        let status = handle.group.status();
+        return status.silent_voters().len() * 2 < status.voters.len();
+    }
+    leadership.leader.is_some_and(|leader| is_live(shared, leader.node))
 }

@@ -13,10 +13,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use latitude_range::Delta;
-use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, Timestamp};
+use latitude_types::{Key, KeySpan, KeyspaceId, NodeId, RangeId, RoutingKey, Timestamp};
 
 use super::{State, Streams};
-use crate::kv::request::RoutingKey;
 
 /// Stands for the range of keys without a replica here.
 pub(super) const NOWHERE: RangeId = RangeId(u64::MAX);

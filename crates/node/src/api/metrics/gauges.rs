@@ -14,9 +14,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::api::readiness;
-use crate::cluster::catalog::read;
 use crate::cluster::liveness::is_live;
-use crate::replica::handle::Replica;
+use crate::replica::handle::{self, Replica};
 use crate::shared::Shared;
 use crate::streams::unfolded::{Unfolded, unfolded_in_all};
 
@@ -49,7 +48,7 @@ const LEVELS: &[Reading] = &[
     (
         "leaderless_replicas",
         "Replicas on this node without a live leader that has a quorum",
-        |at| at.ranges_that(|handle| !readiness::is_led(at.shared, handle)),
+        |at| at.ranges_that(|handle| !handle::is_led(at.shared, handle)),
     ),
     ("healthy", "1: the cluster is healthy, as `admin status` at this node says", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::admin::preview::name_of_keyspace;
+use crate::admin::name_of_keyspace;
 use crate::auth::access::{Principal, may_see};
 use crate::host::metrics::label;
 use crate::shared::Shared;

@@ -11,8 +11,7 @@ use super::{Services, principal, status};
 use crate::auth::access::{self, Principal};
 use crate::auth::limiter::{self, Limit, Of};
 use crate::auth::quota::Quota;
-use crate::kv::lookup;
-use crate::kv::router::DEFAULT;
+use crate::kv::lookup::{self, DEFAULT};
 use crate::shared::Shared;
 
 /// Keys of limits are kept in memory.

@@ -9,11 +9,13 @@ use latitude_types::RangeId;
 use tonic::{Request, Response, Status};
 
 use super::{Services, principal, status};
-use crate::admin::{self, audit, explain, forward, origins, preview};
+use crate::admin::{
+    self, audit, deltas, explain, forward, keyspaces, moves, nodes, origins, ranges, rebalancer,
+};
 use crate::auth::access_log;
-use crate::control::{bootstrap, moves, split};
+use crate::cluster::status;
+use crate::control::bootstrap;
 use crate::kv::quorum;
-use crate::streams::unfolded;
 
 /// The arguments of a call that changes the cluster, once they are in the access log.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
@@ -48,7 +50,7 @@ impl Admin for Services {
         &self,
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        Ok(Response::new(admin::status(&self.shared).await))
+        Ok(Response::new(admin::status::status(&self.shared).await))
     }
 
     async fn list_nodes(
@@ -57,14 +59,14 @@ impl Admin for Services {
     ) -> Result<Response<v1::ListNodesReply>, Status> {
         self.shared.begun().await;
         self.shared.node().map_err(status)?;
-        Ok(Response::new(v1::ListNodesReply { nodes: admin::node_statuses(&self.shared) }))
+        Ok(Response::new(v1::ListNodesReply { nodes: status::node_statuses(&self.shared) }))
     }
 
     async fn list_deltas(
         &self,
         request: Request<v1::ListDeltasRequest>,
     ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        let reply = unfolded::unfolded(&self.shared, &request.into_inner()).await;
+        let reply = deltas::list(&self.shared, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -90,7 +92,7 @@ impl Admin for Services {
     ) -> Result<Response<v1::ListRangesReply>, Status> {
         self.shared.begun().await;
         let passed_on = forward::is_passed_on(&request);
-        let reply = admin::ranges::list(&self.shared, request.into_inner(), passed_on).await;
+        let reply = ranges::list(&self.shared, request.into_inner(), passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -100,7 +102,7 @@ impl Admin for Services {
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
         self.check_meta_quorum()?;
         self.shared.begun().await;
-        admin::create_keyspace(&self.shared, logged(request)?)
+        keyspaces::create_keyspace(&self.shared, logged(request)?)
             .await
             .map(Response::new)
             .map_err(status)
@@ -111,7 +113,7 @@ impl Admin for Services {
         _request: Request<v1::ListKeyspacesRequest>,
     ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
         self.shared.begun().await;
-        admin::list_keyspaces(&self.shared).map(Response::new).map_err(status)
+        keyspaces::list_keyspaces(&self.shared).map(Response::new).map_err(status)
     }
 
     async fn drop_keyspace(
@@ -119,7 +121,7 @@ impl Admin for Services {
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
         self.check_meta_quorum()?;
-        admin::drop_keyspace(&self.shared, logged(request)?)
+        keyspaces::drop_keyspace(&self.shared, logged(request)?)
             .await
             .map(Response::new)
             .map_err(status)
@@ -153,7 +155,7 @@ impl Admin for Services {
         request: Request<v1::SplitRangeRequest>,
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
         let passed_on = forward::is_passed_on(&request);
-        let reply = split::answer(&self.shared, &logged(request)?, passed_on).await;
+        let reply = ranges::split_range(&self.shared, &logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -169,7 +171,7 @@ impl Admin for Services {
         &self,
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::PlanReply>, Status> {
-        let reply = preview::answer(&self.shared, &request.into_inner()).await;
+        let reply = rebalancer::answer(&self.shared, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -195,7 +197,7 @@ impl Admin for Services {
         request: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
         self.check_meta_quorum()?;
-        let reply = admin::set_rebalancer(&self.shared, &logged(request)?).await;
+        let reply = rebalancer::set_rebalancer(&self.shared, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -203,7 +205,7 @@ impl Admin for Services {
         &self,
         request: Request<v1::SetNodeRequest>,
     ) -> Result<Response<v1::SetNodeReply>, Status> {
-        let reply = admin::set_node(&self.shared, &logged(request)?).await;
+        let reply = nodes::set_node(&self.shared, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -212,7 +214,7 @@ impl Admin for Services {
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
         self.check_meta_quorum()?;
-        let reply = admin::alter_keyspace(&self.shared, logged(request)?).await;
+        let reply = keyspaces::alter_keyspace(&self.shared, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -252,7 +254,7 @@ impl Admin for Services {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
         let passed_on = forward::is_passed_on(&request);
-        let reply = admin::transfer_leader(&self.shared, logged(request)?, passed_on).await;
+        let reply = ranges::transfer_leader(&self.shared, logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 }

@@ -21,17 +21,18 @@ use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Services, execute, holding, status, unsent};
+use super::data::execute;
+use super::{Services, holding, status, unsent};
 use crate::admin::audit;
 use crate::auth::access::Principal;
 use crate::auth::limiter;
 use crate::cluster::identity::Membership;
 use crate::cluster::peers::CLOCK_REFUSED;
-use crate::cluster::{catalog, incarnations};
+use crate::cluster::{discovery, incarnations};
 use crate::control::{bootstrap, health, loads, members};
 use crate::host::frames::first_of;
-use crate::kv::router;
-use crate::replica::closed_timestamps;
+use crate::kv::meta;
+use crate::replica::{catalog_sync, closed_timestamps};
 use crate::shared::Shared;
 use crate::streams;
 
@@ -64,7 +65,7 @@ impl Peer for Services {
         &self,
         _request: Request<pb::IdentifyRequest>,
     ) -> Result<Response<pb::IdentifyReply>, Status> {
-        Ok(Response::new(bootstrap::identify(&self.shared)))
+        Ok(Response::new(discovery::identify(&self.shared)))
     }
 
     async fn adopt(
@@ -89,7 +90,7 @@ impl Peer for Services {
         &self,
         request: Request<pb::DirectoryRequest>,
     ) -> Result<Response<pb::DirectoryReply>, Status> {
-        let answer = catalog::answer(&self.shared, &request.into_inner()).await;
+        let answer = catalog_sync::answer(&self.shared, &request.into_inner()).await;
         answer.map(Response::new).map_err(status)
     }
 
@@ -101,7 +102,7 @@ impl Peer for Services {
         let command = v1::Command::decode(request.into_inner().command)
             .map_err(|error| status(Error::new(Reason::Malformed, error.to_string())))?;
         let (reply, held) = if command.keyspace_id == KeyspaceId::META.0 {
-            let reply = match router::execute_on_meta(&self.shared, command).await {
+            let reply = match meta::execute_on_meta(&self.shared, command).await {
                 Ok(reply) => reply,
                 Err(error) => v1::Reply {
                     result: Some(v1::reply::Result::Error(error_to_pb(&error))),

@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{Answered, execute, malformed, too_many_commands};
+use super::data::{Answered, execute, too_many_commands};
+use super::middleware::malformed;
 use crate::api::backpressure::{Held, Unsent};
 use crate::auth::access::Principal;
 use crate::host::frames::first_of;

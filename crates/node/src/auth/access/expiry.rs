@@ -9,7 +9,7 @@ use std::time::Duration;
 use latitude_types::{Error, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::catalog;
+use crate::replica::catalog_sync;
 use crate::shared::Shared;
 
 const CONFIRM_EVERY: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ pub(crate) async fn keep_confirmed(shared: Arc<Shared>) {
         let mut was_expired = false;
         loop {
             let asked = Instant::now();
-            let is_confirmed = catalog::refresh(&shared).await;
+            let is_confirmed = catalog_sync::refresh(&shared).await;
             if is_confirmed {
                 *shared.permissions_confirmed.lock() = Some(asked);
             }

@@ -15,7 +15,7 @@ use latitude_types::{NodeId, OriginTimestamps, ReplicaId, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
-use crate::control::moves;
+use crate::kv::meta;
 use crate::replica::handle::Replica;
 use crate::shared::Shared;
 
@@ -115,7 +115,7 @@ impl Context<'_> {
                 Ok(changed) => changed,
                 Err(error) => return Outcome::Failed(error.to_string()),
             };
-            outcome(moves::write_record(&shared, &record, &changed).await)
+            outcome(meta::write_record(&shared, &record, &changed).await)
         }
         .boxed()
     }

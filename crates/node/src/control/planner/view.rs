@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use latitude_directory::{
-    Directory, KeyspaceRecord, NodeRecord, NodeState, Placement, RangeRecord, RegionReplicas, Stage,
+    Directory, KeyspaceRecord, NodeRecord, NodeState, RangeRecord, RegionReplicas, Stage,
 };
 use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Prefer, Range};
 use latitude_placement::{Desired, PerRegion, Policy, Replicas};
 use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
-use crate::admin::prefer::FOLLOW_LOAD;
 use crate::cluster::liveness::{is_live, silence};
 use crate::control::health::{damaged_replicas, has_damaged_store};
 use crate::control::loads::Loads;
 use crate::control::move_history::now_ms;
+use crate::control::records::to_replicas;
 use crate::shared::Shared;
 
 /// A range is left alone for so long after its replicas have changed.
@@ -126,10 +126,6 @@ fn health(shared: &Shared, node: NodeId, moves: &Moves) -> Health {
     }
 }
 
-fn to_replicas(placement: &Placement) -> Replicas {
-    Replicas { voters: placement.voters.clone(), learners: placement.learners.clone() }
-}
-
 fn per_region(regions: &[RegionReplicas]) -> PerRegion {
     let regions = regions.iter().map(|of| (of.region.clone(), of.replicas)).collect();
     // It was checked when the keyspace was made.
@@ -153,3 +149,5 @@ fn keyspace(directory: &Directory, record: &KeyspaceRecord) -> Keyspace {
         is_meta: false,
     }
 }
+
+pub(crate) const FOLLOW_LOAD: &str = "follow-load";

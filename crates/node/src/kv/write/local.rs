@@ -1,8 +1,6 @@
 //! Local writes: taken by this node as an origin of the range, durable here before they are acknowledged, and
 //! folded into the log later.
 
-use std::sync::Arc;
-
 use latitude_consensus::Summary;
 use latitude_probe::{InjectedBug, Mark};
 use latitude_range::{Done, Op, Origin, OriginState, ValueType};
@@ -10,15 +8,15 @@ use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{
     CommitTimestamp, Dependencies, Epoch, Error, Key, KeySpan, Level, OperationId, OperationKind,
-    RangeId, Reason, Timestamp, WriteTime,
+    Reason, Timestamp, WriteTime,
 };
 use tokio::time::Instant;
 
+use super::{ends_what_it_saw, may_write, result_of};
 use crate::cluster::liveness::is_live;
 use crate::host::clock::in_time;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::write::log::{ends_what_it_saw, result_of};
-use crate::shared::{OwnId, Shared};
+use crate::kv::write_ids::OwnId;
 use crate::streams::Draft;
 
 /// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
@@ -285,39 +283,6 @@ impl Serving<'_> {
 fn no_origin(why: &str) -> Error {
     let message = format!("this replica takes no local writes and serves no causal reads: {why}");
     Error::new(Reason::NotOrigin, message)
-}
-
-/// Whether the operation only takes something away.
-fn removes(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Delete
-            | Op::SetRemove { .. }
-            | Op::MapRemove { .. }
-            | Op::Disable
-            | Op::CompareAndSet { new_value: None, .. }
-    )
-}
-
-/// Whether the node takes this write now.
-pub(crate) fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result<(), Error> {
-    // What makes room goes on, and so does the meta range: keyspaces are dropped there.
-    if *shared.disk_full.borrow() && range != RangeId::META && !removes(op) {
-        Mark::DiskFull.hit();
-        return Err(Error::new(
-            Reason::DiskFull,
-            "the node's disk has less free space than its floor: until there is room only deletes are taken, reads go on",
-        )
-        .retry_after(std::time::Duration::from_secs(1)));
-    }
-    if shared.peers().is_unsynced() {
-        Mark::FencedWriteRefused.hit();
-        return Err(Error::new(
-            Reason::ClockUnsynced,
-            "the node's clock differs from those of most nodes",
-        ));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -4,22 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_probe::InjectedBug;
-use latitude_range::{Done, Op, Operation as LogOperation, Reader, ValueType};
-use latitude_rpc::ToWire;
+use latitude_range::{Operation as LogOperation, Reader};
 use latitude_rpc::pb::v1;
 use latitude_types::{
     Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason, Timestamp,
 };
 use tokio::time::timeout_at;
 
+use super::{ends_what_it_saw, may_write, result_of, version_of};
 use crate::host::clock::in_time;
 use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::write::local::may_write;
+use crate::kv::write_ids::OwnId;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
-use crate::shared::OwnId;
 
 /// Answers kept for one client at most: they are written with every entry the client is in.
 const UNANSWERED_MAX: u64 = 1 << 16;
@@ -139,48 +138,6 @@ impl Serving<'_> {
         let mut past = reader.meta().gc_past.clone();
         reader.get(key).map_err(internal)?.iter().for_each(|row| past.join(&row.past));
         Ok(past)
-    }
-}
-
-/// Whether an operation ends what its session saw. In the log it does not name it, so all of that must be folded ahead
-/// of it (pitfall B9); a local one names what is here.
-pub(crate) fn ends_what_it_saw(value_type: ValueType, op: &Op) -> bool {
-    // A register's delete wins by its commit timestamp, in every order of folds.
-    value_type != ValueType::Register
-        && matches!(
-            op,
-            Op::Delete | Op::Reset | Op::SetRemove { .. } | Op::MapRemove { .. } | Op::Disable
-        )
-}
-
-/// The version written, or the one found instead.
-fn version_of(done: &Done) -> Option<v1::Version> {
-    match done {
-        Done::Written { version } | Done::Added { version, .. } => Some(version.to_wire()),
-        Done::Mismatch { found } => found.as_ref().map(ToWire::to_wire),
-        Done::OutOfBounds { .. } => None,
-    }
-}
-
-/// What a client of the operation is told.
-pub(crate) fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
-    use v1::reply::Result;
-    let version = version_of(done);
-    match op {
-        Op::CompareAndSet { .. } => {
-            let applied = matches!(done, Done::Written { .. });
-            Result::CompareAndSet(v1::CompareAndSetResult { applied, version })
-        }
-        Op::Add { .. } | Op::AddWithin { .. } => {
-            let (applied, sum) = match done {
-                Done::OutOfBounds { found } => (false, Some(*found)),
-                Done::Added { sum, .. } => (true, Some(*sum)),
-                // A local one: its sum is not known.
-                Done::Written { .. } | Done::Mismatch { .. } => (true, None),
-            };
-            Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
-        }
-        _ => Result::Write(v1::WriteResult { version }),
     }
 }
 

@@ -1,19 +1,22 @@
-//! What the planner would do, for an operator who asks first.
+//! Previews the planner's moves, and pauses or resumes the rebalancer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use latitude_directory::Directory;
+use latitude_directory::{Directory, key as directory_key};
 use latitude_placement::plan::{
     self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview,
 };
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, RangeId, Reason};
+use latitude_types::{Error, NodeId, RangeId};
 
+use crate::admin::{invalid, name_of_keyspace};
 use crate::cluster::liveness::is_live;
 use crate::control::loads::Loads;
 use crate::control::planner::LOOK_EVERY;
 use crate::control::planner::view::cluster;
+use crate::kv::meta;
 use crate::shared::Shared;
 
 /// What a move takes besides its bytes: elections, admissions, and the leave of the old replica.
@@ -101,17 +104,6 @@ fn stuck_removals(cluster: &Cluster, directory: &Directory) -> Vec<Blocked> {
     stuck
 }
 
-fn invalid(message: String) -> Error {
-    Error::new(Reason::ArgumentInvalid, message)
-}
-
-/// The name of a range's keyspace, for a person.
-pub(crate) fn name_of_keyspace(directory: &Directory, range: RangeId) -> String {
-    let keyspace = directory.range(range).map(|record| record.keyspace);
-    let found = directory.keyspaces().find(|of| Some(of.id) == keyspace);
-    found.map_or_else(|| "(meta)".into(), |of| of.name.clone())
-}
-
 /// Adds nodes that do not exist yet, each in a zone of its own.
 fn join(
     cluster: &mut Cluster,
@@ -163,4 +155,15 @@ fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {
         bytes: proposal.bytes,
         leader: leader.is_some(),
     })
+}
+
+/// Has the rebalancer pause, or go on.
+pub(crate) async fn set_rebalancer(
+    shared: &Arc<Shared>,
+    request: &v1::SetRebalancerRequest,
+) -> Result<v1::SetRebalancerReply, Error> {
+    shared.node()?;
+    let paused = request.paused.to_string();
+    meta::put(shared, &directory_key::paused(), paused.into()).await?;
+    Ok(v1::SetRebalancerReply {})
 }

@@ -1,25 +1,19 @@
-//! What an operator changes about the whole cluster: nodes that leave, the rebalancer, what keyspaces ask for.
+//! Decommissions, recommissions and forgets nodes.
 
 use std::sync::Arc;
 
-use latitude_directory::{ChangeError, Directory, KeyspaceRecord, key as directory_key};
-use latitude_placement::{Policy, place};
-use latitude_rpc::FromWire;
+use latitude_directory::{ChangeError, Directory};
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Level, NodeId, RangeId, Reason};
+use latitude_types::{Error, NodeId, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
-use super::{done_but, from_wire, node_status, nodes_with_load, per_region, value_len_max};
-use crate::admin::prefer;
-use crate::cluster::catalog;
+use crate::admin::invalid;
 use crate::cluster::liveness::{is_live, patience, ping_interval, silence, unheard};
+use crate::cluster::status::node_status;
 use crate::control::health::{self, has_damaged_store};
-use crate::control::moves;
+use crate::kv::meta;
+use crate::replica::catalog_sync;
 use crate::shared::Shared;
-
-fn invalid(message: String) -> Error {
-    Error::new(Reason::ArgumentInvalid, message)
-}
 
 /// Has a node leave, stay after all, or be given up. Safe to repeat.
 pub(crate) async fn set_node(
@@ -65,7 +59,7 @@ pub(crate) async fn set_node(
         error => invalid(error.to_string()),
     })?;
     if changed != *record {
-        moves::write_node(shared, record, &changed).await?;
+        meta::write_node(shared, record, &changed).await?;
         tracing::info!(node = %id, state = ?changed.state, "an operator has changed a node's state");
     }
     let held = directory.replicas_on(id).count();
@@ -74,7 +68,7 @@ pub(crate) async fn set_node(
 
 /// The current directory. It is not waited for while most voters of the meta range are down.
 async fn newest_with_quorum(shared: &Shared) -> Result<Arc<Directory>, Error> {
-    if catalog::refresh(shared).await {
+    if catalog_sync::refresh(shared).await {
         return Ok(shared.catalog.current());
     }
     let directory = shared.catalog.current();
@@ -82,7 +76,7 @@ async fn newest_with_quorum(shared: &Shared) -> Result<Arc<Directory>, Error> {
     let is_down = |node: &NodeId| silence(shared, *node) > patience(shared);
     let mut down: Vec<_> = voters.iter().map(|voter| voter.node).filter(is_down).collect();
     if down.is_empty() || down.len() * 2 < voters.len() {
-        return moves::newest(shared, Instant::now()).await;
+        return meta::newest(shared, Instant::now()).await;
     }
     down.sort_unstable();
     let down: Vec<_> = down.iter().map(NodeId::to_string).collect();
@@ -105,58 +99,4 @@ async fn answers_again(shared: &Shared, id: NodeId) -> bool {
         sleep(ping_interval(shared)).await;
     }
     true
-}
-
-/// Has the rebalancer pause, or go on.
-pub(crate) async fn set_rebalancer(
-    shared: &Arc<Shared>,
-    request: &v1::SetRebalancerRequest,
-) -> Result<v1::SetRebalancerReply, Error> {
-    shared.node()?;
-    let paused = request.paused.to_string();
-    moves::put(shared, &directory_key::paused(), paused.into()).await?;
-    Ok(v1::SetRebalancerReply {})
-}
-
-/// Changes what a keyspace asks for. The planner moves replicas after it.
-pub(crate) async fn alter_keyspace(
-    shared: &Arc<Shared>,
-    request: v1::AlterKeyspaceRequest,
-) -> Result<v1::AlterKeyspaceReply, Error> {
-    shared.node()?;
-    let directory = moves::newest(shared, Instant::now()).await?;
-    let known = directory.keyspace(&request.name, None)?;
-    let mut changed = KeyspaceRecord::clone(known);
-    if let Some(place) = request.place {
-        changed.place = place.regions.into_iter().map(from_wire).collect();
-    }
-    if let Some(learners) = request.learners {
-        changed.learners = learners.regions.into_iter().map(from_wire).collect();
-    }
-    if let Some(level) = Option::<Level>::from_wire(request.default_level)? {
-        changed.default_level = level;
-    }
-    if request.value_len_max != 0 {
-        changed.value_len_max = value_len_max(request.value_len_max)?;
-    }
-    let policy = match &changed.place[..] {
-        [] => Policy::Spread,
-        place => Policy::PerRegion(per_region(place)?),
-    };
-    let preferred = match directory.prefer(known.id) {
-        Some(kept) if request.prefer.is_empty() && changed.place != known.place => kept,
-        _ => &request.prefer,
-    };
-    prefer::check(preferred, &policy, &directory)?;
-    if (&changed.place, &changed.learners) != (&known.place, &known.learners) {
-        // What the nodes there are cannot give is refused, as when a keyspace is made.
-        place(&nodes_with_load(shared), &policy, &per_region(&changed.learners)?, 1)?;
-    }
-    if changed != **known {
-        let key = directory_key::keyspace(&known.name);
-        moves::swap(shared, &key, Some(known.encode()), changed.encode()).await?;
-    }
-    let status = prefer::set(shared, &changed, request.prefer, request.follow_readers).await;
-    let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
-    Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }

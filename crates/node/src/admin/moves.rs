@@ -1,130 +1,21 @@
-//! Changes of ranges' replicas: how they begin, and what an operator does about them.
+//! Starts, cancels and lists moves of replicas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use latitude_directory::{
-    Directory, Ending, Move, NodeRecord, Placement, RangeRecord, Stage, key as directory_key,
-};
+use latitude_directory::{Directory, Ending, Move, Placement, RangeRecord, Stage};
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, NodeId, RangeId, Reason, ReplicaId};
-use tokio::time::{Instant, sleep, timeout_at};
+use latitude_types::{Error, NodeId, RangeId, Reason, ReplicaId};
+use tokio::time::{Instant, timeout_at};
 
 use crate::admin::forward::{ask_all, passed_on};
-use crate::admin::preview::name_of_keyspace;
-use crate::cluster::catalog;
+use crate::admin::name_of_keyspace;
 use crate::cluster::liveness::{is_live, unheard};
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
-use crate::kv::router;
+use crate::kv::meta::{newest, write_record};
 use crate::shared::Shared;
-
-/// How long a record may take to be written.
-pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
-/// Between two attempts to learn the newest directory.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
-
-/// Puts a record in place of the one that is known.
-pub(crate) async fn write_record(
-    shared: &Arc<Shared>,
-    known: &RangeRecord,
-    record: &RangeRecord,
-) -> Result<(), Error> {
-    let directory = shared.catalog.current();
-    swap(shared, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
-        .await
-}
-
-/// The same for a node's record.
-pub(crate) async fn write_node(
-    shared: &Arc<Shared>,
-    known: &NodeRecord,
-    record: &NodeRecord,
-) -> Result<(), Error> {
-    swap(shared, &directory_key::node(known.id), Some(known.encode()), record.encode()).await
-}
-
-/// Replaces a row of the meta range, if it is what is expected.
-pub(crate) async fn swap(
-    shared: &Arc<Shared>,
-    key: &Key,
-    expected: Option<Vec<u8>>,
-    value: Vec<u8>,
-) -> Result<(), Error> {
-    let expected = match expected {
-        Some(value) => v1::compare_and_set::Expected::Value(value.into()),
-        None => v1::compare_and_set::Expected::Absent(true),
-    };
-    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        expected: Some(expected),
-        new_value: Some(value.into()),
-    });
-    let deadline = Instant::now() + WRITE_WITHIN;
-    let result = router::execute_meta(shared, swap, deadline).await?.result;
-    shared.catalog.is_behind();
-    match result {
-        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
-        _ => {
-            let message = format!("{key:?} has changed in the meta range: try again");
-            Err(Error::new(Reason::RangeMoved, message))
-        }
-    }
-}
-
-/// Reads a row of the meta range, strictly.
-pub(crate) async fn get(
-    shared: &Arc<Shared>,
-    key: &Key,
-    deadline: Instant,
-) -> Result<Option<Bytes>, Error> {
-    let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
-    match router::execute_meta(shared, get, deadline).await?.result {
-        Some(v1::reply::Result::Get(found)) => Ok(found.value),
-        _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
-    }
-}
-
-/// Writes a row of the meta range.
-pub(crate) async fn put(shared: &Arc<Shared>, key: &Key, value: Bytes) -> Result<(), Error> {
-    let key = Bytes::copy_from_slice(key.as_bytes());
-    let put = v1::command::Operation::Put(v1::Put { key, value, ..v1::Put::default() });
-    router::execute_meta(shared, put, Instant::now() + WRITE_WITHIN).await?;
-    shared.catalog.is_behind();
-    Ok(())
-}
-
-/// Removes a row of the meta range.
-pub(crate) async fn delete(shared: &Arc<Shared>, key: &Key) -> Result<(), Error> {
-    let key = Bytes::copy_from_slice(key.as_bytes());
-    let delete = v1::command::Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
-    router::execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await?;
-    shared.catalog.is_behind();
-    Ok(())
-}
-
-/// Begins a change of a range's replicas, and notes it.
-pub(crate) async fn begin(
-    shared: &Arc<Shared>,
-    record: &RangeRecord,
-    changed: &RangeRecord,
-    why: Why,
-) -> Result<(), Error> {
-    let range = record.id;
-    let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
-    let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
-    let noted = move_history::begin(shared, changed, why).await?;
-    let written = write_record(shared, record, changed).await;
-    match &written {
-        Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
-        // If it was written after all, the note is missing, and nothing else.
-        Err(error) if !error.may_have_applied() => drop(move_history::forget(shared, &noted).await),
-        Err(_) => {}
-    }
-    written
-}
 
 /// Begins to move a replica, and waits for the end if that is wanted.
 pub(crate) async fn move_replica(
@@ -172,7 +63,7 @@ pub(crate) async fn move_replica(
         let bytes = Loads::ask(shared).await.bytes(range);
         let (from, to) = (Some(from), Some(to));
         let why = Why { reason: "command".into(), from, to, bytes };
-        begin(shared, &record, &changed, why).await?;
+        move_history::begin(shared, &record, &changed, why).await?;
         newest(shared, deadline).await?;
     }
     let ended = shared.catalog.wait_for(|directory| match directory.range(range) {
@@ -292,19 +183,6 @@ fn status(
         state: state as i32,
         progress: waits_for.filter(|_| is_under_way).unwrap_or_default(),
     })
-}
-
-/// The directory as it is now. While the meta range changes its leader it is waited for.
-pub(crate) async fn newest(shared: &Shared, deadline: Instant) -> Result<Arc<Directory>, Error> {
-    let give_up = deadline.max(Instant::now() + WRITE_WITHIN);
-    while !catalog::refresh(shared).await {
-        if Instant::now() >= give_up {
-            let message = "the newest directory is not known here: too few nodes answer";
-            return Err(Error::new(Reason::Unreachable, message));
-        }
-        sleep(LOOK_AGAIN).await;
-    }
-    Ok(shared.catalog.current())
 }
 
 /// The replicas of a range with that on `to` in the place of that on `from`.

@@ -7,11 +7,11 @@ use latitude_placement::Policy;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Reason};
 
-use crate::admin::keyspace_status;
-use crate::control::moves;
+use crate::admin::keyspaces::keyspace_status;
+use crate::control::planner::view::FOLLOW_LOAD;
+use crate::kv::meta;
 use crate::shared::Shared;
 
-pub(crate) const FOLLOW_LOAD: &str = "follow-load";
 const NONE: &str = "none";
 
 /// Refuses a region in which no voter can be.
@@ -41,14 +41,14 @@ pub(crate) async fn set(
 ) -> Result<v1::KeyspaceStatus, Error> {
     let mut status = keyspace_status(shared, record);
     if prefer == NONE {
-        moves::delete(shared, &key::prefer(record.id)).await?;
+        meta::delete(shared, &key::prefer(record.id)).await?;
         status.prefer.clear();
     } else if !prefer.is_empty() {
-        moves::put(shared, &key::prefer(record.id), prefer.clone().into()).await?;
+        meta::put(shared, &key::prefer(record.id), prefer.clone().into()).await?;
         status.prefer = prefer;
     }
     if let Some(follows) = follow_readers {
-        moves::put(shared, &key::readers(record.id), follows.to_string().into()).await?;
+        meta::put(shared, &key::readers(record.id), follows.to_string().into()).await?;
         status.follow_readers = follows;
     }
     Ok(status)
@@ -57,7 +57,7 @@ pub(crate) async fn set(
 /// Removes the rows of a dropped keyspace. Rows that stay do no harm, because its number is never used again.
 pub(crate) async fn forget(shared: &Arc<Shared>, keyspace: KeyspaceId) {
     for row in [key::prefer(keyspace), key::readers(keyspace)] {
-        if let Err(error) = moves::delete(shared, &row).await {
+        if let Err(error) = meta::delete(shared, &row).await {
             tracing::debug!(?row, %error, "a row of a dropped keyspace stays");
         }
     }

@@ -1,0 +1,342 @@
+//! Creates, alters, drops and lists keyspaces.
+
+mod placement;
+pub(crate) mod prefer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use latitude_directory::{
+    Change, Counter, KeyspaceRecord, KeyspaceState, RangeRecord, RegionReplicas,
+    key as directory_key,
+};
+use latitude_placement::{PerRegion, Policy, SPLIT_RANGES_MAX, place, split_points};
+use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::{
+    Epoch, Error, KEY_LEN_MAX, KeySpan, KeyspaceId, Level, Outcome, RangeId, Reason,
+};
+use tokio::time::Instant;
+
+use self::placement::{nodes_with_load, place_on_live};
+use crate::control::records::first_generation;
+use crate::kv::meta::{self, allocate, put_if_absent};
+use crate::kv::probe::wait_until_served;
+use crate::kv::{lookup, values};
+use crate::shared::Shared;
+
+/// How long an operator's command may take on the server.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+const NAME_LEN_MAX: usize = 64;
+
+/// The longest value of a keyspace that names no limit, and the longest it may name.
+const VALUE_LEN: (u32, u32) = (1 << 20, 8 << 20);
+
+pub(crate) async fn create_keyspace(
+    shared: &Arc<Shared>,
+    request: v1::CreateKeyspaceRequest,
+) -> Result<v1::CreateKeyspaceReply, Error> {
+    let deadline = Instant::now() + PATIENCE;
+    shared.node()?;
+    check_name(&request.name)?;
+    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
+    let value_type = values::value_type_from_wire(request.r#type)?;
+    let default_level =
+        Option::<Level>::from_wire(request.default_level)?.unwrap_or(Level::DEFAULT);
+    let value_len_max = value_len_max(request.value_len_max)?;
+    let points = split_at(&request)?;
+    let policy = match request.place.as_slice() {
+        [] => Policy::Spread,
+        place => Policy::PerRegion(per_region_of_wire(place)?),
+    };
+    let learners = per_region_of_wire(&request.learners)?;
+    prefer::check(&request.prefer, &policy, &shared.catalog.current())?;
+    // The freshest directory there is: another node may have just created one of the same name.
+    if shared.catalog.current().keyspace(&request.name, None).is_ok() {
+        return Err(exists(&request.name));
+    }
+    let placed = place_on_live(shared, &policy, &learners, points.len() + 1).await?;
+    // Numbers and ranges that no keyspace names are not in use: until it is published, nothing has happened.
+    let nothing_yet = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
+    let keyspace = allocate(shared, Counter::Keyspace, 1, deadline).await.map_err(nothing_yet)?;
+    let keyspace = KeyspaceId(keyspace as u32);
+    let first = allocate(shared, Counter::Range, placed.len() as u64, deadline).await;
+    let first = first.map_err(nothing_yet)?;
+    let mut ranges = Vec::with_capacity(placed.len());
+    for (index, replicas) in placed.into_iter().enumerate() {
+        let start = index.checked_sub(1).map_or(&[][..], |before| &points[before]);
+        let span = KeySpan::new(start, points.get(index).map(Vec::as_slice));
+        ranges.push(RangeRecord {
+            id: RangeId(first + index as u64),
+            epoch: Epoch(1),
+            keyspace,
+            span: span.ok_or_else(|| invalid("the split points do not ascend".into()))?,
+            voters: first_generation(replicas.voters),
+            learners: first_generation(replicas.learners),
+            value_type,
+            value_len_max,
+            log_only: request.log_only,
+            change: Change::default(),
+        });
+    }
+    try_join_all(ranges.iter().map(|range| {
+        put_if_absent(shared, directory_key::range(range.id), range.encode(), deadline)
+    }))
+    .await
+    .map_err(nothing_yet)?;
+    let record = KeyspaceRecord {
+        id: keyspace,
+        name: request.name.clone(),
+        state: KeyspaceState::Active,
+        ranges: ranges.iter().map(|range| range.id).collect(),
+        place: request.place.into_iter().map(from_wire).collect(),
+        learners: request.learners.into_iter().map(from_wire).collect(),
+        value_type,
+        default_level,
+        log_only: request.log_only,
+        value_len_max,
+    };
+    let status = prefer::set(shared, &record, request.prefer, request.follow_readers).await;
+    let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(nothing_yet)? };
+    publish(shared, &record, deadline).await?;
+    let served = wait_until_served(shared, &record.name, deadline).await;
+    served.map_err(|error| done_but("the keyspace is created, and not served yet", error))?;
+    Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
+}
+
+/// Changes what a keyspace asks for. The planner moves replicas after it.
+pub(crate) async fn alter_keyspace(
+    shared: &Arc<Shared>,
+    request: v1::AlterKeyspaceRequest,
+) -> Result<v1::AlterKeyspaceReply, Error> {
+    shared.node()?;
+    let directory = meta::newest(shared, Instant::now()).await?;
+    let known = directory.keyspace(&request.name, None)?;
+    let mut changed = KeyspaceRecord::clone(known);
+    if let Some(place) = request.place {
+        changed.place = place.regions.into_iter().map(from_wire).collect();
+    }
+    if let Some(learners) = request.learners {
+        changed.learners = learners.regions.into_iter().map(from_wire).collect();
+    }
+    if let Some(level) = Option::<Level>::from_wire(request.default_level)? {
+        changed.default_level = level;
+    }
+    if request.value_len_max != 0 {
+        changed.value_len_max = value_len_max(request.value_len_max)?;
+    }
+    let policy = match &changed.place[..] {
+        [] => Policy::Spread,
+        place => Policy::PerRegion(per_region(place)?),
+    };
+    let preferred = match directory.prefer(known.id) {
+        Some(kept) if request.prefer.is_empty() && changed.place != known.place => kept,
+        _ => &request.prefer,
+    };
+    prefer::check(preferred, &policy, &directory)?;
+    if (&changed.place, &changed.learners) != (&known.place, &known.learners) {
+        // What the nodes there are cannot give is refused, as when a keyspace is made.
+        place(&nodes_with_load(shared), &policy, &per_region(&changed.learners)?, 1)?;
+    }
+    if changed != **known {
+        let key = directory_key::keyspace(&known.name);
+        meta::swap(shared, &key, Some(known.encode()), changed.encode()).await?;
+    }
+    let status = prefer::set(shared, &changed, request.prefer, request.follow_readers).await;
+    let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
+    Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
+}
+
+pub(crate) async fn drop_keyspace(
+    shared: &Arc<Shared>,
+    request: v1::DropKeyspaceRequest,
+) -> Result<v1::DropKeyspaceReply, Error> {
+    let deadline = Instant::now() + PATIENCE;
+    if request.name == "default" {
+        return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" always exists"));
+    }
+    lookup::keyspace(shared, &request.name).await?;
+    let directory = shared.catalog.current();
+    let keyspace = directory.keyspace(&request.name, None)?;
+    let dropped = KeyspaceRecord {
+        state: KeyspaceState::Dropped,
+        ranges: Vec::new(),
+        ..KeyspaceRecord::clone(keyspace)
+    };
+    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
+        key: Bytes::copy_from_slice(directory_key::keyspace(&keyspace.name).as_bytes()),
+        expected: Some(v1::compare_and_set::Expected::Value(keyspace.encode().into())),
+        new_value: Some(dropped.encode().into()),
+    });
+    match meta::execute_meta(shared, swap, deadline).await?.result {
+        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => {}
+        _ => {
+            return Err(Error::new(
+                Reason::KeyspaceChanged,
+                "the keyspace was changed concurrently: look again",
+            ));
+        }
+    }
+    // Their records are of no more use; what is left of them is garbage, not data.
+    try_join_all(directory.ranges_in(keyspace.id, &KeySpan::all()).map(|range| {
+        let key = Bytes::copy_from_slice(directory_key::range(range.id).as_bytes());
+        let delete = v1::Delete { key, ..v1::Delete::default() };
+        meta::execute_meta(shared, v1::command::Operation::Delete(delete), deadline)
+    }))
+    .await
+    .map_err(|error| {
+        done_but("the keyspace is dropped, and not all of its records are removed", error)
+    })?;
+    prefer::forget(shared, keyspace.id).await;
+    Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
+}
+
+pub(crate) fn list_keyspaces(shared: &Shared) -> Result<v1::ListKeyspacesReply, Error> {
+    shared.node()?;
+    let directory = shared.catalog.current();
+    Ok(v1::ListKeyspacesReply {
+        keyspaces: directory
+            .keyspaces()
+            .map(|keyspace| keyspace_status(shared, keyspace))
+            .collect(),
+    })
+}
+
+pub(super) fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
+    let directory = shared.catalog.current();
+    let ranges = directory.ranges_in(record.id, &KeySpan::all()).count();
+    v1::KeyspaceStatus {
+        keyspace_id: record.id.0,
+        name: record.name.clone(),
+        r#type: values::value_type_to_wire(record.value_type),
+        ranges: ranges as u32,
+        place: record.place.iter().map(to_wire).collect(),
+        learners: record.learners.iter().map(to_wire).collect(),
+        log_only: record.log_only,
+        default_level: record.default_level.to_wire(),
+        value_len_max: record.value_len_max,
+        prefer: directory.prefer(record.id).unwrap_or_default().into(),
+        follow_readers: directory.follows_readers(record),
+    }
+}
+
+/// Writes a keyspace's record, unless one of that name is in use.
+async fn publish(
+    shared: &Arc<Shared>,
+    record: &KeyspaceRecord,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let key = directory_key::keyspace(&record.name);
+    if put_if_absent(shared, key.clone(), record.encode(), deadline).await? {
+        return Ok(());
+    }
+    // The name was used before; it may be taken if that keyspace was dropped.
+    let wire_key = Bytes::copy_from_slice(key.as_bytes());
+    let get = v1::command::Operation::Get(v1::Get { key: wire_key.clone() });
+    let Some(v1::reply::Result::Get(found)) =
+        meta::execute_meta(shared, get, deadline).await?.result
+    else {
+        return Err(Error::new(Reason::Internal, "the meta range answered something else"));
+    };
+    let old = found.value.ok_or_else(|| exists(&record.name))?;
+    let dropped = KeyspaceRecord::decode(&old).is_ok_and(|old| old.state == KeyspaceState::Dropped);
+    if !dropped {
+        return Err(exists(&record.name));
+    }
+    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
+        key: wire_key,
+        expected: Some(v1::compare_and_set::Expected::Value(old)),
+        new_value: Some(record.encode().into()),
+    });
+    match meta::execute_meta(shared, swap, deadline).await?.result {
+        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
+        _ => Err(exists(&record.name)),
+    }
+}
+
+/// The error of a command whose effect is there, and not all that follows from it.
+fn done_but(what: &str, error: Error) -> Error {
+    Error { outcome: Outcome::Unknown, message: format!("{what}: {}", error.message), ..error }
+}
+
+/// The longest value of a keyspace that is to have this limit; 0: the default one.
+fn value_len_max(asked: u32) -> Result<u32, Error> {
+    match asked {
+        0 => Ok(VALUE_LEN.0),
+        asked if asked <= VALUE_LEN.1 => Ok(asked),
+        asked => Err(Error::new(
+            Reason::ArgumentInvalid,
+            format!("values of {asked} bytes are too long: up to {} are taken", VALUE_LEN.1),
+        )),
+    }
+}
+
+fn per_region_of_wire(regions: &[v1::RegionReplicas]) -> Result<PerRegion, Error> {
+    per_region(&regions.iter().cloned().map(from_wire).collect::<Vec<_>>())
+}
+
+fn per_region(regions: &[RegionReplicas]) -> Result<PerRegion, Error> {
+    PerRegion::new(regions.iter().map(|p| (p.region.clone(), p.replicas)).collect())
+        .map_err(|error| Error::new(Reason::ArgumentInvalid, error.to_string()))
+}
+
+fn from_wire(regions: v1::RegionReplicas) -> RegionReplicas {
+    RegionReplicas { region: regions.region, replicas: regions.replicas }
+}
+
+fn to_wire(regions: &RegionReplicas) -> v1::RegionReplicas {
+    v1::RegionReplicas { region: regions.region.clone(), replicas: regions.replicas }
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    let letter_first = name.starts_with(|first: char| first.is_ascii_alphabetic());
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    if letter_first && name.len() <= NAME_LEN_MAX && name.chars().all(allowed) {
+        return Ok(());
+    }
+    Err(Error::new(
+        Reason::ArgumentInvalid,
+        format!(
+            "{name:?} cannot name a keyspace: a name has 1 to {NAME_LEN_MAX} letters, digits, `-`, `_` and `.`, and \
+             begins with a letter"
+        ),
+    ))
+}
+
+/// Where the keys are cut: as asked, or evenly.
+fn split_at(request: &v1::CreateKeyspaceRequest) -> Result<Vec<Vec<u8>>, Error> {
+    let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
+    if request.split_at.is_empty() {
+        return Ok(split_points(request.ranges.max(1) as usize)?);
+    }
+    if request.split_at.len() >= SPLIT_RANGES_MAX {
+        return Err(invalid(format!(
+            "{} split points are too many: a keyspace begins with up to {SPLIT_RANGES_MAX} ranges",
+            request.split_at.len()
+        )));
+    }
+    let points: Vec<_> = request.split_at.iter().map(|point| point.to_vec()).collect();
+    if request.ranges != 0 && request.ranges as usize != points.len() + 1 {
+        let message = format!(
+            "{} split points make {} ranges, not {}",
+            points.len(),
+            points.len() + 1,
+            request.ranges
+        );
+        return Err(invalid(message));
+    }
+    if points.iter().any(|point| point.is_empty() || point.len() > KEY_LEN_MAX) {
+        return Err(invalid(format!("a split point has 1 to {KEY_LEN_MAX} bytes")));
+    }
+    if points.windows(2).any(|pair| pair[0] >= pair[1]) {
+        return Err(invalid("the split points must strictly ascend".into()));
+    }
+    Ok(points)
+}
+
+fn exists(name: &str) -> Error {
+    Error::new(Reason::KeyspaceExists, format!("there is a keyspace {name:?} already"))
+}

@@ -1,0 +1,77 @@
+//! Chooses the nodes for the first replicas of a new keyspace.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use latitude_directory::NodeState;
+use latitude_placement::{NodeInfo, PerRegion, Policy, ReplicaSet, place};
+use latitude_types::{Error, NodeId};
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::liveness::{self, is_live};
+use crate::control::records::node_info;
+use crate::shared::Shared;
+
+/// Between two looks at which nodes are live.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
+pub(super) async fn place_on_live(
+    shared: &Shared,
+    policy: &Policy,
+    learners: &PerRegion,
+    ranges: usize,
+) -> Result<Vec<ReplicaSet>, Error> {
+    let heard_by = Instant::now() + liveness::patience(shared);
+    loop {
+        let nodes = nodes_with_load(shared);
+        let refusal = match place(&nodes, policy, learners, ranges) {
+            Ok(placed) => return Ok(placed),
+            Err(refusal) => refusal,
+        };
+        let is_up = |id: &&NodeId| nodes.iter().any(|node| node.id == **id && node.live);
+        let has_quorum =
+            |set: &ReplicaSet| set.voters.iter().filter(is_up).count() * 2 > set.voters.len();
+        let all: Vec<_> = nodes.iter().cloned().map(as_last_resort).collect();
+        let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
+        // A node that has just joined may be live, and not heard yet.
+        let may_be_live = |node: &NodeInfo| {
+            !node.live && shared.peers().state(node.id).heard.is_none() && Instant::now() < heard_by
+        };
+        if !nodes.iter().any(may_be_live) {
+            return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };
+        }
+        sleep(LOOK_AGAIN).await;
+    }
+}
+
+/// Makes a node that is not live eligible, but so loaded that placement prefers any live node of its zone.
+fn as_last_resort(node: NodeInfo) -> NodeInfo {
+    const LOAD: usize = u32::MAX as usize;
+    if node.live { node } else { NodeInfo { live: true, replicas: LOAD, leaders: LOAD, ..node } }
+}
+
+/// The nodes that may get replicas, with what the directory puts on them.
+pub(super) fn nodes_with_load(shared: &Shared) -> Vec<NodeInfo> {
+    let directory = shared.catalog.current();
+    let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for range in directory.ranges() {
+        for replica in range.replicas() {
+            *replicas.entry(replica.node).or_default() += 1;
+        }
+        if let Some(preferred) = range.voters.first() {
+            *leaders.entry(preferred.node).or_default() += 1;
+        }
+    }
+    directory
+        .nodes()
+        .filter(|record| record.state == NodeState::Up)
+        .map(|record| NodeInfo {
+            live: is_live(shared, record.id),
+            replicas: replicas.get(&record.id).copied().unwrap_or(0),
+            leaders: leaders.get(&record.id).copied().unwrap_or(0),
+            ..node_info(record)
+        })
+        .collect()
+}

@@ -1,0 +1,243 @@
+//! The gRPC service for data: single commands, batches and streams.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use latitude_rpc::pb::v1;
+use latitude_rpc::pb::v1::latitude_server::Latitude;
+use latitude_rpc::{COMMANDS_MAX, FromWire};
+use latitude_types::{Error, Reason, Timestamp};
+use prost::Message as _;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{Services, holding, principal, status, stream, unsent};
+use crate::admin;
+use crate::api::backpressure::{Held, Unsent};
+use crate::api::gateway;
+use crate::api::http::parse_timeout;
+use crate::auth::access::Principal;
+use crate::host::frames::{fitting, fitting_batch, refused};
+use crate::shared::Shared;
+
+/// The most bytes of a batch.
+const BATCH_BYTES_MAX: usize = 16 << 20;
+
+#[tonic::async_trait]
+impl Latitude for Services {
+    async fn execute(&self, request: Request<v1::Command>) -> Result<Response<v1::Reply>, Status> {
+        let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
+        let principal = principal(&request)?;
+        let mut command = request.into_inner();
+        command.tag = 0;
+        limit_timeout(&mut command, deadline).map_err(status)?;
+        let held = room(&self.shared, &unsent, &mut command).await.map_err(status)?;
+        unary(execute(&self.shared, &principal, command, held).await)
+    }
+
+    async fn batch(
+        &self,
+        request: Request<v1::BatchRequest>,
+    ) -> Result<Response<v1::BatchReply>, Status> {
+        let (deadline, unsent) = (grpc_timeout(&request), unsent(&request)?);
+        let principal = principal(&request)?;
+        let mut batch = request.into_inner();
+        for command in &mut batch.commands {
+            limit_timeout(command, deadline).map_err(status)?;
+        }
+        if batch.commands.len() > COMMANDS_MAX {
+            return Err(too_many_commands("batch"));
+        }
+        let bytes = batch.encoded_len();
+        if bytes > BATCH_BYTES_MAX {
+            let message = format!(
+                "the batch has {bytes} bytes, and {BATCH_BYTES_MAX} are taken at once: send several"
+            );
+            return Err(status(Error::new(Reason::BatchTooLarge, message)));
+        }
+        // None waits for room: it would wait for the others, and they for it.
+        let answers = batch
+            .commands
+            .into_iter()
+            .map(|command| execute(&self.shared, &principal, command, unsent.hold(0)));
+        let (replies, held): (Vec<_>, Vec<_>) =
+            futures::future::join_all(answers).await.into_iter().unzip();
+        let reply = v1::BatchReply { replies: fitting_batch(replies) };
+        drop(held);
+        let held = unsent.hold(reply.encoded_len());
+        Ok(holding(reply, held))
+    }
+
+    type StreamStream = BoxStream<'static, Result<v1::ReplyFrame, Status>>;
+
+    async fn stream(
+        &self,
+        request: Request<Streaming<v1::CommandFrame>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
+        let (unsent, principal) = (unsent(&request)?, principal(&request)?);
+        let replies =
+            stream::open(Arc::clone(&self.shared), principal, unsent, request.into_inner());
+        Ok(Response::new(replies.boxed()))
+    }
+
+    async fn hello(
+        &self,
+        _request: Request<v1::HelloRequest>,
+    ) -> Result<Response<v1::HelloReply>, Status> {
+        let shared = &self.shared;
+        let membership = shared.membership();
+        let not_serving = shared.not_serving();
+        // A client names its writes by this clock: none is better than one that may be wrong.
+        let clock = match not_serving {
+            None => shared.clock.now().await.map_err(status)?,
+            Some(_) => Timestamp::ZERO,
+        };
+        Ok(Response::new(v1::HelloReply {
+            cluster_id: membership
+                .as_ref()
+                .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
+            cluster_incarnation: membership.as_ref().map_or(0, |m| m.cluster.incarnation),
+            node: membership.map_or(0, |m| m.node.0),
+            region: shared.config.region.clone(),
+            zone: shared.config.zone.clone(),
+            clock: clock.0,
+            version: env!("CARGO_PKG_VERSION").to_string(),
+            not_serving: not_serving.unwrap_or_default(),
+        }))
+    }
+
+    async fn locate(
+        &self,
+        request: Request<v1::LocateRequest>,
+    ) -> Result<Response<v1::LocateReply>, Status> {
+        let principal = principal(&request)?;
+        self.shared.begun().await;
+        admin::locate::locate(&self.shared, &principal, request.into_inner())
+            .await
+            .map(Response::new)
+            .map_err(status)
+    }
+}
+
+/// A reply, and the room for it.
+pub(super) type Answered = (v1::Reply, Held);
+
+/// Does what a command says; its reply is one that a message can carry, and the node can hold.
+pub(super) async fn execute(
+    shared: &Arc<Shared>,
+    principal: &Principal,
+    mut command: v1::Command,
+    held: Held,
+) -> Answered {
+    shared.begun().await;
+    let reply = fitting(gateway::execute(shared, principal, &mut command).await);
+    match held.settled(&reply) {
+        Ok(held) => (reply, held),
+        Err(held) => (refused(&reply, &no_room()), held),
+    }
+}
+
+/// The deadline of a unary call.
+fn grpc_timeout<T>(request: &Request<T>) -> Option<Duration> {
+    parse_timeout(request.metadata().get("grpc-timeout")?.to_str().ok()?)
+}
+
+/// A command waits no longer than the call that carries it, so that the error that says why is there
+/// before gRPC gives up.
+fn limit_timeout(command: &mut v1::Command, call: Option<Duration>) -> Result<(), Error> {
+    let Some(call) = call else { return Ok(()) };
+    let ms = call.as_millis().min(u128::from(u32::MAX)) as u32;
+    if ms == 0 {
+        return Err(Error::new(
+            Reason::DeadlinePast,
+            "the deadline had passed when the request arrived: allow more",
+        ));
+    }
+    if command.timeout_ms == 0 || command.timeout_ms > ms {
+        command.timeout_ms = ms;
+    }
+    Ok(())
+}
+
+/// A reply as the answer of a unary call.
+fn unary((reply, held): Answered) -> Result<Response<v1::Reply>, Status> {
+    match &reply.result {
+        Some(v1::reply::Result::Error(error)) => {
+            Err(status(Error::from_wire(error.clone()).map_err(status)?))
+        }
+        _ => Ok(holding(reply, held)),
+    }
+}
+
+/// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
+async fn room(
+    shared: &Shared,
+    unsent: &Arc<Unsent>,
+    command: &mut v1::Command,
+) -> Result<Held, Error> {
+    if let Some(held) = unsent.reserve(command) {
+        return Ok(held);
+    }
+    let patience = match command.timeout_ms {
+        0 => shared.config.limits.default_timeout,
+        ms => Duration::from_millis(u64::from(ms)),
+    } / 2;
+    let reserved = async {
+        loop {
+            unsent.freed().await;
+            if let Some(held) = unsent.reserve(command) {
+                return held;
+            }
+        }
+    };
+    let held = timeout(patience, reserved).await.map_err(|_| no_room())?;
+    command.timeout_ms = (patience.as_millis() as u32).max(1);
+    Ok(held)
+}
+
+fn no_room() -> Error {
+    let message = "as much waits to be sent as this node holds: read the answers, then ask again";
+    Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(100))
+}
+
+/// Their number is not known: they are not all decoded.
+pub(super) fn too_many_commands(of: &str) -> Status {
+    let message = format!(
+        "the {of} has more than the {COMMANDS_MAX} commands that are taken at once: send several"
+    );
+    status(Error::new(Reason::BatchTooLarge, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A node allocates and copies this for each command.
+    #[test]
+    fn the_future_of_a_command_stays_small() {
+        fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(size(execute) <= 6 << 10, "{}", size(execute));
+    }
+
+    #[test]
+    fn a_deadline_of_more_digits_than_grpc_allows_is_no_deadline() {
+        let timeout = |text: &str| {
+            let mut request = Request::new(());
+            request.metadata_mut().insert("grpc-timeout", text.parse().unwrap());
+            grpc_timeout(&request)
+        };
+        assert_eq!(timeout("5S"), Some(Duration::from_secs(5)));
+        assert_eq!(timeout("250m"), Some(Duration::from_millis(250)));
+        assert_eq!(timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        for text in
+            ["18446744073709551615H", "307445734561825861M", "100000000n", "+5S", "-5S", "S", "5"]
+        {
+            assert_eq!(timeout(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Runs before every gRPC or HTTP handler: access check, connection slot, access log and accounting of the reply's bytes.
+
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::middleware::Next;
+use latitude_rpc::pb::peer::peer_server::PeerServer;
+use latitude_rpc::pb::v1::latitude_server::LatitudeServer;
+use latitude_rpc::pb::v1::limiter_server::LimiterServer;
+use latitude_rpc::{error_from_status, status_from_error};
+use latitude_types::{Error, Reason};
+use tonic::Status;
+use tonic::server::NamedService;
+
+use super::{Services, status};
+use crate::api::backpressure::{Held, HeldBody};
+use crate::api::connections::{Caller, Connection};
+use crate::api::http;
+use crate::auth::quota::Quota;
+use crate::auth::{access, access_log};
+use crate::shared::Shared;
+
+/// Answers a request if it is allowed and its connection has a seat, and counts what waits to be sent on it.
+pub(super) async fn on_its_connection(
+    shared: &Arc<Shared>,
+    mut request: axum::extract::Request,
+    next: Next,
+) -> axum::response::Response {
+    let Some(connection) = request.extensions().get::<Connection>().cloned() else {
+        return status(Error::new(Reason::Internal, "the request has no connection")).into_http();
+    };
+    let path = request.uri().path();
+    let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    let format = request.headers().get(CONTENT_TYPE);
+    let is_grpc = format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"));
+    let principal = match access::check(shared, &connection, path, credentials).await {
+        Ok(principal) => principal,
+        // A newer client detects an older node by this code, whatever its rights are.
+        Err(_) if is_grpc && !access::is_known_call(path) => {
+            return Status::unimplemented("this node has no such method").into_http();
+        }
+        Err(error) => return http::refusal(&request, error),
+    };
+    // Without a seat an anonymous client gives way when the node is full.
+    let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
+    if let Err(error) = shared.connections.seat(&connection, caller) {
+        return status(error).into_http();
+    }
+    let quota = Quota::of(shared, &principal);
+    request.extensions_mut().insert(principal.clone());
+    let uri = request.uri().clone();
+    let mut response = next.run(request).await;
+    let failed = Status::from_header_map(response.headers())
+        .filter(|status| status.code() != tonic::Code::Ok);
+    access_log::call(
+        shared,
+        &principal,
+        uri.path(),
+        failed.as_ref().map(error_from_status).as_ref(),
+    );
+    if let Some(quota) = quota {
+        quota.tell(shared, response.headers_mut());
+    }
+    let held = response.extensions_mut().remove::<Arc<Held>>();
+    let unsent = Arc::clone(connection.unsent());
+    response.map(|body| axum::body::Body::new(HeldBody::new(body, unsent, held)))
+}
+
+/// The error of a request to a node that has left the cluster: what it knows is old. It still says how it is itself.
+pub(super) fn has_left(shared: &Shared, path: &str) -> Option<Error> {
+    let is_for_cluster = path.starts_with("/latitude.v1.") && !path.ends_with("/Status");
+    let own = shared.node().ok().filter(|_| is_for_cluster)?;
+    let message = format!("{own} has left the cluster: ask another node");
+    let has_left = shared.catalog.current().is_gone(own);
+    has_left.then(|| Error::new(Reason::ShuttingDown, message))
+}
+
+/// Who asks for a path.
+fn caller(path: &str) -> Caller {
+    let service = path.trim_start_matches('/').split('/').next();
+    if service == Some(PeerServer::<Services>::NAME) {
+        Caller::Peer
+    } else if service == Some(LatitudeServer::<Services>::NAME)
+        || service == Some(LimiterServer::<Services>::NAME)
+    {
+        Caller::Client
+    } else {
+        Caller::Other
+    }
+}
+
+/// How the gRPC library says that bytes are not the message they should be.
+const UNDECODABLE: &str = "failed to decode Protobuf message";
+
+/// The error of bytes that are not the message they should be, if that is what the status is about.
+pub(super) fn malformed(status: &Status) -> Option<Status> {
+    let why = status.message().strip_prefix(UNDECODABLE)?;
+    let message = format!(
+        "the request is not a message of this service{why}: make it from the files in /proto"
+    );
+    Some(status_from_error(&Error::new(Reason::Malformed, message)))
+}
+
+/// The library answers such bytes before any of ours sees them, as a fault of the server's.
+pub(super) async fn tell_malformed(response: axum::response::Response) -> axum::response::Response {
+    match Status::from_header_map(response.headers()).as_ref().and_then(malformed) {
+        Some(status) => status.into_http(),
+        None => response,
+    }
+}

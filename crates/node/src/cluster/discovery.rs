@@ -1,0 +1,90 @@
+//! Identifies nodes by address, whether or not they belong to a cluster, and finds peers that have changed their address.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_rpc::pb::peer as pb;
+use latitude_rpc::pb::peer::peer_client::PeerClient;
+use latitude_rpc::{error_from_status, net};
+use latitude_types::NodeId;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use crate::cluster::peers::{address_from, region_addresses};
+use crate::cluster::{liveness, wall_clock};
+use crate::shared::Shared;
+
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often the join list is asked while a node is not heard.
+const LOOK_AGAIN: Duration = Duration::from_secs(2);
+
+/// Who this node is, for others that found a cluster.
+pub(crate) fn identify(shared: &Shared) -> pb::IdentifyReply {
+    let membership = shared.membership();
+    let mut reply = pb::IdentifyReply {
+        store_id: Bytes::copy_from_slice(&shared.config.store.0),
+        region: shared.config.region.clone(),
+        zone: shared.config.zone.clone(),
+        address: shared.address.default.clone(),
+        region_addresses: region_addresses(&shared.address),
+        cluster_id: membership
+            .as_ref()
+            .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
+        node: membership.map_or(0, |membership| membership.node.0),
+        ..pb::IdentifyReply::default()
+    };
+    wall_clock::tell(shared, &mut reply);
+    reply
+}
+
+pub(crate) async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, String> {
+    let mut client = unary_peer(shared, address)?;
+    let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
+    reply
+        .map_err(|_| "no answer".to_string())?
+        .map(tonic::Response::into_inner)
+        .map_err(|status| cause_of(&status))
+}
+
+/// Why a call failed: the other node's message, or else the innermost cause, without the wrappers of the gRPC library.
+pub(crate) fn cause_of(status: &tonic::Status) -> String {
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    causes.last().map_or_else(|| error_from_status(status).message, ToString::to_string)
+}
+
+/// Learns from the join list where other nodes are, while some are not heard: all may have been started at new
+/// addresses, and then no record tells them.
+pub(crate) async fn look_for_others(shared: Arc<Shared>) {
+    let Some(membership) = shared.membership() else { return };
+    loop {
+        for address in &shared.config.join {
+            if liveness::all_are_live(&shared) {
+                break;
+            }
+            let found = tokio::select! {
+                biased;
+                () = shared.stop.cancelled() => return,
+                found = ask_who(&shared, address) => found,
+            };
+            let Ok(who) = found else { continue };
+            let node = NodeId(who.node);
+            let is_of_cluster = who.cluster_id == membership.cluster.id.0.as_slice();
+            if is_of_cluster && node != membership.node && !liveness::is_live(&shared, node) {
+                shared.peers().found(node, address_from(&who.address, &who.region_addresses));
+            }
+        }
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(LOOK_AGAIN) => {}
+        }
+    }
+}
+
+/// A client for calls to a node that may be in no cluster yet.
+pub(crate) fn unary_peer(shared: &Shared, address: &str) -> Result<PeerClient<Channel>, String> {
+    let channel = net::channel(Arc::clone(&shared.net), address, Duration::from_secs(2));
+    Ok(PeerClient::new(channel.map_err(|error| format!("{address} is no address: {error}"))?))
+}

@@ -1,0 +1,373 @@
+//! The outgoing stream to one peer for one traffic class.
+//!
+//! A link connects when it has a message to send, and reconnects after a pause when it breaks. Calls that were in
+//! flight on it then fail. Messages on one link keep their order.
+
+use std::collections::BTreeMap;
+use std::iter::successors;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_clock::{Judge, Reading};
+use latitude_consensus::{Class, TransportError, carry_time};
+use latitude_probe::Mark;
+use latitude_rpc::net;
+use latitude_rpc::pb::peer::{self as pb, Frame, Message};
+use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::addresses::client;
+use super::{CLOCK_REFUSED, Peers};
+use crate::host::frames::{FRAME_BYTES_MAX, first_of};
+
+/// Pause before a broken connection is made again: doubles up to the last.
+const RECONNECT_PAUSE: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_millis(1000));
+
+/// A call on its way.
+pub(super) struct Call {
+    kind: pb::MessageKind,
+    range: RangeId,
+    to: ReplicaId,
+    body: Bytes,
+    answer: oneshot::Sender<Result<Bytes, TransportError>>,
+}
+
+impl Peers {
+    /// Puts a call into the queue of its node and class, before this returns.
+    pub(super) fn queue(
+        &self,
+        kind: pb::MessageKind,
+        to: ReplicaId,
+        range: RangeId,
+        class: Class,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let (answer, received) = oneshot::channel();
+        let call = Call { kind, range, to, body, answer };
+        {
+            let mut queues = self.inner.queues.lock();
+            let queue = queues.entry((to.node, class)).or_insert_with(|| {
+                let (sender, queue) = mpsc::unbounded_channel();
+                tokio::spawn(self.clone().run(to.node, class, queue));
+                sender
+            });
+            // The task ends only when the node stops; then the sender below is dropped with the call.
+            let _ = queue.send(call);
+        }
+        async move {
+            received.await.unwrap_or_else(|_| Err(TransportError("the node is stopping".into())))
+        }
+        .boxed()
+    }
+
+    /// Runs the connection of one node and class for as long as the node runs.
+    async fn run(self, node: NodeId, class: Class, mut queue: mpsc::UnboundedReceiver<Call>) {
+        let stop = self.inner.stop.clone();
+        let mut pause = RECONNECT_PAUSE.0;
+        loop {
+            let first = tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                call = queue.recv() => match call {
+                    Some(call) => call,
+                    None => return,
+                },
+            };
+            let mut calls = CallsUnderWay::default();
+            let connected = Instant::now();
+            let error = tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                ended = self.converse(node, class, first, &mut queue, &mut calls) => ended,
+            };
+            tracing::debug!(peer = %node, ?class, %error, "connection ended");
+            calls.fail(&error);
+            self.renew_channel(node);
+            if connected.elapsed() > RECONNECT_PAUSE.1 {
+                pause = RECONNECT_PAUSE.0;
+            }
+            // Until the next attempt nothing can be sent: messages fail at once.
+            let again = sleep(pause);
+            tokio::pin!(again);
+            loop {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    () = &mut again => break,
+                    call = queue.recv() => match call {
+                        Some(call) => drop(call.answer.send(Err(error.clone()))),
+                        None => return,
+                    },
+                }
+            }
+            pause = (pause * 2).min(RECONNECT_PAUSE.1);
+        }
+    }
+
+    /// Connects and carries calls until the connection breaks; says why it did.
+    async fn converse(
+        &self,
+        node: NodeId,
+        class: Class,
+        first: Call,
+        queue: &mut mpsc::UnboundedReceiver<Call>,
+        calls: &mut CallsUnderWay,
+    ) -> TransportError {
+        let broken = |what: &str, error: &dyn std::fmt::Display| {
+            TransportError(format!("{node}: {what}: {error}"))
+        };
+        calls.add(first);
+        // A connection of its own for each class: one class's bytes must not wait for another's.
+        let Some(address) = self.address_of(node) else {
+            return TransportError(format!("{node} is in no directory"));
+        };
+        let channel =
+            match net::channel(Arc::clone(&self.inner.net), &address, self.inner.connect_timeout) {
+                Ok(channel) => channel,
+                Err(error) => return broken("bad address", &error),
+            };
+        let (frames, outgoing) = mpsc::channel::<Frame>(8);
+        if frames.send(self.hello(node, class_to_wire(class))).await.is_err() {
+            return TransportError(format!("{node}: closed before it was opened"));
+        }
+        let mut client = client(channel);
+        let opened =
+            timeout(self.inner.connect_timeout, client.exchange(ReceiverStream::new(outgoing)))
+                .await;
+        let mut incoming = match opened {
+            Ok(Ok(response)) => response.into_inner(),
+            Ok(Err(status)) => {
+                // It lives and wants nothing to do with this node: no retry mends that, a person must.
+                if status.code() == tonic::Code::PermissionDenied {
+                    if self.inner.refusals.is_news((node, status.message().to_string())) {
+                        tracing::warn!(peer = %node, address, reason = status.message(), "refused");
+                    }
+                    self.inner.incarnations.turned_away(node, status.message());
+                }
+                let reason = latitude_rpc::error_from_status(&status).message;
+                if (reason.contains("certificate") || reason.contains("TLS"))
+                    && self.inner.refusals.is_news((node, reason.clone()))
+                {
+                    tracing::warn!(peer = %node, address, reason, "cannot connect");
+                }
+                if nothing_listens(&status) {
+                    self.note(node, |state| state.is_refused = true);
+                }
+                self.not_reached(node);
+                return broken("refused", &status.message());
+            }
+            Err(_) => {
+                self.not_reached(node);
+                return TransportError(format!(
+                    "{node}: no connection within {:?}",
+                    self.inner.connect_timeout
+                ));
+            }
+        };
+        let mut silent_since = Instant::now();
+        loop {
+            calls.gather(queue);
+            let ready = !calls.unsent.is_empty();
+            // A connection that owes answers and is silent is broken, even if TCP keeps it.
+            let owes = !calls.is_empty();
+            let silence_max = self.inner.silence_max + carry_time(calls.bytes);
+            tokio::select! {
+                biased;
+                received = incoming.message() => match received {
+                    Ok(Some(frame)) => {
+                        silent_since = Instant::now();
+                        if let Err(error) = self.take_in(node, frame, calls).await {
+                            return error;
+                        }
+                    }
+                    Ok(None) => return TransportError(format!("{node}: it closed the connection")),
+                    Err(status) => {
+                        self.inner.incarnations.turned_away(node, status.message());
+                        return broken("broke", &status.message());
+                    }
+                },
+                permit = frames.reserve(), if ready => match permit {
+                    Ok(permit) => permit.send(self.frame(first_of(&mut calls.unsent))),
+                    Err(_) => return TransportError(format!("{node}: the connection is gone")),
+                },
+                call = queue.recv(), if !ready => match call {
+                    Some(call) => {
+                        if calls.is_empty() {
+                            silent_since = Instant::now();
+                        }
+                        calls.add(call);
+                    }
+                    None => return TransportError("the node is stopping".into()),
+                },
+                () = tokio::time::sleep_until(silent_since + silence_max), if owes => {
+                    Mark::ConnectionSilent.hit();
+                    return TransportError(format!("{node}: silent for {silence_max:?}"));
+                }
+            }
+        }
+    }
+
+    /// A peer's frame of answers. Its clock is merged before anything it says has an effect (INV-2).
+    async fn take_in(
+        &self,
+        node: NodeId,
+        frame: Frame,
+        calls: &mut CallsUnderWay,
+    ) -> Result<(), TransportError> {
+        let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
+        let verdict = self.inner.clock.receive(reading).await;
+        self.observe_refusal(node, Judge::Us, verdict.is_err());
+        if let Err(refusal) = verdict {
+            return Err(TransportError(format!("{node}: {refusal}")));
+        }
+        let refused = |why: String| TransportError(format!("{node}: {why}"));
+        if self.inner.catalog.current().is_gone(node) {
+            return Err(refused("it has left the cluster".into()));
+        }
+        if let Some(greeting) = frame.greeting.as_ref().filter(|greeting| greeting.node == node.0) {
+            self.inner.incarnations.meet(node, greeting).await.map_err(refused)?;
+            self.inner.incarnations.let_in(node);
+        }
+        self.inner.incarnations.hear(node, &frame).map_err(refused)?;
+        self.heard(node);
+        // The first frame of a connection: before any answer of the incarnation that speaks here counts.
+        if let Some(greeting) = frame.greeting.filter(|greeting| greeting.node == node.0) {
+            self.met(node, &greeting);
+            self.inner.leases.heard(node, greeting.store_starts, greeting.lease_us);
+        }
+        for message in frame.messages {
+            let refused_for_clock = message.failure.starts_with(CLOCK_REFUSED);
+            self.observe_refusal(node, Judge::Peer, refused_for_clock);
+            calls.answer(message);
+        }
+        Ok(())
+    }
+}
+
+/// Whether a call failed because nothing listens at the address.
+fn nothing_listens(status: &tonic::Status) -> bool {
+    let mut causes = successors(std::error::Error::source(status), |cause| cause.source());
+    causes.any(|cause| {
+        let error = cause.downcast_ref::<std::io::Error>();
+        error.is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    })
+}
+
+fn class_to_wire(class: Class) -> i32 {
+    (match class {
+        Class::Heartbeat => pb::Class::Heartbeat,
+        Class::Raft => pb::Class::Raft,
+        Class::Bulk => pb::Class::Bulk,
+        Class::Stream => pb::Class::Stream,
+    }) as i32
+}
+
+/// The calls of one connection that wait for their answers.
+#[derive(Default)]
+struct CallsUnderWay {
+    next: u64,
+    /// Those that are in no frame yet, in their order.
+    unsent: Vec<Message>,
+    waiting: BTreeMap<u64, Waiting>,
+    /// The length of all that wait.
+    bytes: usize,
+}
+
+/// A call that waits for its answer.
+struct Waiting {
+    len: usize,
+    answer: oneshot::Sender<Result<Bytes, TransportError>>,
+}
+
+impl CallsUnderWay {
+    fn add(&mut self, call: Call) {
+        let Call { kind, range, to, body, answer } = call;
+        self.next += 1;
+        let len = body.len();
+        self.bytes += len;
+        self.waiting.insert(self.next, Waiting { len, answer });
+        let generation = to.generation.0;
+        self.unsent.push(Message {
+            call: self.next,
+            range_id: range.0,
+            generation,
+            body,
+            failure: String::new(),
+            kind: kind as i32,
+        });
+    }
+
+    /// Takes in what is ready, until it makes a frame. The last one may be more than fits: it begins the next frame.
+    fn gather(&mut self, queue: &mut mpsc::UnboundedReceiver<Call>) {
+        let mut bytes: usize = self.unsent.iter().map(|message| message.body.len()).sum();
+        while bytes < FRAME_BYTES_MAX
+            && let Ok(call) = queue.try_recv()
+        {
+            bytes += call.body.len();
+            self.add(call);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    fn answer(&mut self, message: Message) {
+        // An answer to no call is one to a call of which we have despaired.
+        if let Some(Waiting { len, answer }) = self.waiting.remove(&message.call) {
+            self.bytes -= len;
+            let result = if message.failure.is_empty() {
+                Ok(message.body)
+            } else {
+                Err(TransportError(message.failure))
+            };
+            drop(answer.send(result));
+        }
+    }
+
+    fn fail(self, error: &TransportError) {
+        for waiting in self.waiting.into_values() {
+            drop(waiting.answer.send(Err(error.clone())));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use latitude_rpc::MESSAGE_LEN_MAX;
+
+    use super::*;
+
+    /// In one they would be more than a peer takes, and the connection would break on them each time they are sent.
+    #[test]
+    fn calls_that_are_queued_together_leave_in_frames_that_a_peer_takes() {
+        const LARGE: usize = 16 << 20;
+        let (queue, mut waiting) = mpsc::unbounded_channel();
+        for len in [10, LARGE, LARGE, 10, 10] {
+            let (answer, _) = oneshot::channel();
+            let (kind, range) = (pb::MessageKind::Unspecified, RangeId(4));
+            let (to, body) = (ReplicaId::default(), Bytes::from(vec![0; len]));
+            queue.send(Call { kind, range, to, body, answer }).unwrap();
+        }
+        let mut calls = CallsUnderWay::default();
+        let mut frames = Vec::new();
+        loop {
+            calls.gather(&mut waiting);
+            let messages = first_of(&mut calls.unsent);
+            if messages.is_empty() {
+                break;
+            }
+            let frame = Frame { messages, ..Frame::default() };
+            assert!(frame.encoded_len() <= MESSAGE_LEN_MAX, "{} bytes", frame.encoded_len());
+            frames.push(frame.messages.iter().map(|message| message.call).collect::<Vec<_>>());
+        }
+        assert_eq!(frames, [vec![1], vec![2], vec![3], vec![4, 5]]);
+        assert_eq!(calls.waiting.len(), 5, "they all wait for their answers");
+    }
+}

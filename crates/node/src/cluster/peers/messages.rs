@@ -1,0 +1,174 @@
+//! The requests that a node sends to a peer over the multiplexed stream, one method for each message kind.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use latitude_consensus::{Class, LogPosition, Transport, TransportError};
+use latitude_rpc::pb::peer as pb;
+use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::Peers;
+
+impl Peers {
+    /// Asks a node whether it is there; notes how long the answer took and what time it has.
+    pub(crate) async fn ping(&self, node: NodeId) -> Result<(), TransportError> {
+        let sent = Instant::now();
+        let sent_us = self.inner.clock.hybrid().physical_us();
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        // An older version does not read this, and answers without its silent nodes.
+        let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
+        let round_trip = sent.elapsed();
+        self.note(node, |state| {
+            // A recent minimum: a long answer tells of a busy machine, not of a long way.
+            let eased = state.round_trip.map(|old| old + old / 16 + Duration::from_micros(50));
+            state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
+        });
+        if let Some((physical_us, silent)) = body.split_first_chunk() {
+            let received_us = self.inner.clock.hybrid().physical_us();
+            let mut offsets = self.inner.offsets.lock();
+            offsets.observe_round_trip(
+                node,
+                sent_us,
+                u64::from_be_bytes(*physical_us),
+                received_us,
+            );
+            drop(offsets);
+            let (silent, _) = silent.as_chunks();
+            let silent = silent.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect();
+            self.silences().report(node, silent);
+        }
+        Ok(())
+    }
+
+    /// The answer to a ping: the physical clock and, for those that read it, the nodes that are not heard here.
+    pub(crate) fn pong(&self, asks_for_silent: bool) -> Bytes {
+        let mut body = self.inner.clock.hybrid().physical_us().to_be_bytes().to_vec();
+        if asks_for_silent {
+            let own = NodeId(self.inner.greeting.node);
+            let silent = self.silences().reported_by(own);
+            body.extend(silent.iter().flat_map(|node| node.0.to_be_bytes()));
+        }
+        body.into()
+    }
+
+    /// Asks the node that leads a range to close a time that is not before this question.
+    pub(crate) async fn close(
+        &self,
+        leader: NodeId,
+        range: RangeId,
+    ) -> Result<(LogPosition, Timestamp), TransportError> {
+        let body = self.send(leader, pb::MessageKind::Close, range).await?;
+        let pb::Closed { term, index, time } = pb::Closed::decode(body)
+            .map_err(|error| TransportError(format!("{leader}: {error}")))?;
+        Ok((LogPosition { term, index }, Timestamp(time)))
+    }
+
+    /// Asks a node for the next stretch of a stream of local writes. In its place among the pulls before this
+    /// returns.
+    pub(crate) fn pull(
+        &self,
+        via: NodeId,
+        pull: &pb::Pull,
+    ) -> BoxFuture<'static, Result<pb::Stretch, TransportError>> {
+        let to = ReplicaId { node: via, ..ReplicaId::default() };
+        let body = pull.encode_to_vec().into();
+        let answer = self.queue(pb::MessageKind::Pull, to, RangeId(0), Class::Stream, body);
+        async move {
+            let body = answer.await?;
+            pb::Stretch::decode(body).map_err(|error| TransportError(format!("{via}: {error}")))
+        }
+        .boxed()
+    }
+
+    /// Asks an origin to answer this node's pulls now.
+    pub(crate) async fn nudge(&self, origin: NodeId, number: u64) -> Result<(), TransportError> {
+        let to = ReplicaId { node: origin, ..ReplicaId::default() };
+        let body = pb::Nudge { number }.encode_to_vec().into();
+        let kind = pb::MessageKind::Nudge;
+        self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await.map(drop)
+    }
+
+    /// Begins an audit of a range that a node leads, or asks what came there of one.
+    pub(crate) async fn audit(
+        &self,
+        node: NodeId,
+        range: RangeId,
+        question: pb::AuditQuestion,
+    ) -> Result<pb::AuditAnswer, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let (kind, body) = (pb::MessageKind::Audit, question.encode_to_vec().into());
+        let body = self.queue(kind, to, range, Class::Heartbeat, body).await?;
+        pb::AuditAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Asks a node how far its replica of a range is.
+    pub(crate) async fn ask_member(
+        &self,
+        replica: ReplicaId,
+        range: RangeId,
+    ) -> Result<pb::MemberAnswer, TransportError> {
+        let answer =
+            self.queue(pb::MessageKind::Member, replica, range, Class::Heartbeat, Bytes::new());
+        let body = answer.await?;
+        pb::MemberAnswer::decode(body)
+            .map_err(|error| TransportError(format!("{}: {error}", replica.node)))
+    }
+
+    /// Asks a node what its store holds.
+    pub(crate) async fn load(&self, node: NodeId) -> Result<pb::LoadAnswer, TransportError> {
+        let body = self.send(node, pb::MessageKind::Load, RangeId(0)).await?;
+        pb::LoadAnswer::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Requests a node's health report.
+    pub(crate) async fn health(
+        &self,
+        node: NodeId,
+        request: pb::HealthRequest,
+    ) -> Result<pb::HealthReport, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let (kind, body) = (pb::MessageKind::Health, request.encode_to_vec().into());
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
+        pb::HealthReport::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Asks the home of a rate limit for tokens.
+    pub(crate) async fn tokens(
+        &self,
+        node: NodeId,
+        fetch: pb::TokenFetch,
+    ) -> Result<pb::TokenGrant, TransportError> {
+        let to = ReplicaId { node, ..ReplicaId::default() };
+        let (kind, body) = (pb::MessageKind::Tokens, fetch.encode_to_vec().into());
+        let body = self.queue(kind, to, RangeId(0), Class::Heartbeat, body).await?;
+        pb::TokenGrant::decode(body).map_err(|error| TransportError(format!("{node}: {error}")))
+    }
+
+    /// Sends what is small and urgent to a node.
+    fn send(
+        &self,
+        to: NodeId,
+        kind: pb::MessageKind,
+        range: RangeId,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        let to = ReplicaId { node: to, ..ReplicaId::default() };
+        self.queue(kind, to, range, Class::Heartbeat, Bytes::new())
+    }
+}
+
+impl Transport for Peers {
+    fn call(
+        &self,
+        to: ReplicaId,
+        range: RangeId,
+        class: Class,
+        body: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
+        self.queue(pb::MessageKind::Unspecified, to, range, class, body)
+    }
+}

@@ -1,0 +1,51 @@
+//! The offsets of peers' clocks, and whether this node's clock disagrees with the majority.
+
+use std::time::Duration;
+
+use latitude_clock::Judge;
+use latitude_types::NodeId;
+use tokio::time::Instant;
+
+use super::Peers;
+
+/// A clock that most nodes refused is right again once none of them has for so long.
+const CALM: Duration = Duration::from_secs(1);
+
+impl Peers {
+    /// How far a peer's clock is ahead, in milliseconds.
+    pub(crate) fn clock_offset_ms(&self, node: NodeId) -> i64 {
+        let offsets = self.inner.offsets.lock();
+        offsets.offset(node).map_or(0, |offset| offset.ahead_us / 1000)
+    }
+
+    /// Whether this node's clock differs from a majority's, or did so a moment ago: one that finds its way back is
+    /// refused and taken in turns.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        let was_at_odds = |at: Instant| at.elapsed() < CALM;
+        self.is_at_odds() || self.inner.at_odds.lock().is_some_and(was_at_odds)
+    }
+
+    fn is_at_odds(&self) -> bool {
+        let nodes = self.inner.catalog.current().nodes().count();
+        self.inner.offsets.lock().is_unsynced(nodes)
+    }
+
+    /// Notes whether a message of a peer was refused for its clock, or the peer refused one of ours, and says so
+    /// when that changes.
+    pub(crate) fn observe_refusal(&self, node: NodeId, judge: Judge, refused: bool) {
+        let changed = self.inner.offsets.lock().observe(node, judge, refused);
+        if refused && self.is_at_odds() {
+            *self.inner.at_odds.lock() = Some(Instant::now());
+        }
+        match (changed, refused, judge) {
+            (false, ..) => {}
+            (true, true, Judge::Us) => {
+                tracing::warn!(peer = %node, "its messages are refused: its clock is too far ahead");
+            }
+            (true, true, Judge::Peer) => {
+                tracing::warn!(peer = %node, "it refuses our messages: to it our clock is too far ahead");
+            }
+            (true, false, _) => tracing::info!(peer = %node, "clocks are in step again"),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Admits a new node: assigns its id and writes its record.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use latitude_directory::{
+    Change, Counter, Directory, NodeRecord, NodeState, RangeRecord, key as directory_key,
+};
+use latitude_rpc::pb::peer as pb;
+use latitude_types::{Error, Key, NodeId, RangeId, Reason, StoreId};
+use tokio::time::Instant;
+
+use super::{ADMISSION_PATIENCE, record_of, sixteen};
+use crate::cluster::identity::Membership;
+use crate::cluster::incarnations;
+use crate::kv::meta::{self, put_if_absent};
+use crate::shared::Shared;
+
+/// Gives a node a place in the cluster this one is in.
+pub(crate) async fn admit(
+    shared: &Arc<Shared>,
+    request: &pb::JoinRequest,
+) -> Result<pb::JoinReply, Error> {
+    let membership = shared.membership().ok_or_else(|| shared.not_joined())?;
+    let who = request
+        .who
+        .as_ref()
+        .ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
+    let store = StoreId(sixteen(&who.store_id, "a store id")?);
+    let deadline = Instant::now() + ADMISSION_PATIENCE;
+    let directory = shared.catalog.current();
+    let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
+    if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
+        return Err(Error::new(Reason::AlreadyInitialized, incarnations::has_left(gone)));
+    }
+    let founder =
+        membership.founders.iter().find(|founder| founder.store == store).map(|founder| founder.id);
+    let id = match founder.or_else(|| known(&directory)) {
+        Some(id) => id,
+        None => {
+            let id = number_of(shared, store, deadline).await?;
+            put_if_absent(shared, directory_key::node(id), record_of(id, who)?.encode(), deadline)
+                .await?;
+            id
+        }
+    };
+    Ok(pb::JoinReply {
+        cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
+        cluster_incarnation: membership.cluster.incarnation,
+        node: id.0,
+        meta_descriptor: meta_to_find(&membership, &directory).encode().into(),
+        nodes: nodes_to_find(&membership, &directory).map(|node| node.encode().into()).collect(),
+    })
+}
+
+/// Where a new node finds the meta range: as it is at rest, because a node's identity can hold no more.
+pub(super) fn meta_to_find(membership: &Membership, directory: &Directory) -> RangeRecord {
+    let meta = directory.range(RangeId::META).map_or(&membership.meta, |meta| &**meta);
+    RangeRecord { change: Change::default(), ..meta.clone() }
+}
+
+/// Where a new node finds the others.
+pub(super) fn nodes_to_find<'a>(
+    membership: &'a Membership,
+    directory: &'a Directory,
+) -> impl Iterator<Item = NodeRecord> + 'a {
+    let known = directory.version() > 0;
+    let founders = membership.founders.iter().filter(move |_| !known);
+    let nodes = directory.nodes().filter(move |_| known).chain(founders);
+    nodes.map(|node| NodeRecord { state: NodeState::Up, ..node.clone() })
+}
+
+/// The number of the node on a store: the one that it has been given or, if there is none, the next.
+///
+/// A node may ask several others for a place, each of which may not have heard yet what another one has done. So the
+/// number is bound to the store by one conditional write, before the node's record exists.
+pub(super) async fn number_of(
+    shared: &Arc<Shared>,
+    store: StoreId,
+    deadline: Instant,
+) -> Result<NodeId, Error> {
+    let key = directory_key::number_of(store);
+    if let Some(given) = given_number(shared, &key, deadline).await? {
+        return Ok(given);
+    }
+    let next = NodeId(meta::allocate(shared, Counter::Node, 1, deadline).await? as u32);
+    if put_if_absent(shared, key.clone(), next.0.to_string().into_bytes(), deadline).await? {
+        return Ok(next);
+    }
+    let given = given_number(shared, &key, deadline).await?;
+    given
+        .ok_or_else(|| Error::new(Reason::Internal, "a store's number is gone from the meta range"))
+}
+
+async fn given_number(
+    shared: &Arc<Shared>,
+    key: &Key,
+    deadline: Instant,
+) -> Result<Option<NodeId>, Error> {
+    let Some(value) = meta::get(shared, key, deadline).await? else { return Ok(None) };
+    let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
+    number
+        .map(|number| Some(NodeId(number)))
+        .ok_or_else(|| Error::new(Reason::Internal, "a node's number is no number"))
+}

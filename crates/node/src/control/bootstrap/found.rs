@@ -1,0 +1,318 @@
+//! Founds a cluster.
+//!
+//! ```text
+//!   init ─▶ identify the join list ─▶ persist a plan ─▶ every founder adopts it ─▶ the meta range elects a leader
+//!                                                                                    └─▶ node records, `default`
+//! ```
+//!
+//! Every step is idempotent. A founder that crashes finds its plan in the store and resumes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use latitude_directory::{
+    Change, Counter, KeyspaceRecord, KeyspaceState, NodeRecord, RangeRecord, key as directory_key,
+};
+use latitude_placement::{PerRegion, Policy, place};
+use latitude_range::ValueType;
+use latitude_rpc::error_from_status;
+use latitude_rpc::pb::{peer as pb, v1};
+use latitude_types::{
+    ClusterId, ClusterIdentity, Epoch, Error, KeySpan, KeyspaceId, Level, NodeId, RangeId, Reason,
+    StoreId,
+};
+use rand::Rng;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{ASK_EVERY, become_member, decode_node, decode_range, record_of, sixteen};
+use crate::cluster::discovery::{self, CALL_TIMEOUT, ask_who, cause_of, identify};
+use crate::cluster::identity::{Membership, Plan, save};
+use crate::cluster::startup::StartupPhase;
+use crate::cluster::status;
+use crate::control::records;
+use crate::kv::meta::put_if_absent;
+use crate::kv::probe;
+use crate::shared::Shared;
+
+const RESUME_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The longest value of a new keyspace that names no limit.
+const VALUE_LEN_MAX: u32 = 1 << 20;
+
+/// Founds a cluster of this node and all it was told to join; or finishes a founding, or says that there
+/// is a cluster already.
+pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1::InitReply, Error> {
+    let deadline = Instant::now() + patience;
+    let mut phase = shared.phase.subscribe();
+    let settled = phase.wait_for(|_| check_settled(shared).is_ok());
+    let _ = timeout_at(deadline, settled).await;
+    check_settled(shared)?;
+    // A node that makes a cluster of itself may be told to at the same time.
+    let alone = timeout_at(deadline, shared.founding.lock()).await;
+    let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
+    let planned = shared.identity.lock().plan.clone();
+    if let (Some(membership), None) = (shared.membership(), &planned) {
+        // Another node may still be at it; a cluster is one once it serves.
+        wait_until_furnished(shared, deadline).await?;
+        return init_reply(shared, &membership, false);
+    }
+    let plan = match planned {
+        Some(plan) => plan,
+        None => {
+            let plan = match draw_up(shared, deadline).await? {
+                DrawnUp::Here(plan) => *plan,
+                DrawnUp::Elsewhere(address) => {
+                    return init_elsewhere(shared, &address, deadline).await;
+                }
+            };
+            let mut identity = shared.identity.lock().clone();
+            identity.plan = Some(plan.clone());
+            save(shared, identity).await?;
+            plan
+        }
+    };
+    for founder in plan.founders.iter().filter(|founder| founder.store != shared.config.store) {
+        adopt_elsewhere(shared, &plan, founder, deadline).await?;
+    }
+    let own = plan.founders.iter().find(|founder| founder.store == shared.config.store);
+    let own =
+        own.ok_or_else(|| Error::new(Reason::Internal, "the plan does not hold this node"))?;
+    let membership = Membership {
+        cluster: plan.cluster,
+        node: own.id,
+        meta: plan.meta.clone(),
+        founders: plan.founders.clone(),
+    };
+    become_member(shared, membership.clone()).await?;
+    furnish(shared, &plan, deadline).await?;
+    let mut identity = shared.identity.lock().clone();
+    identity.plan = None;
+    save(shared, identity).await?;
+    init_reply(shared, &membership, true)
+}
+
+/// Goes on with a founding that this node began in an earlier incarnation.
+pub(crate) async fn resume(shared: Arc<Shared>) {
+    while let Err(error) = init(&shared, RESUME_PATIENCE).await {
+        tracing::warn!(%error, "the cluster this node began to found is not finished yet");
+        tokio::select! {
+            biased;
+            () = shared.stop.cancelled() => return,
+            () = sleep(ASK_EVERY) => {}
+        }
+    }
+}
+
+/// Becomes a founder, as another node has decided.
+pub(crate) async fn adopt(shared: &Arc<Shared>, request: &pb::AdoptRequest) -> Result<(), Error> {
+    check_settled(shared)?;
+    if StoreId(sixteen(&request.store_id, "a store id")?) != shared.config.store {
+        return Err(Error::new(
+            Reason::AlreadyInitialized,
+            "another store lives at this address now",
+        ));
+    }
+    let id = ClusterId(sixteen(&request.cluster_id, "a cluster id")?);
+    let membership = Membership {
+        cluster: ClusterIdentity { id, incarnation: request.cluster_incarnation },
+        node: NodeId(request.node),
+        meta: decode_range(&request.meta_descriptor)?,
+        founders: request.nodes.iter().map(|node| decode_node(node)).collect::<Result<_, _>>()?,
+    };
+    become_member(shared, membership).await
+}
+
+/// A node takes no place before its clock gives times; it may have one, which is not told yet.
+fn check_settled(shared: &Shared) -> Result<(), Error> {
+    if shared.clock.is_settled() { Ok(()) } else { Err(shared.not_joined()) }
+}
+
+fn init_reply(
+    shared: &Shared,
+    membership: &Membership,
+    created: bool,
+) -> Result<v1::InitReply, Error> {
+    Ok(v1::InitReply {
+        cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
+        nodes: status::node_statuses(shared),
+        created,
+    })
+}
+
+/// Who founds the cluster.
+enum DrawnUp {
+    /// This node.
+    Here(Box<Plan>),
+    /// The node at this address: the first of all by address, so that several nodes told at once to found
+    /// the cluster do not found several.
+    Elsewhere(String),
+}
+
+/// Asks each node for its identity and assigns the node ids.
+async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Error> {
+    let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(shared))];
+    for address in &shared.config.join {
+        let who = loop {
+            match ask_who(shared, address).await {
+                Ok(who) => break who,
+                Err(error) if Instant::now() + ASK_EVERY >= deadline => {
+                    let message = format!(
+                        "{address} does not answer ({error}): start every node of the join list first"
+                    );
+                    return Err(Error::new(Reason::Unreachable, message));
+                }
+                Err(_) => sleep(ASK_EVERY).await,
+            }
+        };
+        if !who.cluster_id.is_empty() {
+            let message = format!("the node at {address} belongs to a cluster already");
+            return Err(Error::new(Reason::AlreadyInitialized, message));
+        }
+        if found.iter().all(|(_, other)| other.store_id != who.store_id) {
+            found.push((address.clone(), who));
+        }
+    }
+    // The order of the join list depends on who was asked; that of addresses does not.
+    found.sort_by(|(_, a), (_, b)| a.address.cmp(&b.address));
+    if let Some((address, first)) = found.first()
+        && first.store_id != shared.config.store.0.as_slice()
+    {
+        return Ok(DrawnUp::Elsewhere(address.clone()));
+    }
+    let founders = found
+        .iter()
+        .zip(1..)
+        .map(|((_, who), id)| record_of(NodeId(id), who))
+        .collect::<Result<Vec<_>, _>>()?;
+    let nodes: Vec<_> = founders.iter().map(records::node_info).collect();
+    let voters = records::first_generation(latitude_placement::founders(&nodes));
+    let mut id = [0; 16];
+    shared.random.lock().fill_bytes(&mut id);
+    Ok(DrawnUp::Here(Box::new(Plan {
+        cluster: ClusterIdentity { id: ClusterId(id), incarnation: 1 },
+        founders,
+        meta: RangeRecord {
+            id: RangeId::META,
+            epoch: Epoch(1),
+            keyspace: KeyspaceId::META,
+            span: KeySpan::all(),
+            voters,
+            learners: Vec::new(),
+            value_type: ValueType::Register,
+            value_len_max: 8 << 20,
+            log_only: true,
+            change: Change::default(),
+        },
+    })))
+}
+
+/// Has another node found the cluster.
+async fn init_elsewhere(
+    shared: &Shared,
+    address: &str,
+    deadline: Instant,
+) -> Result<v1::InitReply, Error> {
+    let unreachable =
+        |message: String| Error::new(Reason::Unreachable, format!("{address}: {message}"));
+    let channel = latitude_rpc::net::channel(Arc::clone(&shared.net), address, CALL_TIMEOUT)
+        .map_err(|error| unreachable(error.to_string()))?;
+    let left = deadline.saturating_duration_since(Instant::now());
+    let request = v1::InitRequest { timeout_ms: (left.as_millis() as u32).max(1) };
+    let mut admin = v1::admin_client::AdminClient::new(channel);
+    let reply = timeout_at(deadline, admin.init(request)).await;
+    let reply = reply.map_err(|_| unreachable("no answer within the deadline".into()))?;
+    reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
+}
+
+async fn adopt_elsewhere(
+    shared: &Shared,
+    plan: &Plan,
+    founder: &NodeRecord,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let request = pb::AdoptRequest {
+        cluster_id: Bytes::copy_from_slice(&plan.cluster.id.0),
+        cluster_incarnation: plan.cluster.incarnation,
+        node: founder.id.0,
+        store_id: Bytes::copy_from_slice(&founder.store.0),
+        meta_descriptor: plan.meta.encode().into(),
+        nodes: plan.founders.iter().map(|founder| founder.encode().into()).collect(),
+    };
+    let address = founder.address.seen_from(&shared.config.region);
+    let mut last = "it does not answer".to_owned();
+    loop {
+        let attempt = async {
+            let mut client = discovery::unary_peer(shared, address)?;
+            client.adopt(request.clone()).await.map_err(|status| cause_of(&status))
+        };
+        match timeout_at(deadline, attempt).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(message)) => last = message,
+            Err(_) => break,
+        }
+        if Instant::now() + ASK_EVERY >= deadline {
+            break;
+        }
+        sleep(ASK_EVERY).await;
+    }
+    Err(Error::new(Reason::Unreachable, format!("{address} cannot be made a founder: {last}")))
+}
+
+/// Writes what every cluster has into its meta range: the founders and the keyspace `default`.
+async fn furnish(shared: &Arc<Shared>, plan: &Plan, deadline: Instant) -> Result<(), Error> {
+    for founder in &plan.founders {
+        put_if_absent(shared, directory_key::node(founder.id), founder.encode(), deadline).await?;
+    }
+    let next_node = plan.founders.len() + 1;
+    let counters = [
+        (Counter::Node, next_node as u64),
+        (Counter::Keyspace, u64::from(KeyspaceId::FIRST_USER.0)),
+        (Counter::Range, RangeId::META.0 + 2),
+    ];
+    for (counter, next) in counters {
+        put_if_absent(
+            shared,
+            directory_key::next(counter),
+            next.to_string().into_bytes(),
+            deadline,
+        )
+        .await?;
+    }
+    let nodes: Vec<_> = plan.founders.iter().map(records::node_info).collect();
+    let mut placed = place(&nodes, &Policy::default(), &PerRegion::default(), 1)?;
+    let replicas = placed.remove(0);
+    let range = RangeRecord {
+        id: RangeId(RangeId::META.0 + 1),
+        epoch: Epoch(1),
+        keyspace: KeyspaceId::DEFAULT,
+        span: KeySpan::all(),
+        voters: records::first_generation(replicas.voters),
+        learners: records::first_generation(replicas.learners),
+        value_type: ValueType::Register,
+        value_len_max: VALUE_LEN_MAX,
+        log_only: false,
+        change: Change::default(),
+    };
+    put_if_absent(shared, directory_key::range(range.id), range.encode(), deadline).await?;
+    let keyspace = KeyspaceRecord {
+        id: KeyspaceId::DEFAULT,
+        name: "default".into(),
+        state: KeyspaceState::Active,
+        ranges: vec![range.id],
+        place: Vec::new(),
+        learners: Vec::new(),
+        value_type: ValueType::Register,
+        default_level: Level::DEFAULT,
+        log_only: false,
+        value_len_max: VALUE_LEN_MAX,
+    };
+    put_if_absent(shared, directory_key::keyspace(&keyspace.name), keyspace.encode(), deadline)
+        .await?;
+    wait_until_furnished(shared, deadline).await
+}
+
+/// The last record of a founding is the keyspace `default`.
+async fn wait_until_furnished(shared: &Arc<Shared>, deadline: Instant) -> Result<(), Error> {
+    probe::wait_until_served(shared, "default", deadline).await
+}

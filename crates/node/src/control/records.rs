@@ -1,0 +1,26 @@
+//! Converts between the directory's records and the types of `latitude_placement`.
+
+use latitude_directory::{NodeRecord, Placement};
+use latitude_placement::{NodeInfo, Replicas};
+use latitude_types::{Generation, NodeId, ReplicaId};
+
+/// A node as placement sees it, with nothing on it.
+pub(crate) fn node_info(record: &NodeRecord) -> NodeInfo {
+    NodeInfo {
+        id: record.id,
+        region: record.region.clone(),
+        zone: record.zone.clone(),
+        live: true,
+        replicas: 0,
+        leaders: 0,
+    }
+}
+
+/// The first replicas of a range, on these nodes.
+pub(crate) fn first_generation(nodes: Vec<NodeId>) -> Vec<ReplicaId> {
+    nodes.into_iter().map(|node| ReplicaId { node, generation: Generation(1) }).collect()
+}
+
+pub(super) fn to_replicas(placement: &Placement) -> Replicas {
+    Replicas { voters: placement.voters.clone(), learners: placement.learners.clone() }
+}

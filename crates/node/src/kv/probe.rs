@@ -1,0 +1,63 @@
+//! Waits until a new keyspace serves requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use latitude_rpc::pb::v1;
+use latitude_rpc::{FromWire, ToWire};
+use latitude_types::{Error, KeySpan, Level, Reason};
+use tokio::time::{Instant, sleep};
+
+use crate::api::gateway;
+use crate::auth::access::Principal;
+use crate::shared::Shared;
+
+/// Waits until every range of a keyspace answers a strict read.
+pub(crate) async fn wait_until_served(
+    shared: &Arc<Shared>,
+    name: &str,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let known = shared.catalog.wait_for(|directory| directory.keyspace(name, None).ok().cloned());
+    let keyspace = tokio::time::timeout_at(deadline, known).await.map_err(|_| {
+        Error::new(Reason::DeadlineExceeded, format!("this node has not heard of {name:?} in time"))
+    })?;
+    let directory = shared.catalog.current();
+    let everything = KeySpan::all();
+    let probes = directory.ranges_in(keyspace.id, &everything).map(|range| {
+        // The least key of the range.
+        let key = match range.span.start() {
+            [] => Bytes::from_static(&[0]),
+            start => Bytes::copy_from_slice(start),
+        };
+        probe(shared, name.to_string(), key, deadline)
+    });
+    try_join_all(probes.collect::<Vec<_>>()).await.map(drop)
+}
+
+async fn probe(
+    shared: &Arc<Shared>,
+    keyspace: String,
+    key: Bytes,
+    deadline: Instant,
+) -> Result<(), Error> {
+    loop {
+        let mut command = v1::Command {
+            keyspace: keyspace.clone(),
+            level: Level::Strict.to_wire(),
+            timeout_ms: 2_000,
+            operation: Some(v1::command::Operation::Get(v1::Get { key: key.clone() })),
+            ..v1::Command::default()
+        };
+        let error = match gateway::execute(shared, &Principal::node(), &mut command).await.result {
+            Some(v1::reply::Result::Error(error)) => Error::from_wire(error)?,
+            _ => return Ok(()),
+        };
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}

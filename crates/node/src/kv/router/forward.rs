@@ -1,0 +1,79 @@
+//! Forwards a command to another node.
+
+use std::time::Duration;
+
+use latitude_probe::Mark;
+use latitude_rpc::pb::{peer, v1};
+use latitude_rpc::{FromWire, error_from_status};
+use latitude_types::{Error, Kind, NodeId, Reason};
+use prost::Message;
+use tokio::time::{Instant, timeout_at};
+
+use crate::kv::meters;
+use crate::shared::Shared;
+
+/// Has another node serve a command, if it can.
+pub(super) async fn forward(
+    shared: &Shared,
+    target: NodeId,
+    command: &v1::Command,
+    deadline: Instant,
+    patience: Duration,
+) -> Result<v1::Reply, Error> {
+    let passed = passed_to(shared, target, command, deadline, patience).await;
+    let reply = passed.inspect_err(|error| {
+        Mark::PassedOnInVain.hit();
+        tracing::debug!(%target, %error, "a command could not be passed on");
+    })?;
+    match reply.result {
+        Some(v1::reply::Result::Error(wire)) => {
+            let error = Error::from_wire(wire)?;
+            if error.kind() == Kind::Redirect {
+                shared.catalog.is_behind();
+            }
+            Err(error)
+        }
+        _ => {
+            Mark::PassedOn.hit();
+            shared.metrics.observe_passed_on();
+            Ok(reply)
+        }
+    }
+}
+
+/// What another node says to a command. An error says that the node was not heard.
+pub(super) async fn passed_to(
+    shared: &Shared,
+    target: NodeId,
+    command: &v1::Command,
+    deadline: Instant,
+    patience: Duration,
+) -> Result<v1::Reply, Error> {
+    let now = Instant::now();
+    let left = deadline.saturating_duration_since(now);
+    let command = v1::Command {
+        no_forward: true,
+        region: meters::region_of(shared, &command.region, command.no_forward).into(),
+        timeout_ms: (left.as_millis() as u32).max(1),
+        ..command.clone()
+    };
+    let mut client = shared
+        .peers()
+        .client(target)
+        .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
+    let call = client.forward(peer::ForwardRequest { command: command.encode_to_vec().into() });
+    let reply = match timeout_at(deadline.min(now + patience), call).await {
+        Ok(Ok(reply)) => reply.into_inner().reply,
+        Ok(Err(status)) => {
+            let error = error_from_status(&status);
+            let message = format!("{target}: {}", error.message);
+            return Err(Error { reason: Reason::Unreachable, message, ..error });
+        }
+        Err(_) => {
+            let message = format!("{target} has not answered in time");
+            return Err(Error::unknown(Reason::Unreachable, message));
+        }
+    };
+    v1::Reply::decode(reply)
+        .map_err(|error| Error::unknown(Reason::Unreachable, format!("{target}: {error}")))
+}

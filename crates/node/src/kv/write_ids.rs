@@ -1,0 +1,65 @@
+//! Operation ids for writes that arrive without one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use latitude_types::{ClientId, Error, OperationId, OperationKind, Timestamp};
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use crate::kv::request::WriteId;
+use crate::shared::Shared;
+
+/// Makes the ids of writes that came without one.
+pub(crate) struct OwnIds {
+    client: ClientId,
+    next: u64,
+    last_birth: Timestamp,
+    /// Sequences given and not yet finished.
+    outstanding: BTreeSet<u64>,
+}
+
+impl OwnIds {
+    pub(crate) fn new(random: &mut SmallRng) -> Self {
+        let mut client = [0; 16];
+        random.fill_bytes(&mut client);
+        Self {
+            client: ClientId(client),
+            next: 1,
+            last_birth: Timestamp::ZERO,
+            outstanding: BTreeSet::new(),
+        }
+    }
+
+    fn next(&mut self, now: Timestamp, kind: OperationKind) -> WriteId {
+        self.last_birth = self.last_birth.max(now);
+        let sequence = self.next;
+        self.next += 1;
+        self.outstanding.insert(sequence);
+        let answered_below = self.outstanding.first().copied().unwrap_or(sequence);
+        let id = OperationId { birth: self.last_birth, client: self.client, sequence, kind };
+        WriteId { id, answered_below }
+    }
+}
+
+/// An id of this node's own, for one write. Dropped once nothing sends the write any more, for only then
+/// may its answer be forgotten.
+pub(crate) struct OwnId {
+    pub(crate) id: WriteId,
+    shared: Arc<Shared>,
+}
+
+impl OwnId {
+    /// A new id, born now.
+    pub(crate) async fn make(shared: &Arc<Shared>, kind: OperationKind) -> Result<Self, Error> {
+        let now = shared.clock.now().await?;
+        let id = shared.own_ids.lock().next(now, kind);
+        Ok(Self { id, shared: Arc::clone(shared) })
+    }
+}
+
+impl Drop for OwnId {
+    fn drop(&mut self) {
+        self.shared.own_ids.lock().outstanding.remove(&self.id.id.sequence);
+    }
+}

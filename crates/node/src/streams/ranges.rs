@@ -1,0 +1,194 @@
+//! Tracks the replicas of this node: each has an overlay while it is open, and its folds prune that overlay.
+
+use std::sync::Arc;
+
+use latitude_consensus::Origins;
+use latitude_range::{Origin, OriginState, Overlay, Reader};
+use latitude_types::{NodeId, OriginTimestamps, RangeId, Timestamp};
+
+use super::{Inner, State, Streams, folded_of, receiving};
+
+impl Streams {
+    /// A replica of the range is open here, with such a base. It takes part in the streams of local writes if this node
+    /// is an origin of the range, or if the range is new (`is_new`); else from when it is one, or
+    /// [leads](Streams::lead). Before that its old base would hold up what this node shows of all ranges.
+    ///
+    /// [`Streams::know_members`] was called for it, and no client can write to it yet.
+    pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
+        let mut state = self.state();
+        state.claim(range, origins.keyspace, &origins.span);
+        state.apart.insert(range);
+        if is_new || self.is_among(origins) {
+            self.take_part(&mut state, range, origins);
+        }
+    }
+
+    fn is_among(&self, origins: &[Origin]) -> bool {
+        origins.iter().any(|origin| origin.node == self.inner.node)
+    }
+
+    /// Whether the replica of a range here takes no part in streams yet.
+    pub(crate) fn is_apart(&self, range: RangeId) -> bool {
+        self.state().apart.contains(&range)
+    }
+
+    /// This node leads the range, and is to fold what its origins take.
+    pub(crate) fn lead(&self, range: RangeId, origins: &Arc<Origins>) {
+        self.take_part(&mut self.state(), range, origins);
+    }
+
+    /// Begins to hold and to show the local writes of a range.
+    fn take_part(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
+        let here = self.inner.node;
+        if !state.apart.remove(&range) {
+            return;
+        }
+        origins.span.end().into_iter().for_each(|end| state.shrink(range, end));
+        let State { overlays, visible, unclaimed, folded, kept, last_write, removed, keys, .. } =
+            state;
+        let overlay = overlays.open(range);
+        let claimed = keys.get(&range).map(|(keyspace, span)| unclaimed.take(*keyspace, span));
+        let mut stored = OriginTimestamps::default();
+        for delta in claimed.unwrap_or_default() {
+            kept.stored(delta.origin, range, delta.position);
+            let is_known = origins.iter().any(|origin| origin.node == delta.origin);
+            if !is_known && delta.admitted <= origins.stamp {
+                // Its origin was removed: the base has it.
+                removed.insert((range, delta.origin));
+                continue;
+            }
+            if delta.origin != here {
+                stored.raise(delta.origin, delta.position);
+                visible.hold(
+                    range,
+                    delta.origin,
+                    delta.position,
+                    receiving::causes(&delta, origins),
+                );
+            }
+            overlay.insert(delta);
+        }
+        // What this node takes in it comes after all that it has taken so far.
+        kept.expect(here, range, last_write.next());
+        folded.remove(&range);
+        state.unfolded.insert(range);
+        self.fold(state, range, origins);
+        // Every delta up to these marks was synced before the mark was noted, and those that have gone since are
+        // folded: a delta is dropped after the batch that folds it was written to the same write-ahead log.
+        let State { marks, standing, .. } = state;
+        // A node reports a delta as held before it notes the mark. Stretches are stored in order and only folded rows
+        // go, so the last row proves the mark. Rows of an earlier replica are below the fold of this node's admission.
+        let proving =
+            origins.iter().filter(|of| of.state < OriginState::Sealed && self.is_among(origins));
+        let proved = proving.map(|of| (of.node, stored.of(of.node)));
+        for (origin, noted) in standing.take_former(range).into_iter().chain(proved) {
+            let folded = marks.of(range, origin).unwrap_or_default();
+            marks.lift(range, origin, folded, noted);
+        }
+        // What an earlier incarnation has dropped is folded.
+        state.keep_own_above(range, folded_of(origins, here));
+        self.tell();
+    }
+
+    /// The replica of a range cannot be opened here. This node takes nothing in it, but what it took goes on to the
+    /// others: the store has all of that that the base does not. Unless they are told so, they wait for it, and
+    /// show nothing of this node in any range (B13).
+    pub(crate) fn cannot_open(&self, range: RangeId) {
+        match Reader::new(range, &*self.inner.engine) {
+            Ok(base) => {
+                let folded = folded_of(&base.meta().origins, self.inner.node);
+                let mut state = self.state();
+                state.claim(range, base.meta().keyspace, &base.meta().span);
+                state.keep_own_above(range, folded);
+                self.tell();
+            }
+            Err(error) => {
+                tracing::error!(%range, %error, "what this node took in a range cannot be sent");
+            }
+        }
+    }
+
+    /// The replica has left this node.
+    pub(crate) fn close_range(&self, range: RangeId) {
+        let mut state = self.state();
+        state.overlays.close(range);
+        state.apart.remove(&range);
+        state.removed.retain(|(of, _)| *of != range);
+        state.release(range);
+        state.folded.remove(&range);
+        state.marks.forget(range);
+        state.visible.forget(range);
+        state.own_above.remove(&range);
+        state.own_changes += 1;
+        state.stopped.forget(range);
+        state.refused_below.retain(|(_, refused), _| *refused != range);
+        state.standing.take_former(range);
+        state.standing.logs.leave(range);
+        state.standing.leave(range);
+        let last = state.frontier.last();
+        state.kept.leave(self.inner.node, range, last);
+        drop(state);
+        self.forget_marks(range);
+        self.tell();
+    }
+
+    /// The base of a range has folded so far; every later snapshot shows it.
+    ///
+    /// Called by the task that follows the base, and before anything is concluded from which origins there are: an
+    /// answer that follows an origin's admission must not be given without it (pitfall 12).
+    pub(crate) fn folded(&self, range: RangeId, origins: &Arc<Origins>) {
+        let mut state = self.state();
+        match state.apart.contains(&range) && self.is_among(origins) {
+            true => self.take_part(&mut state, range, origins),
+            false => self.fold(&mut state, range, origins),
+        }
+    }
+
+    fn fold(&self, state: &mut State, range: RangeId, origins: &Arc<Origins>) {
+        if let Some(end) = origins.span.end() {
+            state.shrink(range, end);
+        }
+        let State { overlays, marks, visible, folded, standing, stopped, removed, .. } = state;
+        let Some(overlay) = overlays.get_mut(&range) else { return };
+        // A late report brings nothing new; and an origin that has stopped must not seem to go on.
+        if folded.get(&range).is_some_and(|known| known.at >= origins.at) {
+            return;
+        }
+        let before = folded.insert(range, Arc::clone(origins));
+        self.observe_folded(overlay, origins);
+        stopped.retain(range, origins);
+        overlay.prune(origins);
+        let is_origin = |node: NodeId| origins.iter().any(|origin| origin.node == node);
+        removed.retain(|(of, node)| *of != range || !is_origin(*node));
+        let before = before.iter().flat_map(|before| before.iter());
+        for gone in before.map(|origin| origin.node).filter(|node| !is_origin(*node)) {
+            overlay.remove_origin(gone);
+            marks.retain_origins(range, |origin| origin != gone);
+            visible.retain_origins(range, |origin| origin != gone);
+            removed.insert((range, gone));
+        }
+        for origin in origins.iter() {
+            if marks.of(range, origin.node).is_some_and(|mark| mark < origin.folded) {
+                standing.hear(range, origin.node, origin.folded);
+            }
+            marks.folded(range, origin.node, origin.folded);
+            visible.folded(range, origin.node, origin.folded);
+            marks.seal(range, origin.node, origin.state == OriginState::Sealed);
+            if origin.node == self.inner.node && origin.state == OriginState::Sealing {
+                self.inner.sealing.notify_one();
+            }
+        }
+        self.tell();
+    }
+
+    /// Counts how long the writes taken here that are folded now were on their way into the log.
+    fn observe_folded(&self, overlay: &Overlay, origins: &[Origin]) {
+        let Inner { node, clock, folded_after, .. } = &*self.inner;
+        let Some(own) = origins.iter().find(|origin| origin.node == *node) else { return };
+        let now_ms = clock.hybrid().physical_us() / 1_000;
+        for delta in overlay.of_origin(*node, Timestamp::ZERO, own.folded) {
+            let took_ms = now_ms.saturating_sub(delta.position.unix_ms());
+            folded_after.observe(took_ms as f64 / 1_000.0);
+        }
+    }
+}
