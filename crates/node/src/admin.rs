@@ -1,4 +1,10 @@
-//! What an operator asks: keyspaces, nodes, ranges.
+//! The calls of operators, one file for each subject.
+//!
+//! Each call is a function from a request message to a reply message. It takes the lowest layer that it needs, so it runs
+//! only on a node that has joined; [`status`] is the exception. A call that changes the cluster writes records of the meta
+//! range, and the control layer acts on them. This layer has no state and no tasks.
+//!
+//! It does not serve gRPC and does not check whether a principal may make a call: the api layer does both.
 
 pub(crate) mod audit;
 pub(crate) mod deltas;

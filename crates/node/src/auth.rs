@@ -1,7 +1,64 @@
 //! Authentication, permissions and rate limits.
+//!
+//! [`Auth`] turns a [`Remote`](access::Remote) and its credentials into a [`Principal`](access::Principal), checks the
+//! principal's rights against the roles in the catalog, and counts its requests against its quota. Its one task confirms
+//! that those roles are current.
+//!
+//! This layer knows no connection type and no request type. It gets a call's path, or a keyspace, a span, a level and
+//! the rights that are needed.
 
 pub(crate) mod access;
 pub(crate) mod access_log;
 pub(crate) mod limiter;
 pub(crate) mod login;
 pub(crate) mod quota;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::access::expiry;
+use self::limiter::Limiter;
+use self::login::Logins;
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::host::log_throttle::LogThrottle;
+use crate::host::ports::Secrets;
+
+/// The state of authentication and rate limiting on this node.
+pub(crate) struct Auth {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) logins: Logins,
+    limiter: Limiter,
+    /// When a quorum of the meta range last confirmed the users and roles in the catalog.
+    permissions_confirmed: Mutex<Option<Instant>>,
+    /// Limits the log to one line a minute for each user and reason of a refusal.
+    refusals: LogThrottle<(String, &'static str)>,
+}
+
+impl Auth {
+    pub(crate) fn new(cluster: &Arc<Cluster>, secrets: Arc<dyn Secrets>) -> Self {
+        Self {
+            host: Arc::clone(&cluster.host),
+            cluster: Arc::clone(cluster),
+            logins: Logins::new(secrets),
+            limiter: Limiter::default(),
+            permissions_confirmed: Mutex::default(),
+            refusals: LogThrottle::default(),
+        }
+    }
+
+    /// Starts the layer's task. The node has joined. `refresh` reads the directory linearizably into the catalog, and
+    /// returns whether that succeeded.
+    pub(crate) fn start<F>(self: &Arc<Self>, refresh: impl Fn() -> F + Send + 'static)
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        // Without TLS there are no users.
+        if self.host.net.is_encrypted() {
+            self.host.tasks.spawn("permissions", expiry::keep_confirmed(Arc::clone(self), refresh));
+        }
+    }
+}

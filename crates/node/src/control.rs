@@ -1,4 +1,18 @@
-//! Background work that changes the cluster: bootstrap, placement, moves and splits.
+//! Background work that changes the cluster.
+//!
+//! | task | acts on | job |
+//! | --- | --- | --- |
+//! | [`reconciler`] | every node | opens and deletes replicas to match the directory |
+//! | [`health`], [`events`] | every node | collect reports from peers, and log changes |
+//! | [`announce`] | every node | updates the node's record after a change of its address |
+//! | [`failover`], [`balancer`] | every node | replace lost leaders early, and spread leaderships |
+//! | [`controller`] | a range's leader | changes the range's members to match its record |
+//! | [`loads`], [`split`] | a range's leader | split large and hot ranges, and finish interrupted splits |
+//! | [`planner`] | the meta range's leader | decides which replicas move |
+//!
+//! The rules are in `latitude_placement`. [`Control`] exists once the node has joined; [`bootstrap`] gets it there.
+//!
+//! This layer knows nothing about operators or their calls. They change records, and these tasks follow the records.
 
 pub(crate) mod announce;
 pub(crate) mod balancer;
@@ -14,3 +28,59 @@ pub(crate) mod planner;
 pub(crate) mod reconciler;
 pub(crate) mod records;
 pub(crate) mod split;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use latitude_types::RangeId;
+use parking_lot::Mutex;
+
+use self::health::Evidence;
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::kv::Kv;
+use crate::replica::Replicas;
+use crate::streams::Streams;
+
+/// The state that the control tasks share.
+pub(crate) struct Control {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) streams: Streams,
+    pub(crate) kv: Arc<Kv>,
+    /// The step that each membership change waits for, in the ranges that this node leads.
+    pub(crate) progress: Mutex<BTreeMap<RangeId, String>>,
+    /// The latest health reports.
+    evidence: Evidence,
+}
+
+impl Control {
+    pub(crate) fn new(kv: &Arc<Kv>) -> Self {
+        Self {
+            host: Arc::clone(&kv.host),
+            cluster: Arc::clone(&kv.cluster),
+            replicas: Arc::clone(&kv.replicas),
+            streams: kv.streams.clone(),
+            kv: Arc::clone(kv),
+            progress: Mutex::default(),
+            evidence: Evidence::default(),
+        }
+    }
+
+    /// Starts the layer's tasks.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let Self { host, replicas, kv, .. } = &**self;
+        let tasks = &host.tasks;
+        tasks.spawn("reconciler", reconciler::keep(Arc::clone(kv)));
+        tasks.spawn("health poll", health::keep(Arc::clone(self)));
+        tasks.spawn("failover", failover::keep(Arc::clone(replicas)));
+        tasks.every("event log", events::LOOK_EVERY, events::logger(Arc::clone(replicas)));
+        tasks.spawn("leader balancer", balancer::keep(Arc::clone(self)));
+        tasks.spawn("controller", controller::keep(Arc::clone(self)));
+        tasks.spawn("split repair", split::keep(Arc::clone(kv)));
+        tasks.spawn("planner", planner::keep(Arc::clone(self)));
+        tasks.spawn("hot ranges", loads::hot_ranges::keep(Arc::clone(kv)));
+        tasks.spawn("announce", announce::keep(Arc::clone(kv)));
+    }
+}

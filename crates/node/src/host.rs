@@ -1,11 +1,79 @@
-//! The node's configuration, clock, disk and metrics.
+//! The bottom layer: the process and the machine that a node runs on.
+//!
+//! [`Host`] holds the configuration, the store, the network port, the clock, the counters and the task spawner. Every
+//! other layer holds it. Its own tasks stop the node when the store fails, and watch the free disk space.
+//!
+//! This layer knows nothing about other nodes, ranges or requests.
 
 pub mod adapters;
 pub(crate) mod adversary;
 pub(crate) mod clock;
 pub(crate) mod config;
-pub(crate) mod disk;
+mod disk;
 pub(crate) mod frames;
 pub(crate) mod log_throttle;
 pub(crate) mod metrics;
 pub(crate) mod ports;
+pub(crate) mod tasks;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use latitude_consensus::Committer;
+use latitude_directory::Address;
+use latitude_rpc::net::Net;
+use latitude_storage::Engine;
+use parking_lot::Mutex;
+use rand::rngs::SmallRng;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use self::clock::Clock;
+use self::config::NodeConfig;
+use self::metrics::Metrics;
+use self::tasks::Tasks;
+
+/// The resources and the life cycle of one node.
+pub(crate) struct Host {
+    pub(crate) config: NodeConfig,
+    /// The address that the node advertises to peers and clients.
+    pub(crate) address: Address,
+    /// The address that it is bound to.
+    pub(crate) listens_on: String,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) committer: Committer,
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) clock: Clock,
+    /// Seeded, so that a simulation can replay it.
+    pub(crate) random: Mutex<SmallRng>,
+    pub(crate) metrics: Metrics,
+    pub(crate) tasks: Tasks,
+    pub(crate) started: Instant,
+    /// Cancelled in the first step of a shutdown: the node still serves while it transfers its leaderships.
+    pub(crate) stopping: CancellationToken,
+    /// Set in the second step: the node finishes the requests in flight and rejects new ones.
+    pub(crate) draining: AtomicBool,
+    /// Set while the free space is below the floor.
+    pub(crate) disk_full: AtomicBool,
+}
+
+impl Host {
+    /// Starts the tasks that watch the store.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let host = Arc::clone(self);
+        self.tasks.spawn("store watch", async move {
+            // HAZARD: after a failed sync the content of the disk is unknown. Only a restart can recover.
+            let message = host.committer.failed().await;
+            host.tasks.fail(format!("the store has failed: {message}"));
+        });
+        disk::watch(self);
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.disk_full.load(Ordering::Relaxed)
+    }
+}

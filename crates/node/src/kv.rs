@@ -1,4 +1,16 @@
 //! Routes and serves reads and writes.
+//!
+//! ```text
+//!   command ─▶ request ─▶ router ─┬─▶ serve ─▶ read: strict │ sequential │ causal, eventual
+//!                                 │        └─▶ write: log │ local
+//!                                 └─▶ forward to another node
+//! ```
+//!
+//! [`Kv::parse`] turns a command into a [`Request`](request::Request), and [`Kv::execute`] returns its reply. [`meta`]
+//! uses the same path for the records of the meta range. The layer exists once the node has joined. Its one task turns
+//! request counts into rates.
+//!
+//! This layer knows nothing about users, quotas or connections. The gateway checks those before it calls.
 
 pub(crate) mod lookup;
 pub(crate) mod meta;
@@ -13,3 +25,42 @@ pub(crate) mod serve;
 pub(crate) mod values;
 pub(crate) mod write;
 pub(crate) mod write_ids;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::meters::Meters;
+use self::write_ids::OwnIds;
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::replica::Replicas;
+use crate::streams::Streams;
+
+/// The key-value service of a node.
+pub(crate) struct Kv {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) streams: Streams,
+    pub(crate) meters: Meters,
+    own_ids: Mutex<OwnIds>,
+}
+
+impl Kv {
+    pub(crate) fn new(replicas: &Arc<Replicas>, streams: &Streams) -> Self {
+        Self {
+            host: Arc::clone(&replicas.host),
+            cluster: Arc::clone(&replicas.cluster),
+            replicas: Arc::clone(replicas),
+            streams: streams.clone(),
+            meters: Meters::default(),
+            own_ids: Mutex::new(OwnIds::new(&mut replicas.host.random.lock())),
+        }
+    }
+
+    /// Starts the layer's task.
+    pub(crate) fn start(self: &Arc<Self>) {
+        self.host.tasks.spawn("meters", meters::keep(Arc::clone(self)));
+    }
+}

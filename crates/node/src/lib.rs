@@ -1,19 +1,27 @@
-//! A node of Latitude: the event loops, and nothing that decides.
+//! A Latitude node: the tasks that connect the rule crates to the disk, the network and the clock.
 //!
-//! ```text
-//!   clients ─▶ service ─▶ request (parsed once) ─▶ router ─┬─▶ RangeHandle ─▶ proposer ─▶ Raft ─▶ base
-//!                                                          │            └──▶ reader ─▶ read index ─▶ snapshot
-//!                                                          └─▶ another node
-//!   peers ──▶ service ─▶ registry ─▶ Raft
+//! The crate has nine layers, one module each. A layer imports only the layers below it, and a test enforces that.
 //!
-//!   tasks: clock keeper · directory keeper · reconciler · liveness · closed times · leader balancer · controller of replicas · disk watch
-//! ```
+//! | layer | struct | job |
+//! | --- | --- | --- |
+//! | `api` | `Services`, `Gateway` | serves gRPC and HTTP; checks every command before it is executed |
+//! | `admin` | | implements the calls of operators |
+//! | `control` | `Control`, `Bootstrap` | joins a cluster; opens, moves, splits and balances replicas |
+//! | `kv` | `Kv` | routes and serves reads and writes |
+//! | `streams` | `Streams` | stores, sends and folds causal and eventual writes |
+//! | `replica` | `Replicas` | runs the Raft groups of this node |
+//! | `auth` | `Auth` | authenticates users, and enforces their rights and quotas |
+//! | `cluster` | `Cluster` | knows the node's identity, its peers and the directory |
+//! | `host` | `Host` | owns the configuration, store, clock, counters and tasks |
 //!
-//! This is the only crate of ours that spawns tasks. Time, network, disk and randomness come in through
-//! [`Ports`]; a simulation puts its own there, and everything else is the same code.
+//! Each struct holds the lower ones that it needs, and has one `start` for its tasks. A function takes the lowest struct
+//! that suffices. [`Node`] builds them all. No struct holds a higher one, so a stopped node frees its store.
 //!
-//! Who may wait for what: a request waits for its range's proposer or reader; those wait for Raft; Raft
-//! waits for the committer and for peers. Nothing waits for a request.
+//! This is the only crate of the database that spawns tasks. Time, network, disk and randomness come in through
+//! [`Ports`]. A simulation replaces those, and runs the same code otherwise.
+//!
+//! Waits go in one direction: a request waits for its range's proposer or read round, those wait for Raft, and Raft waits
+//! for the disk and for peers. Nothing waits for a request.
 
 mod admin;
 mod api;
@@ -26,12 +34,12 @@ mod host;
 mod kv;
 mod node;
 mod replica;
-mod shared;
 mod streams;
 
-pub use crate::host::adapters;
+pub use host::adapters;
 pub use host::config::{Limits, NodeConfig, ReadMode};
 pub use host::ports::{Ports, Secrets};
+pub use host::tasks::current_task_name;
 pub use latitude_placement::load::Thresholds;
 pub use node::{Node, StartError};
 pub use streams::LocalMarks;

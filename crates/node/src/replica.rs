@@ -1,4 +1,11 @@
 //! The node's open replicas.
+//!
+//! [`Replicas`] maps each range to its [`Replica`]: a Raft group with a proposer, shared read rounds and closed
+//! timestamps. Each replica has its own tasks ([`tasks`]). The layer's tasks keep the catalog current, send Raft
+//! heartbeats and refresh closed timestamps.
+//!
+//! This layer does not decide which replicas exist: the reconciler of the control layer opens and deletes them. It knows
+//! nothing about local writes or client requests.
 
 pub(crate) mod catalog_sync;
 pub(crate) mod closed_timestamps;
@@ -8,16 +15,106 @@ pub(crate) mod quarantine;
 pub(crate) mod quiescence;
 pub(crate) mod single_flight;
 pub(crate) mod stored;
+mod tasks;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use latitude_consensus::{Registry, Snapshots};
 use latitude_types::RangeId;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 
-use crate::shared::Shared;
+use self::handle::Replica;
+use crate::cluster::Cluster;
+use crate::host::Host;
 
-/// Stops a replica if it is open, and keeps its rows.
-pub(crate) async fn close(shared: &Shared, range: RangeId) {
-    let handle = shared.ranges.write().remove(&range);
-    shared.registry.remove(range);
-    if let Some(handle) = handle {
-        handle.stop().await;
+/// The replicas that are open on this node.
+pub(crate) struct Replicas {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    /// Dispatches Raft messages to the groups.
+    pub(crate) registry: Registry,
+    /// The snapshot transfers of all ranges.
+    pub(crate) snapshots: Snapshots,
+    /// Damaged replicas, with the reason. They wait for a rebuild.
+    pub(crate) quarantined: Mutex<BTreeMap<RangeId, String>>,
+    /// Notified when a replica may have to be opened, replaced or deleted although the directory is the same.
+    pub(crate) reconcile: Notify,
+    open: RwLock<BTreeMap<RangeId, Replica>>,
+}
+
+impl Replicas {
+    pub(crate) fn new(cluster: &Arc<Cluster>, snapshots: Snapshots) -> Self {
+        Self {
+            host: Arc::clone(&cluster.host),
+            cluster: Arc::clone(cluster),
+            registry: Registry::default(),
+            snapshots,
+            quarantined: Mutex::default(),
+            reconcile: Notify::new(),
+            open: RwLock::default(),
+        }
+    }
+
+    /// Starts the layer's tasks. The node has joined.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let Host { tasks, config, .. } = &*self.host;
+        tasks.spawn("catalog sync", catalog_sync::keep(Arc::clone(self)));
+        let heartbeats =
+            self.registry.clone().drive(config.settings, config.limits.leaders_kept_awake);
+        tasks.spawn("raft heartbeats", heartbeats);
+        tasks.every(
+            "closed timestamps",
+            closed_timestamps::REFRESH_EVERY,
+            closed_timestamps::refresher(Arc::clone(self)),
+        );
+    }
+
+    /// The open replica of a range.
+    pub(crate) fn get(&self, range: RangeId) -> Option<Replica> {
+        self.open.read().get(&range).cloned()
+    }
+
+    /// All open replicas, ordered by range.
+    pub(crate) fn all(&self) -> Vec<Replica> {
+        self.open.read().values().cloned().collect()
+    }
+
+    /// The open replicas that are not quiet, ordered by range.
+    pub(crate) fn awake(&self) -> Vec<Replica> {
+        let awake = self.registry.awake();
+        let open = self.open.read();
+        awake.iter().filter_map(|range| open.get(range).cloned()).collect()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.open.read().len()
+    }
+
+    /// Makes a replica reachable for requests.
+    pub(crate) fn insert(&self, replica: Replica) {
+        let range = replica.id();
+        self.open.write().insert(range, replica);
+        if range == RangeId::META {
+            self.cluster.catalog.set_local(true);
+        }
+    }
+
+    /// Makes a replica unreachable for requests and Raft messages. The caller stops it.
+    pub(crate) fn remove(&self, range: RangeId) -> Option<Replica> {
+        if range == RangeId::META {
+            self.cluster.catalog.set_local(false);
+        }
+        let replica = self.open.write().remove(&range);
+        self.registry.remove(range);
+        replica
+    }
+
+    /// Stops a replica if it is open, and keeps its rows.
+    pub(crate) async fn close(&self, range: RangeId) {
+        if let Some(replica) = self.remove(range) {
+            replica.stop().await;
+        }
     }
 }

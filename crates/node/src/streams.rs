@@ -1,22 +1,24 @@
-//! Local writes at this node: those it takes, those of others it holds, and what of them may be shown.
+//! Local writes: the causal and eventual writes that a node accepts without its range's leader.
 //!
 //! ```text
-//!   put (causal) ─▶ position + place in the queue ─▶ Stream column ─▶ sync ─▶ D ─▶ acknowledged, shown, sent
+//!   put (causal) ─▶ origin timestamp + queue slot ─▶ Stream column ─▶ sync ─▶ D ─▶ acknowledged, visible, sent
 //!                        one lock (INV-5)
-//!   other origins ─▶ stretches of their streams ─▶ Stream column ─▶ sync ─▶ W (INV-6) ─▶ causes met ─▶ V (INV-7)
-//!                                                         │
-//!   base has folded ──────────── prunes ────────────▶ overlays, in memory, by range
+//!   other origins ─▶ stretches ─▶ Stream column ─▶ sync ─▶ W (INV-6) ─▶ dependencies met ─▶ V (INV-7)
+//!                                      │
+//!   base has folded ──── prunes ──▶ overlays, in memory, by range
 //! ```
 //!
-//! Pulled in stretches from their origins, or from other nodes that hold them (`streams`, `sending`). What nodes report
-//! of them decides what is stable (`standing`).
+//! [`Streams`] holds this node's deltas and those that it has received. The rules are in `latitude_streams` and
+//! `latitude_range`; this layer adds the disk, the clock and the network. Its tasks write the queue ([`sequencer`]),
+//! pull the streams of other origins ([`receiving`]), fold deltas into the Raft log ([`folding`]), persist watermarks
+//! ([`checkpoint`]) and delete data that is not needed any more ([`retention`], [`sweeper`]).
 //!
-//! The rules are `latitude_streams`'s and `latitude_range`'s; here they meet the disk and the clock. Everything
-//! in the column `Stream` is loaded at the start, so an overlay survives restarts, and a snapshot of the base
-//! that is installed touches none of it (pitfall 10).
+//! The whole `Stream` column is loaded at the start. So an overlay survives a restart, and installing a snapshot of the
+//! base does not affect it (pitfall 10). One lock guards all state: an origin timestamp and its queue slot, or an overlay
+//! and its watermark, must change together.
 //!
-//! One lock for all of it: an origin timestamp and its place in the queue, the frontier and what is shown, an overlay
-//! and its watermark must not be seen apart.
+//! `Streams` does not hold [`Replicas`], and functions that need both take both. Each Raft group holds the streams through
+//! its transport ([`thin`]), so that would be a reference cycle. This layer knows nothing about sessions or routing.
 
 mod applied;
 mod batching;
@@ -58,22 +60,15 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
+use self::folding::Folder;
 use self::overlays::Overlays;
 use self::ownership::{Owner, Unclaimed};
 use crate::host::clock::Clock;
 use crate::host::config::Limits;
-pub(crate) use checkpoint::keep as keep_standing;
-pub(crate) use dependencies::{
-    behind_told, demand_of, follow_base, has_logs, keep as keep_showing, unmet_logs,
-};
-pub(crate) use folding::Folder;
-pub(crate) use receiving::keep as keep_streams;
-pub(crate) use retention::keep as keep_little;
-pub(crate) use seal::keep as keep_sealed;
+use crate::replica::Replicas;
+pub(crate) use dependencies::{behind_told, demand_of, follow_base, has_logs, unmet_logs};
 pub(crate) use sending::serve as serve_pull;
 pub(crate) use sequencer::Draft;
-pub(crate) use sweeper::keep as keep_swept;
-pub(crate) use thin::WithStreams;
 pub use watermarks::LocalMarks;
 
 /// For so long after the last local write streams are lifted often.
@@ -265,6 +260,28 @@ impl Streams {
             subscribers: Mutex::default(),
         };
         Ok((Self { inner: Arc::new(inner) }, Folder::new(folder)))
+    }
+
+    /// Starts the layer's tasks.
+    pub(crate) fn start(&self, folder: Folder, replicas: &Arc<Replicas>) {
+        let tasks = &replicas.host.tasks;
+        let (streams, host) = (self.clone(), Arc::clone(&replicas.host));
+        tasks.spawn("stream writer", async move {
+            if let Err(error) = streams.run_writer().await {
+                host.tasks.fail(format!("local writes cannot be written: {error}"));
+            }
+        });
+        tasks.spawn("folding", folder.run(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("stream retention", retention::keep(self.clone()));
+        tasks.spawn("sweeper", sweeper::keep(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("stream subscriptions", receiving::keep(self.clone(), Arc::clone(replicas)));
+        tasks.spawn("seal", seal::keep(self.clone()));
+        tasks.every(
+            "blocked deltas",
+            dependencies::LOOK_EVERY,
+            dependencies::unblocker(self.clone(), Arc::clone(replicas)),
+        );
+        tasks.spawn("stream checkpoint", checkpoint::keep(self.clone(), Arc::clone(replicas)));
     }
 
     /// Something of what is held, shown or durable here changes.

@@ -25,8 +25,9 @@ use prost::Message as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::forward::likely_leaders;
-use crate::replica::quarantine;
-use crate::shared::Shared;
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::replica::Replicas;
 
 /// How long an audit may take unless the operator says.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -54,12 +55,11 @@ enum Missing {
 /// There is no such range, or no leader of it has begun the audit in time. Replicas that were not compared are no
 /// error: the reply names them.
 pub(crate) async fn run(
-    shared: &Shared,
+    replicas: &Replicas,
     request: v1::AuditRequest,
 ) -> Result<v1::AuditReply, Error> {
-    shared.node()?;
     let range = RangeId(request.range_id);
-    let record = shared.catalog.current().range(range).cloned();
+    let record = replicas.cluster.catalog.current().range(range).cloned();
     let record = record
         .ok_or_else(|| Error::new(Reason::ArgumentInvalid, format!("there is no range {range}")))?;
     let patience = match request.timeout_ms {
@@ -67,31 +67,31 @@ pub(crate) async fn run(
         ms => Duration::from_millis(u64::from(ms)),
     };
     let deadline = Instant::now() + patience;
-    let index = begin(shared, &record, deadline).await?;
-    let replicas = record.replicas().map(|replica| look(shared, range, replica, index, deadline));
-    let reply = reply(shared, &record, index, join_all(replicas).await);
-    tell(shared, &reply);
+    let index = begin(replicas, &record, deadline).await?;
+    let found = record.replicas().map(|replica| look(replicas, range, replica, index, deadline));
+    let reply = reply(&replicas.cluster, &record, index, join_all(found).await);
+    tell(&replicas.host, &reply);
     Ok(reply)
 }
 
 /// Answers another node: begins an audit, or says what came of one here.
 pub(crate) async fn answer(
-    shared: &Shared,
+    replicas: &Replicas,
     range: RangeId,
     question: Bytes,
 ) -> Result<pb::AuditAnswer, Error> {
     let malformed = |error: prost::DecodeError| Error::new(Reason::Malformed, error.to_string());
     let question = pb::AuditQuestion::decode(question).map_err(malformed)?;
-    answer_here(shared, range, question).await
+    answer_here(replicas, range, question).await
 }
 
 async fn answer_here(
-    shared: &Shared,
+    replicas: &Replicas,
     range: RangeId,
     question: pb::AuditQuestion,
 ) -> Result<pb::AuditAnswer, Error> {
-    let Some(handle) = shared.range(range) else {
-        let quarantined = shared.quarantined.lock().get(&range).cloned();
+    let Some(handle) = replicas.get(range) else {
+        let quarantined = replicas.quarantined.lock().get(&range).cloned();
         return Err(match quarantined {
             Some(why) => Error::new(Reason::ReplicaQuarantined, why),
             None => Error::new(Reason::RangeNotHere, format!("no replica of range {range} here")),
@@ -108,7 +108,7 @@ async fn answer_here(
             Some(Outcome::Sum(pb::AuditSum { checksum, rows, keys }))
         }
         Some(AuditOutcome::Unreadable(why)) => {
-            quarantine::report_damage(shared, &handle, &why);
+            replicas.report_damage(&handle, &why);
             Some(Outcome::Unreadable(why))
         }
         Some(AuditOutcome::NotMade(why)) => Some(Outcome::NotMade(why)),
@@ -121,26 +121,26 @@ async fn answer_here(
 }
 
 async fn ask(
-    shared: &Shared,
+    replicas: &Replicas,
     node: NodeId,
     range: RangeId,
     index: Option<u64>,
 ) -> Result<pb::AuditAnswer, String> {
     let question = pb::AuditQuestion { index };
-    if shared.node() == Ok(node) {
-        answer_here(shared, range, question).await.map_err(|error| error.to_string())
+    if replicas.cluster.node() == Ok(node) {
+        answer_here(replicas, range, question).await.map_err(|error| error.to_string())
     } else {
-        shared.peers().audit(node, range, question).await.map_err(|error| error.0)
+        replicas.cluster.peers.audit(node, range, question).await.map_err(|error| error.0)
     }
 }
 
 /// Asks the range's leader to begin an audit. Returns its place in the log.
-async fn begin(shared: &Shared, record: &RangeRecord, deadline: Instant) -> Result<u64, Error> {
+async fn begin(replicas: &Replicas, record: &RangeRecord, deadline: Instant) -> Result<u64, Error> {
     let mut refusals = BTreeMap::new();
     loop {
-        for node in likely_leaders(shared, record) {
+        for node in likely_leaders(replicas, record) {
             let until = deadline.min(Instant::now() + SILENCE_MAX);
-            let asked = timeout_at(until, ask(shared, node, record.id, None)).await;
+            let asked = timeout_at(until, ask(replicas, node, record.id, None)).await;
             match asked.unwrap_or_else(|_| Err("no answer in time".into())) {
                 Ok(answer) => return Ok(answer.index),
                 Err(why) => refusals.insert(node, why),
@@ -162,7 +162,7 @@ async fn begin(shared: &Shared, record: &RangeRecord, deadline: Instant) -> Resu
 
 /// What came of the audit at one replica, as soon as that is known there.
 async fn look(
-    shared: &Shared,
+    replicas: &Replicas,
     range: RangeId,
     replica: ReplicaId,
     index: u64,
@@ -173,7 +173,7 @@ async fn look(
     let (mut heard, mut pause) = (Instant::now(), ASK_PAUSE.0);
     let outcome = loop {
         let until = deadline.min(heard + SILENCE_MAX);
-        match timeout_at(until, ask(shared, replica.node, range, Some(index))).await {
+        match timeout_at(until, ask(replicas, replica.node, range, Some(index))).await {
             Err(_) => break Err(Missing::NotCompared(why)),
             Ok(Err(refused)) => why = refused,
             Ok(Ok(answer)) => {
@@ -197,8 +197,8 @@ async fn look(
     Found { replica, role, outcome }
 }
 
-fn reply(shared: &Shared, record: &RangeRecord, index: u64, found: Vec<Found>) -> v1::AuditReply {
-    let directory = shared.catalog.current();
+fn reply(cluster: &Cluster, record: &RangeRecord, index: u64, found: Vec<Found>) -> v1::AuditReply {
+    let directory = cluster.catalog.current();
     let region = |node| directory.node(node).map_or_else(String::new, |node| node.region.clone());
     let keyspace = directory.keyspaces().find(|keyspace| keyspace.id == record.keyspace);
     let keyspace = match keyspace {
@@ -246,8 +246,8 @@ fn reply(shared: &Shared, record: &RangeRecord, index: u64, found: Vec<Found>) -
 }
 
 /// Counts what was found; and says it if a person must look.
-fn tell(shared: &Shared, reply: &v1::AuditReply) {
-    shared.metrics.observe_audit(match reply.verdict() {
+fn tell(host: &Host, reply: &v1::AuditReply) {
+    host.metrics.observe_audit(match reply.verdict() {
         v1::AuditVerdict::Equal => "equal",
         v1::AuditVerdict::Differs => "differs",
         v1::AuditVerdict::Incomplete | v1::AuditVerdict::Unspecified => "incomplete",

@@ -3,34 +3,32 @@
 use latitude_rpc::pb::v1::{self, HeldBack};
 use latitude_types::{Error, NodeId, Timestamp};
 
-use crate::cluster::liveness::is_live;
-use crate::kv::lookup;
+use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
-use crate::streams::unfolded::{OfOrigin, now_ms};
+use crate::streams::unfolded::OfOrigin;
 
 /// The unfolded local writes at this node, by range and origin.
 pub(crate) async fn list(
-    shared: &Shared,
+    kv: &Kv,
     request: &v1::ListDeltasRequest,
 ) -> Result<v1::ListDeltasReply, Error> {
-    let node = shared.node()?;
-    let wanted = lookup::listed(shared, &request.keyspace).await?;
-    let directory = shared.catalog.current();
+    let node = kv.cluster.node()?;
+    let wanted = lookup::listed(&kv.replicas, &request.keyspace).await?;
+    let directory = kv.cluster.catalog.current();
     let name_of = |handle: &Replica| {
         let mut keyspaces = directory.keyspaces();
         let found = keyspaces.find(|keyspace| keyspace.id == handle.record.keyspace);
         found.map(|keyspace| keyspace.name.clone()).unwrap_or_default()
     };
-    let now_ms = now_ms(shared);
+    let now_ms = kv.streams.now_ms();
     let mut deltas = Vec::new();
-    for handle in shared.all_ranges() {
+    for handle in kv.replicas.all() {
         if wanted.is_some_and(|wanted| wanted != handle.record.keyspace) {
             continue;
         }
         let origins = handle.group.origins();
-        for OfOrigin { origin, count, first, bytes } in shared.streams().unfolded_of(handle.id()) {
-            let (held_back, by) = held_back(shared, &handle, origin, first);
+        for OfOrigin { origin, count, first, bytes } in kv.streams.unfolded_of(handle.id()) {
+            let (held_back, by) = held_back(kv, &handle, origin, first);
             let folded = origins.borrow().iter().find(|o| o.node == origin).map(|o| o.folded);
             deltas.push(v1::UnfoldedDeltas {
                 range_id: handle.id().0,
@@ -50,7 +48,7 @@ pub(crate) async fn list(
 
 /// Why what an origin took is not folded yet, and which nodes have to do with it.
 fn held_back(
-    shared: &Shared,
+    kv: &Kv,
     handle: &Replica,
     origin: NodeId,
     first: Timestamp,
@@ -66,13 +64,13 @@ fn held_back(
     }
     let Some(leader) = leadership.leader.map(|leader| leader.node) else {
         let voters = handle.group.voters().into_iter().map(|replica| replica.node);
-        return (HeldBack::NoLeader, voters.filter(|node| !is_live(shared, *node)).collect());
+        return (HeldBack::NoLeader, voters.filter(|node| !kv.cluster.is_live(*node)).collect());
     };
-    if !is_live(shared, leader) {
+    if !kv.cluster.is_live(leader) {
         return (HeldBack::LeaderSilent, vec![leader]);
     }
     let holders =
-        shared.streams().holders(handle.record.keyspace, handle.record.span.start(), origin, first);
+        kv.streams.holders(handle.record.keyspace, handle.record.span.start(), origin, first);
     match origin == leader || holders.contains(&leader) {
         true => (HeldBack::AtLeader, vec![leader]),
         false => (HeldBack::OnItsWay, vec![leader]),

@@ -1,35 +1,38 @@
 //! Where a range is, why there, and what would improve it.
 
-use latitude_placement::plan::{self, Explanation};
+use latitude_placement::plan;
+use latitude_placement::plan::Explanation;
 use latitude_rpc::pb::v1::{self, Heat};
 use latitude_types::{Error, NodeId, RangeId, Reason};
 
 use crate::admin::load::range_load;
+use crate::control::Control;
 use crate::control::loads::{Loads, why_no_split};
 use crate::control::planner::view::cluster;
-use crate::shared::Shared;
 
-pub(crate) async fn explain(shared: &Shared, id: RangeId) -> Result<v1::ExplainRangeReply, Error> {
-    shared.node()?;
-    let directory = shared.catalog.current();
+pub(crate) async fn explain(
+    control: &Control,
+    id: RangeId,
+) -> Result<v1::ExplainRangeReply, Error> {
+    let directory = control.cluster.catalog.current();
     let unknown = || Error::new(Reason::ArgumentInvalid, format!("there is no range {id}"));
     let record = directory.range(id).ok_or_else(unknown)?;
-    let loads = Loads::ask(shared).await;
+    let loads = Loads::ask(&control.kv).await;
     let range = range_load(&directory, record, &loads);
-    let cluster = cluster(shared, &directory, &loads);
+    let cluster = cluster(control, &directory, &loads);
     let Explanation { mut reasons, mut improvements } =
         plan::explain(&cluster, id, &range.keyspace).ok_or_else(unknown)?;
     if let Some(preferred) = record.voters.first().filter(|first| first.node.0 != range.leader) {
         reasons.push(format!("{} is to lead, once it answers and has caught up.", preferred.node));
     }
-    if !shared.config.rebalance || directory.is_paused() {
+    if !control.host.config.rebalance || directory.is_paused() {
         reasons.push("The rebalancer is off or paused, so nothing moves by itself.".into());
     }
-    let split = |state: &str| match why_no_split(shared, &directory, record, range.bytes) {
+    let split = |state: &str| match why_no_split(&control.host, &directory, record, range.bytes) {
         Some(why) => format!("It is {state}, and does not split: {why}."),
         None => format!("It is {state}: its leader splits it if a key divides it."),
     };
-    let is_large = id != RangeId::META && range.bytes > shared.config.thresholds.bytes;
+    let is_large = id != RangeId::META && range.bytes > control.host.config.thresholds.bytes;
     improvements.extend(is_large.then(|| split("large")));
     improvements.extend(match range.heat() {
         Heat::Unspecified => None,

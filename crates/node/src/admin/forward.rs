@@ -12,9 +12,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::liveness::is_live;
+use crate::cluster::Cluster;
+use crate::replica::Replicas;
 use crate::replica::proposer::not_leader;
-use crate::shared::Shared;
 
 /// Marks a request that a node has passed on. The node that gets it answers from what it knows, so that two nodes that
 /// each take the other for the leader do not pass it to and fro.
@@ -35,28 +35,28 @@ pub(crate) fn is_passed_on<T>(request: &Request<T>) -> bool {
 }
 
 /// The administration of another node.
-pub(crate) fn admin_of(shared: &Shared, node: NodeId) -> Result<AdminClient<Channel>, Error> {
-    let address = shared.peers().address_of(node).unwrap_or_default();
-    let channel = shared.peers().channel(&address);
+pub(crate) fn admin_of(cluster: &Cluster, node: NodeId) -> Result<AdminClient<Channel>, Error> {
+    let address = cluster.peers.address_of(node).unwrap_or_default();
+    let channel = cluster.peers.channel(&address);
     channel.map(AdminClient::new).map_err(|error| Error::new(Reason::Unreachable, error.0))
 }
 
 /// The nodes that may lead a range, the most likely first: the leader that the replica here knows, then live voters.
-pub(crate) fn likely_leaders(shared: &Shared, record: &RangeRecord) -> Vec<NodeId> {
-    let known = known_leader(shared, record).map(|leader| leader.node);
+pub(crate) fn likely_leaders(replicas: &Replicas, record: &RangeRecord) -> Vec<NodeId> {
+    let known = known_leader(replicas, record).map(|leader| leader.node);
     let voters = record.voters.iter().map(|voter| voter.node);
     let mut voters: Vec<_> = voters.filter(|node| Some(*node) != known).collect();
-    voters.sort_by_key(|node| !is_live(shared, *node));
+    voters.sort_by_key(|node| !replicas.cluster.is_live(*node));
     known.into_iter().chain(voters).collect()
 }
 
-fn known_leader(shared: &Shared, record: &RangeRecord) -> Option<ReplicaId> {
-    shared.range(record.id)?.group.leadership().leader
+fn known_leader(replicas: &Replicas, record: &RangeRecord) -> Option<ReplicaId> {
+    replicas.get(record.id)?.group.leadership().leader
 }
 
 /// Passes a call on to the leader of a range that is not led here, unless it was `passed_on` already.
 pub(crate) async fn at_leader<T, F>(
-    shared: &Shared,
+    replicas: &Replicas,
     record: &RangeRecord,
     passed_on: bool,
     call: impl Fn(NodeId) -> F,
@@ -64,13 +64,13 @@ pub(crate) async fn at_leader<T, F>(
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let (own, known) = (shared.node()?, known_leader(shared, record));
+    let (own, known) = (replicas.cluster.node()?, known_leader(replicas, record));
     let mut refusal = not_leader(record.id, known);
-    let is_electing = known.is_none() && shared.range(record.id).is_some();
+    let is_electing = known.is_none() && replicas.get(record.id).is_some();
     if passed_on || is_electing {
         return Err(refusal);
     }
-    for node in likely_leaders(shared, record).into_iter().filter(|node| *node != own) {
+    for node in likely_leaders(replicas, record).into_iter().filter(|node| *node != own) {
         match call(node).await {
             Err(error) if error.reason == Reason::NotLeader && !error.may_have_applied() => {
                 refusal = error
@@ -83,18 +83,18 @@ where
 
 /// Asks all other live nodes. Those that do not answer soon are left out.
 pub(crate) async fn ask_all<R, F>(
-    shared: &Shared,
+    cluster: &Cluster,
     ask: impl Fn(AdminClient<Channel>) -> F,
 ) -> Vec<R>
 where
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    let own = shared.node().ok();
-    let directory = shared.catalog.current();
+    let own = cluster.node().ok();
+    let directory = cluster.catalog.current();
     let others = directory.nodes().map(|node| node.id);
-    let others = others.filter(|node| Some(*node) != own && is_live(shared, *node));
+    let others = others.filter(|node| Some(*node) != own && cluster.is_live(*node));
     let answers = others.filter_map(|node| {
-        let admin = admin_of(shared, node).ok()?;
+        let admin = admin_of(cluster, node).ok()?;
         Some(timeout(ANSWER_WITHIN, ask(admin)))
     });
     let answers = join_all(answers.collect::<Vec<_>>()).await;

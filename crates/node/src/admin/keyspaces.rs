@@ -3,7 +3,6 @@
 mod placement;
 pub(crate) mod prefer;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,11 +20,11 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use self::placement::{nodes_with_load, place_on_live};
+use crate::cluster::Cluster;
 use crate::control::records::first_generation;
 use crate::kv::meta::{self, allocate, put_if_absent};
 use crate::kv::probe::wait_until_served;
-use crate::kv::{lookup, values};
-use crate::shared::Shared;
+use crate::kv::{Kv, lookup, values};
 
 /// How long an operator's command may take on the server.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,11 +35,10 @@ const NAME_LEN_MAX: usize = 64;
 const VALUE_LEN: (u32, u32) = (1 << 20, 8 << 20);
 
 pub(crate) async fn create_keyspace(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: v1::CreateKeyspaceRequest,
 ) -> Result<v1::CreateKeyspaceReply, Error> {
     let deadline = Instant::now() + PATIENCE;
-    shared.node()?;
     check_name(&request.name)?;
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
     let value_type = values::value_type_from_wire(request.r#type)?;
@@ -53,17 +51,17 @@ pub(crate) async fn create_keyspace(
         place => Policy::PerRegion(per_region_of_wire(place)?),
     };
     let learners = per_region_of_wire(&request.learners)?;
-    prefer::check(&request.prefer, &policy, &shared.catalog.current())?;
+    prefer::check(&request.prefer, &policy, &kv.cluster.catalog.current())?;
     // The freshest directory there is: another node may have just created one of the same name.
-    if shared.catalog.current().keyspace(&request.name, None).is_ok() {
+    if kv.cluster.catalog.current().keyspace(&request.name, None).is_ok() {
         return Err(exists(&request.name));
     }
-    let placed = place_on_live(shared, &policy, &learners, points.len() + 1).await?;
+    let placed = place_on_live(&kv.cluster, &policy, &learners, points.len() + 1).await?;
     // Numbers and ranges that no keyspace names are not in use: until it is published, nothing has happened.
     let nothing_yet = |error: Error| Error { outcome: Outcome::NotApplied, ..error };
-    let keyspace = allocate(shared, Counter::Keyspace, 1, deadline).await.map_err(nothing_yet)?;
+    let keyspace = allocate(kv, Counter::Keyspace, 1, deadline).await.map_err(nothing_yet)?;
     let keyspace = KeyspaceId(keyspace as u32);
-    let first = allocate(shared, Counter::Range, placed.len() as u64, deadline).await;
+    let first = allocate(kv, Counter::Range, placed.len() as u64, deadline).await;
     let first = first.map_err(nothing_yet)?;
     let mut ranges = Vec::with_capacity(placed.len());
     for (index, replicas) in placed.into_iter().enumerate() {
@@ -82,9 +80,11 @@ pub(crate) async fn create_keyspace(
             change: Change::default(),
         });
     }
-    try_join_all(ranges.iter().map(|range| {
-        put_if_absent(shared, directory_key::range(range.id), range.encode(), deadline)
-    }))
+    try_join_all(
+        ranges.iter().map(|range| {
+            put_if_absent(kv, directory_key::range(range.id), range.encode(), deadline)
+        }),
+    )
     .await
     .map_err(nothing_yet)?;
     let record = KeyspaceRecord {
@@ -99,21 +99,20 @@ pub(crate) async fn create_keyspace(
         log_only: request.log_only,
         value_len_max,
     };
-    let status = prefer::set(shared, &record, request.prefer, request.follow_readers).await;
+    let status = prefer::set(kv, &record, request.prefer, request.follow_readers).await;
     let status = v1::KeyspaceStatus { ranges: ranges.len() as u32, ..status.map_err(nothing_yet)? };
-    publish(shared, &record, deadline).await?;
-    let served = wait_until_served(shared, &record.name, deadline).await;
+    publish(kv, &record, deadline).await?;
+    let served = wait_until_served(kv, &record.name, deadline).await;
     served.map_err(|error| done_but("the keyspace is created, and not served yet", error))?;
     Ok(v1::CreateKeyspaceReply { keyspace: Some(status) })
 }
 
 /// Changes what a keyspace asks for. The planner moves replicas after it.
 pub(crate) async fn alter_keyspace(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: v1::AlterKeyspaceRequest,
 ) -> Result<v1::AlterKeyspaceReply, Error> {
-    shared.node()?;
-    let directory = meta::newest(shared, Instant::now()).await?;
+    let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.keyspace(&request.name, None)?;
     let mut changed = KeyspaceRecord::clone(known);
     if let Some(place) = request.place {
@@ -139,27 +138,27 @@ pub(crate) async fn alter_keyspace(
     prefer::check(preferred, &policy, &directory)?;
     if (&changed.place, &changed.learners) != (&known.place, &known.learners) {
         // What the nodes there are cannot give is refused, as when a keyspace is made.
-        place(&nodes_with_load(shared), &policy, &per_region(&changed.learners)?, 1)?;
+        place(&nodes_with_load(&kv.cluster), &policy, &per_region(&changed.learners)?, 1)?;
     }
     if changed != **known {
         let key = directory_key::keyspace(&known.name);
-        meta::swap(shared, &key, Some(known.encode()), changed.encode()).await?;
+        meta::swap(kv, &key, Some(known.encode()), changed.encode()).await?;
     }
-    let status = prefer::set(shared, &changed, request.prefer, request.follow_readers).await;
+    let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
     let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
     Ok(v1::AlterKeyspaceReply { keyspace: Some(status) })
 }
 
 pub(crate) async fn drop_keyspace(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: v1::DropKeyspaceRequest,
 ) -> Result<v1::DropKeyspaceReply, Error> {
     let deadline = Instant::now() + PATIENCE;
     if request.name == "default" {
         return Err(Error::new(Reason::ArgumentInvalid, "the keyspace \"default\" always exists"));
     }
-    lookup::keyspace(shared, &request.name).await?;
-    let directory = shared.catalog.current();
+    lookup::keyspace(&kv.replicas, &request.name).await?;
+    let directory = kv.cluster.catalog.current();
     let keyspace = directory.keyspace(&request.name, None)?;
     let dropped = KeyspaceRecord {
         state: KeyspaceState::Dropped,
@@ -171,7 +170,7 @@ pub(crate) async fn drop_keyspace(
         expected: Some(v1::compare_and_set::Expected::Value(keyspace.encode().into())),
         new_value: Some(dropped.encode().into()),
     });
-    match meta::execute_meta(shared, swap, deadline).await?.result {
+    match meta::execute_meta(kv, swap, deadline).await?.result {
         Some(v1::reply::Result::CompareAndSet(result)) if result.applied => {}
         _ => {
             return Err(Error::new(
@@ -184,29 +183,28 @@ pub(crate) async fn drop_keyspace(
     try_join_all(directory.ranges_in(keyspace.id, &KeySpan::all()).map(|range| {
         let key = Bytes::copy_from_slice(directory_key::range(range.id).as_bytes());
         let delete = v1::Delete { key, ..v1::Delete::default() };
-        meta::execute_meta(shared, v1::command::Operation::Delete(delete), deadline)
+        meta::execute_meta(kv, v1::command::Operation::Delete(delete), deadline)
     }))
     .await
     .map_err(|error| {
         done_but("the keyspace is dropped, and not all of its records are removed", error)
     })?;
-    prefer::forget(shared, keyspace.id).await;
+    prefer::forget(kv, keyspace.id).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
 
-pub(crate) fn list_keyspaces(shared: &Shared) -> Result<v1::ListKeyspacesReply, Error> {
-    shared.node()?;
-    let directory = shared.catalog.current();
+pub(crate) fn list_keyspaces(cluster: &Cluster) -> Result<v1::ListKeyspacesReply, Error> {
+    let directory = cluster.catalog.current();
     Ok(v1::ListKeyspacesReply {
         keyspaces: directory
             .keyspaces()
-            .map(|keyspace| keyspace_status(shared, keyspace))
+            .map(|keyspace| keyspace_status(cluster, keyspace))
             .collect(),
     })
 }
 
-pub(super) fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
-    let directory = shared.catalog.current();
+pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1::KeyspaceStatus {
+    let directory = cluster.catalog.current();
     let ranges = directory.ranges_in(record.id, &KeySpan::all()).count();
     v1::KeyspaceStatus {
         keyspace_id: record.id.0,
@@ -224,20 +222,15 @@ pub(super) fn keyspace_status(shared: &Shared, record: &KeyspaceRecord) -> v1::K
 }
 
 /// Writes a keyspace's record, unless one of that name is in use.
-async fn publish(
-    shared: &Arc<Shared>,
-    record: &KeyspaceRecord,
-    deadline: Instant,
-) -> Result<(), Error> {
+async fn publish(kv: &Kv, record: &KeyspaceRecord, deadline: Instant) -> Result<(), Error> {
     let key = directory_key::keyspace(&record.name);
-    if put_if_absent(shared, key.clone(), record.encode(), deadline).await? {
+    if put_if_absent(kv, key.clone(), record.encode(), deadline).await? {
         return Ok(());
     }
     // The name was used before; it may be taken if that keyspace was dropped.
     let wire_key = Bytes::copy_from_slice(key.as_bytes());
     let get = v1::command::Operation::Get(v1::Get { key: wire_key.clone() });
-    let Some(v1::reply::Result::Get(found)) =
-        meta::execute_meta(shared, get, deadline).await?.result
+    let Some(v1::reply::Result::Get(found)) = meta::execute_meta(kv, get, deadline).await?.result
     else {
         return Err(Error::new(Reason::Internal, "the meta range answered something else"));
     };
@@ -251,7 +244,7 @@ async fn publish(
         expected: Some(v1::compare_and_set::Expected::Value(old)),
         new_value: Some(record.encode().into()),
     });
-    match meta::execute_meta(shared, swap, deadline).await?.result {
+    match meta::execute_meta(kv, swap, deadline).await?.result {
         Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
         _ => Err(exists(&record.name)),
     }

@@ -12,23 +12,21 @@ use latitude_types::{Error, RangeId};
 use crate::admin::name_of_keyspace;
 use crate::auth::access::{Principal, may_see};
 use crate::control::loads::{Loads, add_traffic};
-use crate::kv::lookup;
-use crate::shared::Shared;
+use crate::kv::{Kv, lookup};
 
 /// The most ranges and keys in an answer, and how many if the request names no limit.
 const LISTED: (usize, usize) = (1000, 10);
 
 pub(crate) async fn answer(
-    shared: &Shared,
+    kv: &Kv,
     principal: &Principal,
     request: &v1::LoadRequest,
 ) -> Result<v1::LoadReply, Error> {
-    shared.node()?;
-    let wanted = lookup::listed(shared, &request.keyspace).await?;
-    let directory = shared.catalog.current();
+    let wanted = lookup::listed(&kv.replicas, &request.keyspace).await?;
+    let directory = kv.cluster.catalog.current();
     let is_wanted = |record: &RangeRecord| wanted.is_none_or(|wanted| record.keyspace == wanted);
     let limit = if request.limit == 0 { LISTED.1 } else { LISTED.0.min(request.limit as usize) };
-    let loads = Loads::ask(shared).await;
+    let loads = Loads::ask(kv).await;
     let mut ranges: Vec<_> = directory.ranges().filter(|record| is_wanted(record)).collect();
     ranges.sort_by_cached_key(|record| {
         let load = loads.ranges.get(&record.id);

@@ -1,7 +1,6 @@
 //! Starts, cancels and lists moves of replicas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::{Directory, Ending, Move, Placement, RangeRecord, Stage};
@@ -11,23 +10,24 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admin::forward::{ask_all, passed_on};
 use crate::admin::name_of_keyspace;
-use crate::cluster::liveness::{is_live, unheard};
+use crate::cluster::liveness::unheard;
+use crate::control::Control;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
+use crate::kv::Kv;
 use crate::kv::meta::{newest, write_record};
-use crate::shared::Shared;
 
 /// Begins to move a replica, and waits for the end if that is wanted.
 pub(crate) async fn move_replica(
-    shared: &Arc<Shared>,
+    control: &Control,
     request: v1::MoveReplicaRequest,
 ) -> Result<v1::MoveReplicaReply, Error> {
-    let own = shared.node()?;
+    let own = control.cluster.node()?;
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
     let (range, from, to) =
         (RangeId(request.range_id), NodeId(request.from_node), NodeId(request.to_node));
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
-    let mut directory = newest(shared, deadline).await?;
+    let mut directory = newest(&control.replicas, deadline).await?;
     let find = |directory: &Directory| {
         let record = directory.range(range).cloned();
         record.ok_or_else(|| invalid(format!("there is no range {range}")))
@@ -42,42 +42,44 @@ pub(crate) async fn move_replica(
         |noted: &Move| (noted.range, noted.from, noted.to) == (range, Some(from), Some(to));
     // A command that is repeated has the answer of the first.
     if !is_moved(&record) || !directory.moves().any(|noted| was_moved(&noted)) {
-        if !is_live(shared, to) {
+        if !control.cluster.is_live(to) {
             return Err(invalid(format!("{to} does not answer: choose another node")));
         }
-        if let Some(lost) = record.joining().filter(|new| !is_live(shared, new.node)) {
+        if let Some(lost) = record.joining().filter(|new| !control.cluster.is_live(new.node)) {
             // It would wait for that node for ever.
             let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
-            write_record(shared, &record, &cancelled).await?;
+            write_record(&control.kv, &record, &cancelled).await?;
             tracing::info!(%range, node = %lost.node, "a move to a silent node is taken back");
-            directory = newest(shared, deadline).await?;
+            directory = newest(&control.replicas, deadline).await?;
             record = find(&directory)?;
         }
         let next = replaced(&record, from, to).map_err(invalid)?;
-        let (level, oldest) = shared.peers().lowest_level(own);
+        let (level, oldest) = control.cluster.peers.lowest_level(own);
         if level == 0 {
             return Err(unheard(oldest));
         }
         let changed = record.begin(next, &directory, level);
         let changed = changed.map_err(|error| invalid(error.to_string()))?;
-        let bytes = Loads::ask(shared).await.bytes(range);
+        let bytes = Loads::ask(&control.kv).await.bytes(range);
         let (from, to) = (Some(from), Some(to));
         let why = Why { reason: "command".into(), from, to, bytes };
-        move_history::begin(shared, &record, &changed, why).await?;
-        newest(shared, deadline).await?;
+        move_history::begin(&control.kv, &record, &changed, why).await?;
+        newest(&control.replicas, deadline).await?;
     }
-    let ended = shared.catalog.wait_for(|directory| match directory.range(range) {
+    let ended = control.cluster.catalog.wait_for(|directory| match directory.range(range) {
         // Its keyspace was dropped.
         None => Some(true),
         Some(record) if !is_moved(record) => Some(false),
         Some(record) => waits_for(record).is_none().then_some(true),
     });
     let done = timeout_at(deadline, ended).await.unwrap_or(false);
-    if !done && shared.catalog.current().range(range).is_some_and(|record| !is_moved(record)) {
+    if !done
+        && control.cluster.catalog.current().range(range).is_some_and(|record| !is_moved(record))
+    {
         return Err(invalid(format!("the move of {range} was cancelled")));
     }
-    let waits_for = match waits_for(&*find(&shared.catalog.current())?) {
-        Some(known) => progress(shared).await.remove(&range).unwrap_or(known),
+    let waits_for = match waits_for(&*find(&control.cluster.catalog.current())?) {
+        Some(known) => progress(control).await.remove(&range).unwrap_or(known),
         None => String::new(),
     };
     Ok(v1::MoveReplicaReply { done, waits_for })
@@ -85,13 +87,12 @@ pub(crate) async fn move_replica(
 
 /// Takes back the change that is under way.
 pub(crate) async fn cancel(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: &v1::CancelMoveRequest,
 ) -> Result<v1::CancelMoveReply, Error> {
-    shared.node()?;
     let range = RangeId(request.range_id);
     let invalid = |message: String| Error::new(Reason::ArgumentInvalid, message);
-    let directory = newest(shared, Instant::now()).await?;
+    let directory = newest(&kv.replicas, Instant::now()).await?;
     let record = directory.range(range);
     let record = record.ok_or_else(|| invalid(format!("there is no range {range}")))?;
     if let (None, [old, ..]) = (record.next(), record.leaving()) {
@@ -106,17 +107,16 @@ pub(crate) async fn cancel(
         )));
     }
     let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
-    write_record(shared, record, &cancelled).await?;
+    write_record(kv, record, &cancelled).await?;
     tracing::info!(%range, "a move is taken back");
     Ok(v1::CancelMoveReply {})
 }
 
 /// The changes that are under way, and the last that have ended. `passed_on`: another node wants to know how far those
 /// are whose ranges this one leads.
-pub(crate) async fn list(shared: &Shared, passed_on: bool) -> Result<v1::ListMovesReply, Error> {
-    shared.node()?;
+pub(crate) async fn list(control: &Control, passed_on: bool) -> Result<v1::ListMovesReply, Error> {
     if passed_on {
-        let told = shared.progress.lock().clone();
+        let told = control.progress.lock().clone();
         let moves = told.into_iter().map(|(range, progress)| v1::MoveStatus {
             range_id: range.0,
             progress,
@@ -124,19 +124,19 @@ pub(crate) async fn list(shared: &Shared, passed_on: bool) -> Result<v1::ListMov
         });
         return Ok(v1::ListMovesReply { moves: moves.collect(), ..v1::ListMovesReply::default() });
     }
-    let directory = shared.catalog.current();
+    let directory = control.cluster.catalog.current();
     let mut moves: Vec<_> = directory.moves().collect();
     moves.sort_by_key(|noted| noted.began_ms);
     let is_over = |noted: &Move| matches!(stage(&directory, noted), Stage::Ended(_));
     let progress = match moves.iter().all(is_over) {
         true => BTreeMap::new(),
-        false => progress(shared).await,
+        false => progress(control).await,
     };
     let moves = moves.iter().filter_map(|noted| status(&directory, noted, &progress));
     Ok(v1::ListMovesReply {
         moves: moves.collect(),
         paused: directory.is_paused(),
-        now_unix_ms: move_history::now_ms(shared),
+        now_unix_ms: move_history::now_ms(&control.host),
     })
 }
 
@@ -145,12 +145,14 @@ fn stage(directory: &Directory, noted: &Move) -> Stage {
 }
 
 /// What the leaders of ranges whose replicas change say that these wait for.
-async fn progress(shared: &Shared) -> BTreeMap<RangeId, String> {
+async fn progress(control: &Control) -> BTreeMap<RangeId, String> {
     let request = || passed_on(v1::ListMovesRequest {});
-    let told = ask_all(shared, |mut admin| async move { admin.list_moves(request()).await }).await;
+    let told =
+        ask_all(&control.cluster, |mut admin| async move { admin.list_moves(request()).await })
+            .await;
     let told = told.into_iter().flat_map(|reply| reply.moves);
     let mut progress: BTreeMap<_, _> = told.map(|of| (RangeId(of.range_id), of.progress)).collect();
-    progress.extend(shared.progress.lock().clone());
+    progress.extend(control.progress.lock().clone());
     progress
 }
 

@@ -12,11 +12,10 @@ use latitude_types::{Error, NodeId, Outcome, RangeId, Reason, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin::forward::{admin_of, at_leader, passed_on};
-use crate::cluster::liveness::is_live;
-use crate::kv::lookup;
+use crate::cluster::Cluster;
+use crate::kv::{Kv, lookup};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
-use crate::shared::Shared;
 
 /// How long a command waits unless it says.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -27,27 +26,27 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The origins of the ranges that have replicas here.
 pub(crate) async fn list(
-    shared: &Shared,
+    kv: &Kv,
     request: &v1::ListOriginsRequest,
 ) -> Result<v1::ListOriginsReply, Error> {
-    let node = shared.node()?;
-    let wanted = lookup::listed(shared, &request.keyspace).await?;
+    let node = kv.cluster.node()?;
+    let wanted = lookup::listed(&kv.replicas, &request.keyspace).await?;
     let mut origins = Vec::new();
-    for handle in shared.all_ranges() {
+    for handle in kv.replicas.all() {
         if wanted.is_none_or(|wanted| wanted == handle.record.keyspace) {
             let known = Arc::clone(&handle.group.origins().borrow());
-            origins.extend(known.iter().map(|origin| status(shared, &handle, origin)));
+            origins.extend(known.iter().map(|origin| status(kv, &handle, origin)));
         }
     }
     Ok(v1::ListOriginsReply { node: node.0, origins })
 }
 
-fn status(shared: &Shared, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
-    let directory = shared.catalog.current();
+fn status(kv: &Kv, handle: &Replica, origin: &Origin) -> v1::OriginStatus {
+    let directory = kv.cluster.catalog.current();
     let keyspace = directory.keyspaces().find(|of| of.id == handle.record.keyspace);
     // The hybrid clock of a node at rest stands still.
-    let now_ms = Timestamp::from_unix_ms(shared.clock.hybrid().physical_us() / 1000).ms();
-    let said = || shared.streams().stopped_at(handle.id(), origin.admission());
+    let now_ms = Timestamp::from_unix_ms(kv.host.clock.hybrid().physical_us() / 1000).ms();
+    let said = || kv.streams.stopped_at(handle.id(), origin.admission());
     let state = match origin.state {
         OriginState::Active => v1::OriginState::Active,
         OriginState::Sealing => v1::OriginState::Sealing,
@@ -63,17 +62,16 @@ fn status(shared: &Shared, handle: &Replica, origin: &Origin) -> v1::OriginStatu
         folded_age_ms: now_ms.saturating_sub(origin.folded.ms()),
         last: origin.last.or_else(said).map(|last| last.0),
         applied_index: handle.group.applied_position().0.index,
-        live: is_live(shared, origin.node),
+        live: kv.cluster.is_live(origin.node),
     }
 }
 
 /// Has an origin sealed or admitted again, at the range's leader; passed on to it, once, if that is elsewhere.
 pub(crate) async fn set(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: v1::SetOriginRequest,
     passed_on: bool,
 ) -> Result<v1::SetOriginReply, Error> {
-    shared.node()?;
     let patience = match request.timeout_ms {
         0 => PATIENCE,
         ms => Duration::from_millis(ms.into()),
@@ -88,16 +86,16 @@ pub(crate) async fn set(
         _ => return Err(invalid("an origin can be made active or sealed".into())),
     };
     loop {
-        let directory = shared.catalog.current();
+        let directory = kv.cluster.catalog.current();
         let record = directory.range(range);
         let record = record.ok_or_else(|| invalid(format!("there is no range {range}")))?;
-        let handle = shared.range(range);
+        let handle = kv.replicas.get(range);
         let leading = handle.as_ref().filter(|h| h.group.leadership().token.is_some());
         let attempt = match leading {
-            Some(handle) => lead(shared, handle, NodeId(request.node), wanted, deadline).await,
+            Some(handle) => lead(kv, handle, NodeId(request.node), wanted, deadline).await,
             None => {
-                at_leader(shared, record, passed_on, |node| {
-                    pass_on(shared, node, request, deadline)
+                at_leader(&kv.replicas, record, passed_on, |node| {
+                    pass_on(&kv.cluster, node, request, deadline)
                 })
                 .await
             }
@@ -123,7 +121,7 @@ pub(crate) async fn set(
 
 /// At the leader: proposes what there is to propose, and waits for the rest.
 async fn lead(
-    shared: &Shared,
+    kv: &Kv,
     handle: &Replica,
     node: NodeId,
     wanted: OriginState,
@@ -139,7 +137,7 @@ async fn lead(
             return Err(Error::new(Reason::ArgumentInvalid, message));
         };
         let change = match (origin.state, wanted) {
-            (state, wanted) if state == wanted => return Ok(status(shared, handle, &origin)),
+            (state, wanted) if state == wanted => return Ok(status(kv, handle, &origin)),
             (OriginState::Active, _) => Some(Body::Seal(origin.admission())),
             (OriginState::Sealed, _) => Some(Body::AdmitAgain(origin.admission())),
             // First all that it took is folded.
@@ -159,7 +157,7 @@ async fn lead(
             return Err(may_have(proposed, not_leader(range, leadership.leader)));
         }
         if Instant::now() >= deadline {
-            return Err(pending(shared, handle, &origin));
+            return Err(pending(kv, handle, &origin));
         }
         drop(timeout(LOOK_EVERY, origins.changed()).await);
     }
@@ -171,11 +169,11 @@ fn may_have(happened: bool, error: Error) -> Error {
 }
 
 /// The error of a command whose time is up, with the nodes that it waited for.
-fn pending(shared: &Shared, handle: &Replica, origin: &Origin) -> Error {
+fn pending(kv: &Kv, handle: &Replica, origin: &Origin) -> Error {
     let (node, range) = (origin.node, handle.id());
-    let why = match shared.streams().stopped_at(range, origin.admission()) {
+    let why = match kv.streams.stopped_at(range, origin.admission()) {
         Some(at) => format!("what it took up to {at} is not in the log yet"),
-        None if is_live(shared, node) => "it has not said that it has stopped".into(),
+        None if kv.cluster.is_live(node) => "it has not said that it has stopped".into(),
         None => "it is not heard from".into(),
     };
     let message = format!(
@@ -185,14 +183,14 @@ fn pending(shared: &Shared, handle: &Replica, origin: &Origin) -> Error {
 }
 
 async fn pass_on(
-    shared: &Shared,
+    cluster: &Cluster,
     target: NodeId,
     request: v1::SetOriginRequest,
     deadline: Instant,
 ) -> Result<v1::OriginStatus, Error> {
     let left = deadline.saturating_duration_since(Instant::now() + ON_THE_WAY);
     let unreachable = |message: String| Error::unknown(Reason::Unreachable, message);
-    let mut admin = admin_of(shared, target)?;
+    let mut admin = admin_of(cluster, target)?;
     let timeout_ms = left.as_millis().clamp(1, u128::from(u32::MAX)) as u32;
     let request = passed_on(v1::SetOriginRequest { timeout_ms, ..request });
     // It may fall silent while it waits.

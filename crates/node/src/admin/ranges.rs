@@ -1,7 +1,6 @@
 //! Lists ranges, splits them and transfers their leaderships.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use latitude_directory::RangeRecord;
@@ -11,25 +10,24 @@ use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
 use tokio::time::Instant;
 
 use crate::admin::forward::{self, ask_all, passed_on};
-use crate::cluster::liveness;
+use crate::cluster::Cluster;
 use crate::control::split::split;
 use crate::kv::lookup::{self, DEFAULT};
-use crate::kv::meta;
 use crate::kv::router::find_range;
-use crate::replica::catalog_sync;
+use crate::kv::{Kv, meta};
+use crate::replica::Replicas;
 use crate::replica::handle::no_quorum;
-use crate::shared::Shared;
 
 /// The ranges that keys are cut into. `passed_on`: another node asks, which has no replica of some.
 pub(crate) async fn list(
-    shared: &Shared,
+    replicas: &Replicas,
     request: v1::ListRangesRequest,
     passed_on: bool,
 ) -> Result<v1::ListRangesReply, Error> {
-    let mut reply = known_here(shared, &request).await?;
+    let mut reply = known_here(replicas, &request).await?;
     let is_unknown = |range: &v1::RangeStatus| range.leader == 0;
     if !passed_on && reply.ranges.iter().any(is_unknown) {
-        let told = ask_others(shared, &request).await;
+        let told = ask_others(&replicas.cluster, &request).await;
         for range in reply.ranges.iter_mut().filter(|range| is_unknown(range)) {
             // The latest term that a node has seen.
             if let Some((term, leader)) = told.get(&range.range_id) {
@@ -41,9 +39,13 @@ pub(crate) async fn list(
 }
 
 /// By range: its term and leader, as other nodes know them.
-async fn ask_others(shared: &Shared, request: &v1::ListRangesRequest) -> BTreeMap<u64, (u64, u32)> {
+async fn ask_others(
+    cluster: &Cluster,
+    request: &v1::ListRangesRequest,
+) -> BTreeMap<u64, (u64, u32)> {
     let request = || passed_on(request.clone());
-    let told = ask_all(shared, |mut admin| async move { admin.list_ranges(request()).await }).await;
+    let told =
+        ask_all(cluster, |mut admin| async move { admin.list_ranges(request()).await }).await;
     let mut leaders = BTreeMap::new();
     for range in told.into_iter().flat_map(|reply| reply.ranges).filter(|range| range.leader != 0) {
         let known: &mut (u64, u32) = leaders.entry(range.range_id).or_default();
@@ -53,20 +55,19 @@ async fn ask_others(shared: &Shared, request: &v1::ListRangesRequest) -> BTreeMa
 }
 
 async fn known_here(
-    shared: &Shared,
+    replicas: &Replicas,
     request: &v1::ListRangesRequest,
 ) -> Result<v1::ListRangesReply, Error> {
-    shared.node()?;
     // Every whole directory has this keyspace. A node that has just started would list only the meta range.
-    lookup::keyspace(shared, DEFAULT).await?;
-    let wanted = lookup::listed(shared, &request.keyspace).await?;
-    let directory = shared.catalog.current();
+    lookup::keyspace(replicas, DEFAULT).await?;
+    let wanted = lookup::listed(replicas, &request.keyspace).await?;
+    let directory = replicas.cluster.catalog.current();
     let names: BTreeMap<_, _> =
         directory.keyspaces().map(|keyspace| (keyspace.id, keyspace.name.clone())).collect();
     let ranges =
         directory.ranges().filter(|range| wanted.is_none_or(|wanted| range.keyspace == wanted));
     let statuses = ranges.map(|range| {
-        let here = shared.range(range.id);
+        let here = replicas.get(range.id);
         let leadership = here.as_ref().map(|handle| handle.group.leadership()).unwrap_or_default();
         v1::RangeStatus {
             range_id: range.id.0,
@@ -92,18 +93,17 @@ async fn known_here(
 
 /// Answers an operator, here or at the range's leader.
 pub(crate) async fn split_range(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: &v1::SplitRangeRequest,
     passed_on: bool,
 ) -> Result<v1::SplitRangeReply, Error> {
-    shared.node()?;
     let at = Key::new(&request.key)?;
-    if !catalog_sync::refresh(shared).await {
-        let meta = shared.catalog.current().range(RangeId::META).cloned();
-        meta.iter().try_for_each(|meta| check_quorum(shared, meta))?;
-        meta::newest(shared, Instant::now()).await?;
+    if !kv.replicas.refresh_catalog().await {
+        let meta = kv.cluster.catalog.current().range(RangeId::META).cloned();
+        meta.iter().try_for_each(|meta| check_quorum(&kv.cluster, meta))?;
+        meta::newest(&kv.replicas, Instant::now()).await?;
     }
-    let directory = shared.catalog.current();
+    let directory = kv.cluster.catalog.current();
     let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     let keyspace = directory.keyspace(name, None)?;
     let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;
@@ -116,24 +116,25 @@ pub(crate) async fn split_range(
     if left.id != right.id {
         return Ok(reply(right.id, false));
     }
-    check_quorum(shared, &left)?;
-    if shared.range(left.id).is_some_and(|handle| handle.leads()) {
-        return Ok(reply(Box::pin(split(shared, left.id, at)).await?, true));
+    check_quorum(&kv.cluster, &left)?;
+    if kv.replicas.get(left.id).is_some_and(|handle| handle.leads()) {
+        return Ok(reply(Box::pin(split(kv, left.id, at)).await?, true));
     }
     let pass_on = |node| async move {
-        let reply =
-            forward::admin_of(shared, node)?.split_range(forward::passed_on(request.clone())).await;
+        let reply = forward::admin_of(&kv.cluster, node)?
+            .split_range(forward::passed_on(request.clone()))
+            .await;
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
-    let reply = forward::at_leader(shared, &left, passed_on, pass_on).await?;
+    let reply = forward::at_leader(&kv.replicas, &left, passed_on, pass_on).await?;
     // The operator's next question to this node must find the new range.
-    catalog_sync::refresh(shared).await;
+    kv.replicas.refresh_catalog().await;
     Ok(reply)
 }
 
 /// Names the silent voters of a range that has no quorum without them.
-fn check_quorum(shared: &Shared, record: &RangeRecord) -> Result<(), Error> {
-    let silent = liveness::silent(shared, &record.voters);
+fn check_quorum(cluster: &Cluster, record: &RangeRecord) -> Result<(), Error> {
+    let silent = cluster.silent_nodes(&record.voters);
     match silent.len() * 2 < record.voters.len() {
         true => Ok(()),
         false => Err(no_quorum(record.id, record.voters.len(), silent)),
@@ -142,13 +143,13 @@ fn check_quorum(shared: &Shared, record: &RangeRecord) -> Result<(), Error> {
 
 /// Hands a range to another of its nodes; passed on, once, to the leader if that is elsewhere.
 pub(crate) async fn transfer_leader(
-    shared: &Arc<Shared>,
+    replicas: &Replicas,
     request: v1::TransferLeaderRequest,
     passed_on: bool,
 ) -> Result<v1::TransferLeaderReply, Error> {
-    let own = shared.node()?;
+    let own = replicas.cluster.node()?;
     let range = RangeId(request.range_id);
-    let directory = shared.catalog.current();
+    let directory = replicas.cluster.catalog.current();
     let record = directory.range(range);
     let record = record
         .ok_or_else(|| Error::new(Reason::ArgumentInvalid, format!("there is no range {range}")))?;
@@ -159,7 +160,7 @@ pub(crate) async fn transfer_leader(
             format!("{to} holds no replica of range {range}"),
         ));
     }
-    let handle = shared.range(range);
+    let handle = replicas.get(range);
     let leader = handle.as_ref().and_then(|handle| handle.group.leadership().leader);
     match (handle, leader) {
         (Some(handle), Some(leader)) if leader.node == own => {
@@ -172,12 +173,12 @@ pub(crate) async fn transfer_leader(
         }
         _ => {
             let pass_on = |node| async move {
-                let reply = forward::admin_of(shared, node)?
+                let reply = forward::admin_of(&replicas.cluster, node)?
                     .transfer_leader(forward::passed_on(request))
                     .await;
                 reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
             };
-            forward::at_leader(shared, record, passed_on, pass_on).await
+            forward::at_leader(replicas, record, passed_on, pass_on).await
         }
     }
 }

@@ -1,23 +1,21 @@
 //! Previews the planner's moves, and pauses or resumes the rebalancer.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::{Directory, key as directory_key};
-use latitude_placement::plan::{
-    self, Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview,
-};
+use latitude_placement::plan;
+use latitude_placement::plan::{Action, Blocked, Cluster, Health, Limits, Node, Proposal, preview};
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, NodeId, RangeId};
 
 use crate::admin::{invalid, name_of_keyspace};
-use crate::cluster::liveness::is_live;
+use crate::control::Control;
 use crate::control::loads::Loads;
 use crate::control::planner::LOOK_EVERY;
 use crate::control::planner::view::cluster;
-use crate::kv::meta;
-use crate::shared::Shared;
+use crate::kv::{Kv, meta};
+use crate::replica::Replicas;
 
 /// What a move takes besides its bytes: elections, admissions, and the leave of the old replica.
 const MOVE_TAKES: Duration = Duration::from_secs(5);
@@ -26,12 +24,11 @@ const JOIN_MAX: u32 = 1_000;
 
 /// Answers what would move, now or if nodes came and left.
 pub(crate) async fn answer(
-    shared: &Shared,
+    control: &Control,
     request: &v1::PlanRequest,
 ) -> Result<v1::PlanReply, Error> {
-    shared.node()?;
-    let directory = shared.catalog.current();
-    let mut cluster = cluster(shared, &directory, &Loads::ask(shared).await);
+    let directory = control.cluster.catalog.current();
+    let mut cluster = cluster(control, &directory, &Loads::ask(&control.kv).await);
     let new_nodes = join(&mut cluster, &directory, &request.join)?;
     for node in request.decommission.iter().map(|node| NodeId(*node)) {
         let leaving = cluster.nodes.get_mut(&node);
@@ -41,7 +38,7 @@ pub(crate) async fn answer(
     // What has just changed rests for a moment, and moves all the same.
     cluster.ranges.values_mut().for_each(|range| range.rests = false);
     let mut stuck = stuck_removals(&cluster, &directory);
-    if let Some(old) = outdated_planner(shared, &directory) {
+    if let Some(old) = outdated_planner(&control.replicas, &directory) {
         for (id, range) in cluster.ranges.iter_mut().filter(|(_, range)| !range.damaged.is_empty())
         {
             range.damaged.clear();
@@ -53,7 +50,7 @@ pub(crate) async fn answer(
         }
     }
     let plan = preview(cluster, &Limits::default());
-    let rate = shared.config.snapshots.bytes_per_second.max(1);
+    let rate = control.host.config.snapshots.bytes_per_second.max(1);
     let keyspace = |range: RangeId| name_of_keyspace(&directory, range);
     let blocked = plan.blocked.iter().chain(&stuck).map(|one| v1::BlockedMove {
         range_id: one.range.0,
@@ -70,13 +67,14 @@ pub(crate) async fn answer(
 }
 
 /// The leader of the meta range, if it runs a version that does not learn of damaged replicas.
-fn outdated_planner(shared: &Shared, directory: &Directory) -> Option<NodeId> {
-    let leader = match shared.range(RangeId::META) {
+fn outdated_planner(replicas: &Replicas, directory: &Directory) -> Option<NodeId> {
+    let leader = match replicas.get(RangeId::META) {
         Some(meta) => meta.group.leadership().leader?.node,
         None => directory.range(RangeId::META)?.voters.first()?.node,
     };
-    let is_old = is_live(shared, leader) && !shared.peers().state(leader).reports_health;
-    (is_old && shared.node() != Ok(leader)).then_some(leader)
+    let is_old =
+        replicas.cluster.is_live(leader) && !replicas.cluster.peers.state(leader).reports_health;
+    (is_old && replicas.cluster.node() != Ok(leader)).then_some(leader)
 }
 
 /// The removals of replicas that wait for a node which is down. The old replica must seal itself, and every member
@@ -159,11 +157,10 @@ fn to_wire(proposal: &Proposal, keyspace: String) -> Option<v1::PlannedMove> {
 
 /// Has the rebalancer pause, or go on.
 pub(crate) async fn set_rebalancer(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: &v1::SetRebalancerRequest,
 ) -> Result<v1::SetRebalancerReply, Error> {
-    shared.node()?;
     let paused = request.paused.to_string();
-    meta::put(shared, &directory_key::paused(), paused.into()).await?;
+    meta::put(kv, &directory_key::paused(), paused.into()).await?;
     Ok(v1::SetRebalancerReply {})
 }

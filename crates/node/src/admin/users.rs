@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use latitude_directory::{ANONYMOUS, Directory, ROOT, Right, Role, User, key};
 use latitude_rpc::pb::v1;
@@ -13,10 +12,10 @@ use tokio::time::Instant;
 
 use crate::admin::forward::ask_all;
 use crate::admin::invalid;
+use crate::auth::Auth;
 use crate::auth::login::{token_hash, token_id};
-use crate::kv::meta;
-use crate::replica::catalog_sync;
-use crate::shared::Shared;
+use crate::kv::{Kv, meta};
+use crate::replica::Replicas;
 
 const NAME_LEN_MAX: usize = 64;
 const PASSWORD_LEN: RangeInclusive<usize> = 8..=256;
@@ -32,10 +31,10 @@ fn name_of_nodes(name: &str) -> Error {
 
 /// Makes, changes or removes a user.
 pub(crate) async fn set_user(
-    shared: &Arc<Shared>,
+    auth: &Auth,
+    kv: &Kv,
     request: v1::SetUserRequest,
 ) -> Result<v1::SetUserReply, Error> {
-    shared.node()?;
     let (change, name) = (request.change(), request.name.clone());
     check_name(&name)?;
     if name == ROOT {
@@ -43,7 +42,7 @@ pub(crate) async fn set_user(
             "{ROOT:?} may do everything, and logs in with its certificate only"
         )));
     }
-    let directory = meta::newest(shared, Instant::now()).await?;
+    let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.users().user(&name);
     let missing = || {
         invalid(format!(
@@ -53,7 +52,7 @@ pub(crate) async fn set_user(
     let mut user = match (change, known) {
         (Change::Unspecified, _) => return Err(invalid("say what is to change".into())),
         (Change::Create, Some(_)) => return Err(invalid(format!("user {name:?} exists"))),
-        (Change::Create, None) if name == shared.net.node_name() => {
+        (Change::Create, None) if name == kv.host.net.node_name() => {
             return Err(name_of_nodes(&name));
         }
         (Change::Create, None) => User {
@@ -66,14 +65,14 @@ pub(crate) async fn set_user(
         (_, Some(known)) => known.clone(),
     };
     if change == Change::Remove {
-        meta::delete(shared, &key::user(&name)).await?;
-        spread(shared).await;
+        meta::delete(kv, &key::user(&name)).await?;
+        spread(&kv.replicas).await;
         return Ok(v1::SetUserReply::default());
     }
     if change == Change::Alter && !request.roles.is_empty() {
         return Err(invalid("roles are granted or revoked, not altered".into()));
     }
-    let token = set_credentials(shared, &directory, &mut user, &request).await?;
+    let token = set_credentials(auth, &directory, &mut user, &request).await?;
     for (limit, wire) in
         [(&mut user.operations, request.operations), (&mut user.bytes, request.bytes)]
     {
@@ -94,14 +93,14 @@ pub(crate) async fn set_user(
             )));
         }
     }
-    write_user(shared, known, &user).await?;
-    spread(shared).await;
+    write_user(kv, known, &user).await?;
+    spread(&kv.replicas).await;
     Ok(v1::SetUserReply { user: Some(user_to_wire(&user)), token: token.unwrap_or_default() })
 }
 
 /// Changes how a user logs in. Returns its new token, if it gets one.
 async fn set_credentials(
-    shared: &Shared,
+    auth: &Auth,
     directory: &Directory,
     user: &mut User,
     request: &v1::SetUserRequest,
@@ -118,7 +117,7 @@ async fn set_credentials(
                 "a subject has at most {SUBJECT_LEN_MAX} bytes, and is not {ROOT:?}"
             )));
         }
-        if subject == shared.net.node_name() {
+        if subject == auth.host.net.node_name() {
             return Err(name_of_nodes(subject));
         }
         user.cert_subject = Some(subject.clone()).filter(|subject| !subject.is_empty());
@@ -134,7 +133,7 @@ async fn set_credentials(
         None => {}
         Some("") => user.password = None,
         Some(new) if PASSWORD_LEN.contains(&new.chars().count()) => {
-            user.password = Some(shared.logins.hash(new.to_owned()).await?);
+            user.password = Some(auth.logins.hash(new.to_owned()).await?);
         }
         Some(_) => {
             let (least, most) = PASSWORD_LEN.into_inner();
@@ -148,7 +147,7 @@ async fn set_credentials(
             format!("user {name:?} has no token with this id: see `latitude admin user list`");
         user.tokens.remove(at.ok_or_else(|| invalid(message))?);
     }
-    let token = new_token.then(|| shared.logins.new_token());
+    let token = new_token.then(|| auth.logins.new_token());
     user.tokens.extend(token.as_deref().map(token_hash));
     if user.tokens.len() > TOKENS_MAX {
         return Err(invalid(format!(
@@ -159,38 +158,38 @@ async fn set_credentials(
 }
 
 /// Waits until the nodes that answer know a change, so that it holds when the operator's command ends.
-async fn spread(shared: &Shared) {
-    let others =
-        ask_all(shared, |mut admin| async move { admin.list_users(v1::ListUsersRequest {}).await });
-    futures::join!(learn(shared), others);
+async fn spread(replicas: &Replicas) {
+    let others = ask_all(&replicas.cluster, |mut admin| async move {
+        admin.list_users(v1::ListUsersRequest {}).await
+    });
+    futures::join!(learn(replicas), others);
 }
 
 /// Learns the newest users, durably: entries are applied without a sync, and a node that restarts while it is cut off
 /// would not know that they were committed.
-async fn learn(shared: &Shared) {
-    catalog_sync::refresh(shared).await;
+async fn learn(replicas: &Replicas) {
+    replicas.refresh_catalog().await;
     // A failed sync stops the node.
-    let _ = shared.committer.durable().await;
+    let _ = replicas.host.committer.durable().await;
 }
 
 /// Makes or removes a role.
 pub(crate) async fn set_role(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     request: v1::SetRoleRequest,
 ) -> Result<v1::SetRoleReply, Error> {
-    shared.node()?;
     let wire = request.role.ok_or_else(|| invalid("name the role".into()))?;
     check_name(&wire.name)?;
-    let directory = meta::newest(shared, Instant::now()).await?;
+    let directory = meta::newest(&kv.replicas, Instant::now()).await?;
     let known = directory.users().role(&wire.name);
     if request.remove {
         if known.is_none() {
             return Err(invalid(format!("there is no role {:?}", wire.name)));
         }
         // First, so that it allows nothing from now on.
-        meta::delete(shared, &key::role(&wire.name)).await?;
-        take_away(shared, &directory, &wire.name).await?;
-        spread(shared).await;
+        meta::delete(kv, &key::role(&wire.name)).await?;
+        take_away(kv, &directory, &wire.name).await?;
+        spread(&kv.replicas).await;
         return Ok(v1::SetRoleReply {});
     }
     if known.is_some() && !request.replace {
@@ -202,35 +201,34 @@ pub(crate) async fn set_role(
     let role = role_from_wire(wire)?;
     if known.is_none() {
         // A removal that did not finish has left its name with users.
-        take_away(shared, &directory, &role.name).await?;
+        take_away(kv, &directory, &role.name).await?;
     }
-    meta::swap(shared, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
-    spread(shared).await;
+    meta::swap(kv, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
+    spread(&kv.replicas).await;
     Ok(v1::SetRoleReply {})
 }
 
 /// Takes a role from every user that has it.
-async fn take_away(shared: &Arc<Shared>, directory: &Directory, role: &str) -> Result<(), Error> {
+async fn take_away(kv: &Kv, directory: &Directory, role: &str) -> Result<(), Error> {
     for user in directory.users().users().filter(|user| user.roles.contains(role)) {
         let mut changed = user.clone();
         changed.roles.remove(role);
-        write_user(shared, Some(user), &changed).await?;
+        write_user(kv, Some(user), &changed).await?;
     }
     Ok(())
 }
 
-async fn write_user(shared: &Arc<Shared>, known: Option<&User>, user: &User) -> Result<(), Error> {
+async fn write_user(kv: &Kv, known: Option<&User>, user: &User) -> Result<(), Error> {
     if known == Some(user) {
         return Ok(());
     }
-    meta::swap(shared, &key::user(&user.name), known.map(User::encode), user.encode()).await
+    meta::swap(kv, &key::user(&user.name), known.map(User::encode), user.encode()).await
 }
 
 /// Every user and every role: the newest, if the meta range answers.
-pub(crate) async fn list(shared: &Shared) -> Result<v1::ListUsersReply, Error> {
-    shared.node()?;
-    learn(shared).await;
-    let directory = shared.catalog.current();
+pub(crate) async fn list(replicas: &Replicas) -> Result<v1::ListUsersReply, Error> {
+    learn(replicas).await;
+    let directory = replicas.cluster.catalog.current();
     let users = directory.users();
     Ok(v1::ListUsersReply {
         users: users.users().map(user_to_wire).collect(),

@@ -22,17 +22,16 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use futures::task::AtomicWaker;
-use latitude_rpc::net::{self, Identity, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
+use latitude_rpc::net::{self, Incoming, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use latitude_types::{Error, Reason};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::api::backpressure::{Room, Unsent};
-use crate::auth::login::Remembered;
+use crate::auth::access::Remote;
 
 /// One seat in so many is for other nodes only.
 const PEERS_SHARE: usize = 4;
@@ -42,7 +41,7 @@ const SILENCE_MAX: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOU
 /// After a connection could not be accepted, the next one is waited for.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// While too much waits to be sent, connections that take nothing of it are looked for so often.
-const STUCK_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const STUCK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a person is told that there are too many.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -78,9 +77,7 @@ pub(crate) struct Connection(Arc<State>);
 
 struct State {
     number: u64,
-    opener: Identity,
-    from: Arc<str>,
-    password: Remembered,
+    remote: Remote,
     /// Set with the first request that needs one. That of a client is counted.
     seat: OnceLock<Option<OwnedSemaphorePermit>>,
     unsent: Arc<Unsent>,
@@ -95,19 +92,9 @@ impl Connection {
         &self.0.unsent
     }
 
-    /// Who opened it.
-    pub(crate) fn opener(&self) -> &Identity {
-        &self.0.opener
-    }
-
-    /// The address that it was opened from.
-    pub(crate) fn from(&self) -> &Arc<str> {
-        &self.0.from
-    }
-
-    /// The password that was last accepted on it.
-    pub(crate) fn password(&self) -> &Remembered {
-        &self.0.password
+    /// Its other end.
+    pub(crate) fn remote(&self) -> &Remote {
+        &self.0.remote
     }
 
     fn close(&self) {
@@ -168,9 +155,7 @@ impl Connections {
         open.next += 1;
         let connection = Connection(Arc::new(State {
             number,
-            opener: io.opener().clone(),
-            from: Arc::clone(io.from()),
-            password: Remembered::default(),
+            remote: Remote::new(io.opener().clone(), Arc::clone(io.from())),
             seat: OnceLock::new(),
             unsent: Arc::new(Unsent::new(Arc::clone(&self.room))),
             closed: AtomicBool::new(false),
@@ -215,23 +200,14 @@ impl Connections {
         Ok(())
     }
 
-    /// Closes connections that take nothing of what waits for them while too much waits, for as long as the
-    /// node runs.
-    pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
-        loop {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = sleep(STUCK_INTERVAL) => {}
-            }
-            if self.room.is_overfull() {
-                let open = self.open.lock();
-                let stuck =
-                    open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
-                let closed = stuck.inspect(|connection| connection.close()).count();
-                if closed > 0 {
-                    tracing::warn!(closed, "connections were closed: they ask and do not read");
-                }
+    /// Closes the connections that do not read their replies, if too many bytes wait to be sent.
+    pub(crate) fn close_stuck(&self) {
+        if self.room.is_overfull() {
+            let open = self.open.lock();
+            let stuck = open.by_number.values().filter(|connection| connection.0.unsent.is_stuck());
+            let closed = stuck.inspect(|connection| connection.close()).count();
+            if closed > 0 {
+                tracing::warn!(closed, "connections were closed: they ask and do not read");
             }
         }
     }

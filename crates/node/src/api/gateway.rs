@@ -1,125 +1,171 @@
-//! The entry for commands.
+//! The entry for commands on data, shared by all protocols.
+//!
+//! ```text
+//!   credentials still valid? ─▶ quota ─▶ admission ─▶ parse ─▶ authorize, access log ─▶ kv ─▶ metrics
+//! ```
+//!
+//! A listener gets a [`Principal`] for its connection from the auth layer, translates each request into a
+//! [`v1::Command`], and translates the [`v1::Reply`] back. Both are plain structs: nothing here depends on gRPC.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use latitude_rpc::error_to_pb;
+use latitude_directory::Right;
+use latitude_range::Op;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, KeyspaceId, Reason};
-use tokio::time::Instant;
-use tracing::Instrument;
+use latitude_types::{Error, Reason};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
 
-use crate::auth::access::{self, Principal};
-use crate::auth::access_log;
+use crate::auth::access::{self, DataAccess, Principal};
 use crate::auth::quota::Quota;
-use crate::host::clock::in_time;
+use crate::auth::{Auth, access_log};
+use crate::cluster::startup::AfterJoin;
+use crate::host::Host;
+use crate::host::frames::error_reply;
 use crate::host::metrics::Asked;
-use crate::kv::lookup::{self, DEFAULT};
-use crate::kv::request::timeout_of;
-use crate::kv::router::{at_an_accepted_level, check_nodes, parse};
-use crate::kv::serve::give_up_at;
-use crate::shared::Shared;
+use crate::kv::Kv;
+use crate::kv::request::{Operation, Request};
 
-/// Does what a client's command says; every error becomes part of the reply.
-///
-/// The command and the request are passed down by reference: each level would hold two copies in its future.
-pub(crate) async fn execute(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-) -> v1::Reply {
-    let started = Instant::now();
-    let tag = command.tag;
-    let mut asked = Asked::of(command);
-    let result = metered(shared, principal, command, started, &mut asked).await;
-    let mut reply = match result
-        .inspect_err(|error| access_log::call(shared, principal, "command", Some(error)))
-    {
-        Ok(reply) => reply,
-        Err(error) => v1::Reply {
-            result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-            ..v1::Reply::default()
-        },
-    };
-    reply.tag = tag;
-    // Until it has settled the clock stands at its durable bound, seconds ahead, and clients name writes by it.
-    if shared.clock.is_settled() {
-        // Read last: above everything the reply tells of (INV-2).
-        reply.clock = shared.clock.hybrid().peek().0;
-    }
-    shared.metrics.observe_reply(asked, &reply, started.elapsed());
-    reply
+/// Checks commands and passes them to the kv layer.
+pub(crate) struct Gateway {
+    host: Arc<Host>,
+    auth: Arc<Auth>,
+    kv: Arc<AfterJoin<Kv>>,
+    /// One permit for each request in flight.
+    admission: Semaphore,
 }
 
-/// Serves a command within the limits of its user.
-async fn metered(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-    started: Instant,
-    asked: &mut Asked,
-) -> Result<v1::Reply, Error> {
-    principal.confirm(shared)?;
-    let quota = Quota::of(shared, principal);
-    if let Some(quota) = &quota {
-        let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
-        quota.admit(shared, bytes).await?;
+impl Gateway {
+    pub(crate) fn new(auth: &Arc<Auth>, kv: &Arc<AfterJoin<Kv>>) -> Self {
+        Self {
+            host: Arc::clone(&auth.host),
+            auth: Arc::clone(auth),
+            kv: Arc::clone(kv),
+            admission: Semaphore::new(auth.host.config.limits.requests_in_flight_max),
+        }
     }
-    let reply = admitted(shared, principal, command, started, asked).await?;
-    if let Some(quota) = &quota {
-        quota.charge(shared, &reply);
-    }
-    Ok(reply)
-}
 
-async fn admitted(
-    shared: &Arc<Shared>,
-    principal: &Principal,
-    command: &mut v1::Command,
-    started: Instant,
-    asked: &mut Asked,
-) -> Result<v1::Reply, Error> {
-    if shared.joined.borrow().is_none() {
-        return Err(shared.not_joined());
+    /// Executes a command for a principal. An error becomes part of the reply.
+    pub(crate) async fn execute(
+        &self,
+        principal: &Principal,
+        command: &mut v1::Command,
+    ) -> v1::Reply {
+        self.kv.wait_briefly().await;
+        let (started, tag) = (Instant::now(), command.tag);
+        let mut asked = Asked::of(command);
+        let result = self.within_quota(principal, command, started, &mut asked).await;
+        let mut reply = result.unwrap_or_else(|error| {
+            access_log::call(&self.auth, principal, "command", Some(&error));
+            error_reply(&error)
+        });
+        reply.tag = tag;
+        // Clients derive write ids from this field. An unsettled clock is at its durable bound, seconds ahead.
+        if self.host.clock.is_settled() {
+            // Read last, so that it is above every timestamp in the reply (INV-2).
+            reply.clock = self.host.clock.hybrid().peek().0;
+        }
+        self.host.metrics.observe_reply(asked, &reply, started.elapsed());
+        reply
     }
-    let permit = shared.admission.try_acquire();
-    // Looked at second: a node that drains takes all permits, and they are not what is wrong then.
-    if *shared.draining.borrow() {
-        return Err(Error::new(Reason::ShuttingDown, "the node is stopping: ask another one"));
+
+    /// The number of requests that are admitted and not answered yet.
+    pub(crate) fn in_flight(&self) -> usize {
+        self.host
+            .config
+            .limits
+            .requests_in_flight_max
+            .saturating_sub(self.admission.available_permits())
     }
-    let Ok(_permit) = permit else {
-        let message = format!(
-            "the node has {} requests in hand, as many as it takes: wait and retry",
-            shared.config.limits.requests_in_flight_max
-        );
-        return Err(
+
+    /// Rejects new commands, and waits up to `limit` for those in flight.
+    pub(crate) async fn drain(&self, limit: Duration) {
+        self.host.draining.store(true, Ordering::SeqCst);
+        let all = self.host.config.limits.requests_in_flight_max as u32;
+        let _ = timeout(limit, self.admission.acquire_many(all)).await;
+    }
+
+    /// Charges the command and its reply to the principal's quota.
+    async fn within_quota(
+        &self,
+        principal: &Principal,
+        command: &mut v1::Command,
+        started: Instant,
+        asked: &mut Asked,
+    ) -> Result<v1::Reply, Error> {
+        principal.confirm(&self.auth)?;
+        let quota = Quota::of(&self.auth.cluster, principal);
+        if let Some(quota) = &quota {
+            let bytes = command.operation.as_ref().map_or(0, v1::command::Operation::encoded_len);
+            quota.admit(&self.auth, bytes).await?;
+        }
+        let reply = self.serve(principal, command, started, asked).await?;
+        if let Some(quota) = &quota {
+            quota.charge(&self.auth, &reply);
+        }
+        Ok(reply)
+    }
+
+    async fn serve(
+        &self,
+        principal: &Principal,
+        command: &mut v1::Command,
+        started: Instant,
+        asked: &mut Asked,
+    ) -> Result<v1::Reply, Error> {
+        let kv = self.kv.get()?;
+        let _permit = self.admit()?;
+        let (keyspace, mut request) = kv.parse(command, started).await?;
+        asked.at(request.level_asked);
+        self.authorize(principal, &request, &keyspace.name)?;
+        kv.execute(command, &mut request, &keyspace, started).await
+    }
+
+    fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
+        let permit = self.admission.try_acquire();
+        // Checked second: a draining node takes all permits, and must not report that as overload.
+        if self.host.is_draining() {
+            return Err(Error::new(Reason::ShuttingDown, "the node is stopping: ask another one"));
+        }
+        permit.map_err(|_| {
+            let message = format!(
+                "the node has {} requests in hand, as many as it takes: wait and retry",
+                self.host.config.limits.requests_in_flight_max
+            );
             Error::new(Reason::TooManyRequests, message).retry_after(Duration::from_millis(50))
-        );
-    };
-    let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
-    let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
-    let deadline = started + timeout_of(command, shared.config.limits.default_timeout);
-    let until = || give_up_at(shared, deadline, started);
-    let keyspace = lookup::keyspace_until(shared, name, known, until).await?;
-    let mut request = parse(shared, command.clone(), &keyspace, started)?;
-    asked.at(request.level_asked);
-    let allowed =
-        access::check_command(principal, &request, &keyspace.name, &shared.catalog.current());
-    access_log::command(principal, &request, &keyspace.name, &allowed);
-    allowed?;
-    if let Some(session) = &request.session {
-        let until = until();
-        check_nodes(shared, session, until).await?;
-        // Before the request has any effect (INV-2): what it leads to is above all the session has seen.
-        in_time(until, shared.clock.admit_session(session.clock())).await?;
+        })
     }
-    let span =
-        tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
-    let result = at_an_accepted_level(shared, command, &mut request, &keyspace, started)
-        .instrument(span.clone())
-        .await;
-    if let Err(error) = &result {
-        span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
+
+    fn authorize(
+        &self,
+        principal: &Principal,
+        request: &Request,
+        keyspace: &str,
+    ) -> Result<(), Error> {
+        let command = DataAccess {
+            operation: request.operation.name(),
+            keyspace,
+            span: &|| request.span(),
+            level: request.plan.level,
+            rights: rights(&request.operation),
+        };
+        let allowed =
+            access::check_command(principal, &command, &self.auth.cluster.catalog.current());
+        access_log::command(principal, &command, &allowed);
+        allowed
     }
-    result
+}
+
+/// The rights that an operation needs. A write whose reply reveals the key's value also needs the right to read.
+fn rights(operation: &Operation) -> &'static [Right] {
+    match operation {
+        Operation::Get { .. } | Operation::Scan(_) => &[Right::Read],
+        Operation::Write {
+            op: Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. },
+            ..
+        } => &[Right::Write, Right::Read],
+        Operation::Write { .. } => &[Right::Write],
+    }
 }

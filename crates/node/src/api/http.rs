@@ -15,17 +15,18 @@ use latitude_types::{Error, Kind, Reason};
 use tokio::time::timeout;
 
 use crate::api::probes;
-use crate::shared::Shared;
+use crate::api::service::Services;
 
 const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// The gRPC library ends a call at its deadline without a reason: ours is there so long before.
 const AHEAD: Duration = Duration::from_millis(2);
 
 /// Adds the paths to those of gRPC.
-pub(crate) fn routes(grpc: axum::Router, shared: &Arc<Shared>) -> axum::Router {
-    let (alive, ready, counted) = (Arc::clone(shared), Arc::clone(shared), Arc::clone(shared));
+pub(crate) fn routes(grpc: axum::Router, services: &Arc<Services>) -> axum::Router {
+    let (alive, ready, counted) =
+        (Arc::clone(services), Arc::clone(services), Arc::clone(services));
     grpc.layer(from_fn(in_time))
-        .route("/healthz", get(move || std::future::ready(probes::healthz(&alive))))
+        .route("/healthz", get(move || std::future::ready(probes::healthz(&alive.host))))
         .route("/readyz", get(move |uri: Uri| probes::readyz(Arc::clone(&ready), uri)))
         .route("/metrics", get(move |head: Parts| probes::metrics(Arc::clone(&counted), head)))
         .layer(from_fn(known))

@@ -10,19 +10,20 @@ use latitude_types::Level;
 
 use crate::api::metrics::format::Format;
 use crate::api::readiness;
+use crate::api::service::Services;
 use crate::auth::access::Principal;
 use crate::control::health;
-use crate::shared::Shared;
+use crate::host::Host;
 
-pub(crate) fn healthz(shared: &Shared) -> Response {
-    match readiness::ails(shared) {
+pub(crate) fn healthz(host: &Host) -> Response {
+    match host.tasks.failure() {
         None => "alive\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
     }
 }
 
 /// Whether the node can serve strict requests, or those of `level=`. `scope=cluster` also requires a healthy cluster.
-pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
+pub(crate) async fn readyz(services: Arc<Services>, uri: Uri) -> Response {
     let parameter = |name: &str| {
         let mut pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
         pairs.find_map(|(key, value)| (key == name).then_some(value))
@@ -32,10 +33,10 @@ pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
         let levels = Level::ALL.map(Level::name).join(", ");
         return (StatusCode::BAD_REQUEST, format!("the levels are {levels}\n")).into_response();
     };
-    let mut problems = readiness::obstacles(&shared, level);
+    let mut problems = readiness::obstacles(&services.replicas, level);
     match parameter("scope") {
         None | Some("node") => {}
-        Some("cluster") => problems.extend(readiness::cluster_problems(&shared).await),
+        Some("cluster") => problems.extend(readiness::cluster_problems(&services).await),
         Some(_) => {
             return (StatusCode::BAD_REQUEST, "the scopes are node, cluster\n").into_response();
         }
@@ -48,11 +49,11 @@ pub(crate) async fn readyz(shared: Arc<Shared>, uri: Uri) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
 }
 
-pub(crate) async fn metrics(shared: Arc<Shared>, request: Parts) -> Response {
+pub(crate) async fn metrics(services: Arc<Services>, request: Parts) -> Response {
     let accept = request.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::for_accept(accept.unwrap_or_default());
-    let health = health::of_cluster(&shared, health::FOR_PROBES).await;
+    let health = services.cluster_health(health::FOR_PROBES).await;
     let text =
-        shared.metrics.render(&shared, request.extensions.get::<Principal>(), health.as_ref());
+        services.exporter.render(&services, request.extensions.get::<Principal>(), health.as_ref());
     ([(CONTENT_TYPE, format.content_type())], format.convert(text)).into_response()
 }

@@ -1,4 +1,4 @@
-//! The doors of a node: gRPC for clients, operators and peers, and plain HTTP (`http.rs`), on one port.
+//! The gRPC services of a node, and the server that runs them beside the HTTP paths.
 
 mod data;
 mod limits;
@@ -10,75 +10,113 @@ mod stream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderValue;
-use axum::middleware::Next;
+use axum::middleware::{from_fn_with_state, map_response, map_response_with_state};
+use latitude_rpc::net::{self, Incoming};
 use latitude_rpc::pb::peer::peer_server::PeerServer;
+use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::admin_server::AdminServer;
 use latitude_rpc::pb::v1::latitude_server::LatitudeServer;
 use latitude_rpc::pb::v1::limiter_server::LimiterServer;
 use latitude_rpc::{FILE_DESCRIPTOR_SET, MESSAGE_LEN_MAX, status_from_error};
 use latitude_types::Error;
+use tokio::task::JoinHandle;
 use tonic::service::Routes;
+use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-use self::middleware::{has_left, on_its_connection, tell_malformed};
 use crate::api::backpressure::{Held, Unsent};
-use crate::api::connections::Connection;
+use crate::api::connections::{Connection, Connections, STUCK_INTERVAL};
+use crate::api::gateway::Gateway;
+use crate::api::metrics::Exporter;
 use crate::api::{http, readiness};
+use crate::auth::Auth;
 use crate::auth::access::Principal;
-use crate::shared::Shared;
+use crate::cluster::Cluster;
+use crate::cluster::startup::AfterJoin;
+use crate::control::bootstrap::Bootstrap;
+use crate::control::{Control, health};
+use crate::host::Host;
+use crate::host::tasks::spawn_detached;
+use crate::replica::Replicas;
 
-/// Everything a node answers.
-pub(crate) fn routes(shared: &Arc<Shared>) -> Result<Routes, tonic_reflection::server::Error> {
-    let services = Services { shared: Arc::clone(shared) };
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    // Many tools still ask in the older version's words.
-    let (reflection, reflection_alpha) = (reflection().build_v1()?, reflection().build_v1alpha()?);
-    let limit = MESSAGE_LEN_MAX;
-    let latitude = LatitudeServer::new(services.clone())
-        .max_decoding_message_size(limit)
-        .max_encoding_message_size(limit);
-    let peer = PeerServer::new(services.clone())
-        .max_decoding_message_size(limit)
-        .max_encoding_message_size(limit);
-    let grpc = Routes::new(latitude)
-        .add_service(LimiterServer::new(services.clone()))
-        .add_service(AdminServer::new(services))
-        .add_service(peer)
-        .add_service(reflection)
-        .add_service(reflection_alpha)
-        .add_service(readiness::service(shared));
-    let clock = shared.clock.clone();
-    // The date of an answer is this node's clock's, like every other time it tells: the HTTP library would
-    // take the system's, which a simulation cannot replay.
-    let dated = axum::middleware::map_response(move |mut response: axum::response::Response| {
-        let now = std::time::UNIX_EPOCH + Duration::from_micros(clock.hybrid().physical_us());
-        if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(now)) {
-            response.headers_mut().insert(axum::http::header::DATE, date);
-        }
-        async move { response }
-    });
-    let of_seats = Arc::clone(shared);
-    let seated = axum::middleware::from_fn(move |request: axum::extract::Request, next: Next| {
-        let shared = Arc::clone(&of_seats);
-        async move {
-            match has_left(&shared, request.uri().path()) {
-                Some(error) => status(error).into_http(),
-                None => on_its_connection(&shared, request, next).await,
-            }
-        }
-    });
-    let grpc = grpc.into_axum_router().layer(axum::middleware::map_response(tell_malformed));
-    Ok(http::routes(grpc, shared).layer(dated).layer(seated).into())
+/// The layers that the handlers call.
+pub(crate) struct Services {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) control: AfterJoin<Control>,
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) exporter: Exporter,
 }
 
-#[derive(Clone)]
-struct Services {
-    shared: Arc<Shared>,
+impl Services {
+    /// Starts the layer's tasks. Returns that of the server, which ends when the node has stopped and the last
+    /// connection has closed.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        incoming: Incoming,
+    ) -> Result<JoinHandle<()>, tonic_reflection::server::Error> {
+        let (host, connections) = (Arc::clone(&self.host), Arc::clone(&self.connections));
+        host.tasks.every("stuck connections", STUCK_INTERVAL, move || connections.close_stuck());
+        let server = Server::builder()
+            .accept_http1(true)
+            .max_concurrent_streams(1024)
+            // A log entry arrives in one frame, and so leaves with one system call.
+            .max_frame_size(256 << 10)
+            .initial_stream_window_size(16 << 20)
+            .initial_connection_window_size(32 << 20)
+            .http2_max_pending_accept_reset_streams(Some(64))
+            .http2_keepalive_interval(Some(net::KEEPALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(net::KEEPALIVE_TIMEOUT))
+            .add_routes(self.routes()?)
+            .serve_with_incoming_shutdown(self.connections.accept(incoming), host.tasks.stopped());
+        Ok(spawn_detached("server", async move {
+            if let Err(error) = server.await {
+                host.tasks.fail(format!("the server stopped: {error}"));
+            }
+        }))
+    }
+
+    /// The health of the cluster, from reports that are at most `age_max` old. `None` if this node cannot judge it.
+    pub(crate) async fn cluster_health(&self, age_max: Duration) -> Option<v1::ClusterHealth> {
+        health::of_cluster(self.control.get().ok()?, age_max).await
+    }
+
+    /// The layers of a node that has joined. Gives a starting node a moment to do so.
+    async fn joined(&self) -> Result<&Arc<Control>, Status> {
+        self.control.wait_briefly().await;
+        self.control.get().map_err(status)
+    }
+
+    fn routes(self: &Arc<Self>) -> Result<Routes, tonic_reflection::server::Error> {
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
+        let latitude = LatitudeServer::from_arc(Arc::clone(self))
+            .max_decoding_message_size(MESSAGE_LEN_MAX)
+            .max_encoding_message_size(MESSAGE_LEN_MAX);
+        let peer = PeerServer::from_arc(Arc::clone(self))
+            .max_decoding_message_size(MESSAGE_LEN_MAX)
+            .max_encoding_message_size(MESSAGE_LEN_MAX);
+        let grpc = Routes::new(latitude)
+            .add_service(LimiterServer::from_arc(Arc::clone(self)))
+            .add_service(AdminServer::from_arc(Arc::clone(self)))
+            .add_service(peer)
+            .add_service(reflection().build_v1()?)
+            // Many tools still use the older version of reflection.
+            .add_service(reflection().build_v1alpha()?)
+            .add_service(readiness::service(self));
+        let grpc = grpc.into_axum_router().layer(map_response(middleware::tell_malformed));
+        let routes = http::routes(grpc, self)
+            .layer(map_response_with_state(self.host.clock.clone(), middleware::add_date))
+            .layer(from_fn_with_state(Arc::clone(self), middleware::guard));
+        Ok(routes.into())
+    }
 }
 
 fn status(error: Error) -> Status {

@@ -16,15 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::{Directory, Intent, Right};
-use latitude_range::Op;
+use latitude_rpc::Credentials;
 use latitude_types::{Error, Key, KeySpan, Level, Reason};
 
-pub(crate) use self::principal::Principal;
-use crate::api::connections::Connection;
+use self::principal::unproved;
+pub(crate) use self::principal::{Principal, Remote};
+use super::Auth;
 use crate::auth::access_log;
 use crate::auth::quota::Quota;
-use crate::kv::request::{Operation, Request};
-use crate::shared::Shared;
 
 /// What a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,31 +95,34 @@ impl Access {
 
 /// Finds the sender of a call, and checks whether it may make the call. Credentials go before a client's certificate.
 pub(crate) async fn check(
-    shared: &Arc<Shared>,
-    connection: &Connection,
+    auth: &Arc<Auth>,
+    remote: &Remote,
     path: &str,
     credentials: Option<&[u8]>,
 ) -> Result<Principal, Error> {
     let access = Access::of(path);
-    let mut principal = Principal::of(connection, &shared.catalog.current());
+    let mut principal = Principal::of(remote, &auth.cluster.catalog.current());
     if access == Access::Probe {
         return Ok(principal);
     }
     let allowed = async {
         if let (Some(header), Some(_)) = (credentials, principal.user()) {
-            principal = Principal::log_in(shared, connection, header).await?;
+            let credentials = Credentials::from_header(header).ok_or_else(|| {
+                unproved("the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`")
+            })?;
+            principal = Principal::log_in(auth, remote, credentials).await?;
         }
-        principal.confirm(shared)?;
+        principal.confirm(auth)?;
         // Commands are counted one by one. `Hello` costs no more than a refusal, and clients probe nodes with it.
         let is_counted =
             path.ends_with("/Locate") || access != Access::Data && !path.ends_with("/Hello");
-        if is_counted && let Some(quota) = Quota::of(shared, &principal) {
-            quota.admit_call(shared).await?;
+        if is_counted && let Some(quota) = Quota::of(&auth.cluster, &principal) {
+            quota.admit_call(auth).await?;
         }
-        check_access(&principal, access, &shared.catalog.current())
+        check_access(&principal, access, &auth.cluster.catalog.current())
     }
     .await;
-    allowed.inspect_err(|error| access_log::call(shared, &principal, path, Some(error)))?;
+    allowed.inspect_err(|error| access_log::call(auth, &principal, path, Some(error)))?;
     Ok(principal)
 }
 
@@ -163,24 +165,25 @@ pub(crate) fn check_limit(
     }
 }
 
+/// A command on data, reduced to the facts that permissions and the access log need.
+pub(crate) struct DataAccess<'a> {
+    pub(crate) operation: &'static str,
+    pub(crate) keyspace: &'a str,
+    /// Returns the keys. A span is allocated, and a command without a user needs none.
+    pub(crate) span: &'a dyn Fn() -> KeySpan,
+    pub(crate) level: Level,
+    pub(crate) rights: &'static [Right],
+}
+
 /// Checks whether a command may be served.
 pub(crate) fn check_command(
     principal: &Principal,
-    request: &Request,
-    keyspace: &str,
+    command: &DataAccess<'_>,
     directory: &Directory,
 ) -> Result<(), Error> {
     let Some(name) = principal.user() else { return Ok(()) };
-    let rights: &[Right] = match &request.operation {
-        // The answer tells what the key holds.
-        Operation::Write {
-            op: Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. },
-            ..
-        } => &[Right::Write, Right::Read],
-        Operation::Write { .. } => &[Right::Write],
-        Operation::Get { .. } | Operation::Scan(_) => &[Right::Read],
-    };
-    let (span, level) = (request.span(), request.plan.level);
+    let DataAccess { keyspace, level, rights, .. } = *command;
+    let span = (command.span)();
     let users = directory.users();
     let lacks = |right: &&Right| {
         !users.allows(name, Intent::Data { right: **right, keyspace, span: &span, level })

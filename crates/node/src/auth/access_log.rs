@@ -5,15 +5,14 @@ use std::fmt::Debug;
 
 use latitude_types::{Error, Reason};
 
-use crate::auth::access::{self, Principal};
-use crate::kv::request::Request;
-use crate::shared::Shared;
+use super::Auth;
+use crate::auth::access::{self, DataAccess, Principal};
 
 /// The part of the log. It begins like the others, so that levels count for it.
 const TARGET: &str = "latitude_access";
 
 /// Notes the end of a call. Other nodes only pass on what was noted where it came in.
-pub(crate) fn call(shared: &Shared, principal: &Principal, call: &str, error: Option<&Error>) {
+pub(crate) fn call(auth: &Auth, principal: &Principal, call: &str, error: Option<&Error>) {
     let (user, from) = (principal.name(), principal.from());
     let reason = error.map(|error| error.reason);
     let allowed = !matches!(
@@ -27,7 +26,7 @@ pub(crate) fn call(shared: &Shared, principal: &Principal, call: &str, error: Op
         && !principal.is_anonymous()
         && reason != Some(Reason::RateLimited);
     let why = error.map(|error| error.message.as_str());
-    if is_always || !allowed && shared.refusals.is_news((user.to_owned(), outcome)) {
+    if is_always || !allowed && auth.refusals.is_news((user.to_owned(), outcome)) {
         tracing::info!(target: TARGET, user, from, call, allowed, outcome, why);
     } else if !allowed {
         tracing::debug!(target: TARGET, user, from, call, allowed, outcome, why);
@@ -51,16 +50,15 @@ pub(crate) fn wrong_password(principal: &Principal) {
 /// Notes a command on data.
 pub(crate) fn command(
     principal: &Principal,
-    request: &Request,
-    keyspace: &str,
+    command: &DataAccess<'_>,
     allowed: &Result<(), Error>,
 ) {
     if !tracing::enabled!(target: TARGET, tracing::Level::DEBUG) {
         return;
     }
-    let (user, from, span) = (principal.name(), principal.from(), request.span());
-    let (operation, level, allowed) =
-        (request.operation.name(), request.plan.level, allowed.is_ok());
+    let (user, from, span) = (principal.name(), principal.from(), (command.span)());
+    let DataAccess { operation, keyspace, level, .. } = *command;
+    let allowed = allowed.is_ok();
     let start = span.start().escape_ascii();
     tracing::debug!(target: TARGET, user, from, keyspace, operation, %start, consistency = %level, allowed);
 }

@@ -12,8 +12,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::liveness::is_live;
-use crate::shared::Shared;
+use super::Auth;
+use crate::cluster::Cluster;
+use crate::host::tasks::spawn_detached;
 
 /// The most limits of applications in one keyspace. Those of users are as many as operators make.
 const LIMITS_MAX: usize = 100_000;
@@ -93,89 +94,89 @@ impl Table {
 }
 
 fn with<T>(
-    shared: &Shared,
+    auth: &Auth,
     limit: &Limit,
     act: impl FnOnce(&mut Escrow, Duration) -> T,
 ) -> Result<T, Error> {
-    let mut table = shared.limiter.table.lock();
-    let now = shared.started.elapsed();
+    let mut table = auth.limiter.table.lock();
+    let now = auth.host.started.elapsed();
     Ok(act(table.escrow(limit, now)?, now))
 }
 
 /// Takes tokens. Only for a node that is in a cluster.
-pub(crate) async fn take(
-    shared: &Arc<Shared>,
-    limit: &Limit,
-    tokens: u64,
-) -> Result<Allowance, Error> {
-    let allowance = match with(shared, limit, |escrow, now| escrow.take(now, tokens))? {
+pub(crate) async fn take(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result<Allowance, Error> {
+    let allowance = match with(auth, limit, |escrow, now| escrow.take(now, tokens))? {
         Step::Done(allowance) => allowance,
         Step::Ask(fetch) => {
-            let grant = ask(shared, limit, fetch).await?;
-            with(shared, limit, |escrow, now| escrow.answered(now, fetch, grant))?
+            let grant = ask(auth, limit, fetch).await?;
+            with(auth, limit, |escrow, now| escrow.answered(now, fetch, grant))?
         }
     };
-    refill(shared, limit)?;
+    refill(auth, limit)?;
     Ok(allowance)
 }
 
 /// Counts tokens that are spent already.
-pub(crate) fn charge(shared: &Arc<Shared>, limit: &Limit, tokens: u64) -> Result<(), Error> {
-    with(shared, limit, |escrow, now| escrow.charge(now, tokens))?;
-    refill(shared, limit)
+pub(crate) fn charge(auth: &Arc<Auth>, limit: &Limit, tokens: u64) -> Result<(), Error> {
+    with(auth, limit, |escrow, now| escrow.charge(now, tokens))?;
+    refill(auth, limit)
 }
 
 /// What is left, as far as this node knows.
-pub(crate) fn estimate(shared: &Shared, limit: &Limit) -> Result<Allowance, Error> {
-    with(shared, limit, |escrow, now| escrow.estimate(now))
+pub(crate) fn estimate(auth: &Auth, limit: &Limit) -> Result<Allowance, Error> {
+    with(auth, limit, |escrow, now| escrow.estimate(now))
 }
 
 /// Refills the share and pays what is owed, in the background if that takes a message.
-fn refill(shared: &Arc<Shared>, limit: &Limit) -> Result<(), Error> {
-    let Some(fetch) = with(shared, limit, Escrow::refill)? else { return Ok(()) };
-    let refilled = |shared: &Arc<Shared>, limit: &Limit, grant| {
-        let owes = with(shared, limit, |escrow, now| {
-            escrow.refilled(now, grant);
-            escrow.owes()
-        })?;
-        if owes { refill(shared, limit) } else { Ok(()) }
-    };
-    if home(shared, limit) == shared.node().ok() {
-        return refilled(shared, limit, grant_here(shared, limit, fetch)?);
+fn refill(auth: &Arc<Auth>, limit: &Limit) -> Result<(), Error> {
+    let Some(fetch) = with(auth, limit, Escrow::refill)? else { return Ok(()) };
+
+    if home(&auth.cluster, limit) == auth.cluster.node().ok() {
+        return refilled(auth, limit, grant_here(auth, limit, fetch)?);
     }
-    let (shared, limit) = (Arc::clone(shared), limit.clone());
+    let (auth, limit) = (Arc::clone(auth), limit.clone());
     // It cannot fail: an escrow stays in the table while it is refilled.
-    tokio::spawn(async move { refilled(&shared, &limit, ask(&shared, &limit, fetch).await?) });
+    spawn_detached("rate limit refill", async move {
+        refilled(&auth, &limit, ask(&auth, &limit, fetch).await?)
+    });
     Ok(())
 }
 
-fn home(shared: &Shared, limit: &Limit) -> Option<NodeId> {
-    let mut nodes: Vec<NodeId> = shared.catalog.current().nodes().map(|node| node.id).collect();
+fn refilled(auth: &Arc<Auth>, limit: &Limit, grant: Grant) -> Result<(), Error> {
+    let owes = with(auth, limit, |escrow, now| {
+        escrow.refilled(now, grant);
+        escrow.owes()
+    })?;
+    if owes { refill(auth, limit) } else { Ok(()) }
+}
+
+fn home(cluster: &Cluster, limit: &Limit) -> Option<NodeId> {
+    let mut nodes: Vec<NodeId> = cluster.catalog.current().nodes().map(|node| node.id).collect();
     let all = nodes.len();
-    nodes.retain(|node| is_live(shared, *node));
+    nodes.retain(|node| cluster.is_live(*node));
     latitude_ratelimit::home(&limit.name, &nodes, all)
 }
 
 /// The home needs no share.
-fn grant_here(shared: &Shared, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
-    with(shared, limit, |escrow, now| escrow.grant(now, Fetch { want: 0, ..fetch }))
+fn grant_here(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
+    with(auth, limit, |escrow, now| escrow.grant(now, Fetch { want: 0, ..fetch }))
 }
 
-async fn ask(shared: &Shared, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
-    if let Some(home) = home(shared, limit) {
-        if home == shared.node()? {
-            return grant_here(shared, limit, fetch);
+async fn ask(auth: &Auth, limit: &Limit, fetch: Fetch) -> Result<Grant, Error> {
+    if let Some(home) = home(&auth.cluster, limit) {
+        if home == auth.cluster.node()? {
+            return grant_here(auth, limit, fetch);
         }
-        if let Some(grant) = Box::pin(ask_node(shared, home, limit, fetch)).await {
+        if let Some(grant) = Box::pin(ask_node(auth, home, limit, fetch)).await {
             return Ok(grant);
         }
     }
-    let nodes = shared.catalog.current().nodes().count();
-    with(shared, limit, |escrow, now| escrow.grant_alone(now, fetch, nodes))
+    let nodes = auth.cluster.catalog.current().nodes().count();
+    with(auth, limit, |escrow, now| escrow.grant_alone(now, fetch, nodes))
 }
 
-async fn ask_node(shared: &Shared, home: NodeId, limit: &Limit, fetch: Fetch) -> Option<Grant> {
-    let silent = || shared.limiter.silent.lock();
+async fn ask_node(auth: &Auth, home: NodeId, limit: &Limit, fetch: Fetch) -> Option<Grant> {
+    let silent = || auth.limiter.silent.lock();
     if silent().get(&home).is_some_and(|since| since.elapsed() < AVOID_FOR) {
         return None;
     }
@@ -183,8 +184,9 @@ async fn ask_node(shared: &Shared, home: NodeId, limit: &Limit, fetch: Fetch) ->
     let rate = v1::Rate::from(limit.rate).encode_to_vec().into();
     let fetch =
         pb::TokenFetch { name: Bytes::copy_from_slice(&limit.name), rate, owed, need, want };
-    let patience = ANSWER_WITHIN + shared.peers().state(home).round_trip.unwrap_or_default() * 2;
-    let Ok(answer) = timeout(patience, shared.peers().tokens(home, fetch)).await else {
+    let patience =
+        ANSWER_WITHIN + auth.cluster.peers.state(home).round_trip.unwrap_or_default() * 2;
+    let Ok(answer) = timeout(patience, auth.cluster.peers.tokens(home, fetch)).await else {
         silent().insert(home, Instant::now());
         return None;
     };
@@ -193,7 +195,7 @@ async fn ask_node(shared: &Shared, home: NodeId, limit: &Limit, fetch: Fetch) ->
 }
 
 /// Answers another node that asks for tokens.
-pub(crate) fn answer(shared: &Shared, body: Bytes) -> Result<pb::TokenGrant, Error> {
+pub(crate) fn answer(auth: &Auth, body: Bytes) -> Result<pb::TokenGrant, Error> {
     let malformed = |error: prost::DecodeError| Error::new(Reason::Malformed, error.to_string());
     let pb::TokenFetch { name, rate, owed, need, want } =
         Message::decode(body).map_err(malformed)?;
@@ -201,10 +203,10 @@ pub(crate) fn answer(shared: &Shared, body: Bytes) -> Result<pb::TokenGrant, Err
         name: name[..].into(),
         rate: v1::Rate::decode(rate).map_err(malformed)?.try_into()?,
     };
-    if home(shared, &limit) != Some(shared.node()?) {
+    if home(&auth.cluster, &limit) != Some(auth.cluster.node()?) {
         return Err(Error::new(Reason::Unreachable, "this node is not the home of the limit"));
     }
-    let grant = with(shared, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }));
+    let grant = with(auth, &limit, |escrow, now| escrow.grant(now, Fetch { owed, need, want }));
     // A home without room refuses: after a failure the other node would answer in its place.
     let allowance =
         Allowance { retry_after: Some(SWEEP_EVERY), remaining: 0, reset_after: SWEEP_EVERY };

@@ -23,6 +23,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout};
 
 use crate::host::ports::Secrets;
+use crate::host::tasks::spawn_detached;
 
 /// Wrong passwords from one host for one user.
 const FAILURES_FOR_USER: Rate = Rate::per_second(1, 10);
@@ -110,7 +111,11 @@ impl Logins {
         let turn = timeout(TURN_WITHIN, Arc::clone(&self.checker).lock_owned()).await;
         let mut checker = turn.map_err(|_| busy())?;
         // In a task of its own: a client that cancels its call neither frees the turn nor escapes the count.
-        let checked = tokio::spawn(async move { checker.check(attempt, fingerprint).await });
+        let checked =
+            spawn_detached(
+                "password check",
+                async move { checker.check(attempt, fingerprint).await },
+            );
         let is_right = checked.await.map_err(|_| busy())??;
         if is_right {
             *remembered.0.lock() = Some(fingerprint);

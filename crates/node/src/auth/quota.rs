@@ -11,9 +11,10 @@ use latitude_directory::User;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Rate, Reason};
 
+use super::Auth;
 use crate::auth::access::Principal;
 use crate::auth::limiter::{self, Limit, Of};
-use crate::shared::Shared;
+use crate::cluster::Cluster;
 
 /// Calls that are no commands have a bucket of their own with at least this rate, so that a client with a small limit
 /// does not spend it on finding ranges.
@@ -28,9 +29,9 @@ pub(crate) struct Quota {
 
 impl Quota {
     /// The limits of a caller, if it has any.
-    pub(crate) fn of(shared: &Shared, principal: &Principal) -> Option<Self> {
+    pub(crate) fn of(cluster: &Cluster, principal: &Principal) -> Option<Self> {
         let name = principal.user()?;
-        let directory = shared.catalog.current();
+        let directory = cluster.catalog.current();
         let User { operations, bytes, .. } = directory.users().user(name)?;
         let limit = |of, rate: Option<Rate>| rate.map(|rate| Limit::new(of, name.as_bytes(), rate));
         (operations.is_some() || bytes.is_some()).then(|| Self {
@@ -41,34 +42,34 @@ impl Quota {
     }
 
     /// Counts an operation of so many bytes.
-    pub(crate) async fn admit(&self, shared: &Arc<Shared>, bytes: usize) -> Result<(), Error> {
-        let operation = self.take(shared, self.operations.as_ref(), 1, "operations");
-        let bytes = self.take(shared, self.bytes.as_ref(), bytes as u64, "bytes");
+    pub(crate) async fn admit(&self, auth: &Arc<Auth>, bytes: usize) -> Result<(), Error> {
+        let operation = self.take(auth, self.operations.as_ref(), 1, "operations");
+        let bytes = self.take(auth, self.bytes.as_ref(), bytes as u64, "bytes");
         // One after the other: a flood that the first limit refuses does not empty the second.
         operation.await?;
         bytes.await
     }
 
     /// Counts a call that is no command.
-    pub(crate) async fn admit_call(&self, shared: &Arc<Shared>) -> Result<(), Error> {
+    pub(crate) async fn admit_call(&self, auth: &Arc<Auth>) -> Result<(), Error> {
         let is_higher = |rate: &Rate| rate.tokens_in(Duration::from_secs(1)) > CALLS_MIN.count();
         let rate = self.operations.as_ref().map(|limit| limit.rate).filter(is_higher);
         let limit = Limit::new(Of::Calls, self.user.as_bytes(), rate.unwrap_or(CALLS_MIN));
-        self.take(shared, Some(&limit), 1, "calls").await
+        self.take(auth, Some(&limit), 1, "calls").await
     }
 
     /// Counts the bytes of a result.
-    pub(crate) fn charge(&self, shared: &Arc<Shared>, reply: &v1::Reply) {
+    pub(crate) fn charge(&self, auth: &Arc<Auth>, reply: &v1::Reply) {
         if let (Some(limit), Some(result)) = (&self.bytes, &reply.result) {
             // The limit of a user always has room.
-            let _ = limiter::charge(shared, limit, result.encoded_len() as u64);
+            let _ = limiter::charge(auth, limit, result.encoded_len() as u64);
         }
     }
 
     /// Tells the client what is left of its operations or, if those have no limit, of its bytes.
-    pub(crate) fn tell(&self, shared: &Shared, headers: &mut HeaderMap) {
+    pub(crate) fn tell(&self, auth: &Auth, headers: &mut HeaderMap) {
         let Some(limit) = self.operations.as_ref().or(self.bytes.as_ref()) else { return };
-        let Ok(left) = limiter::estimate(shared, limit) else { return };
+        let Ok(left) = limiter::estimate(auth, limit) else { return };
         let reset = left.reset_after.as_millis().div_ceil(1000) as u64;
         headers.insert("x-ratelimit-limit", limit.rate.burst().into());
         headers.insert("x-ratelimit-remaining", left.remaining.into());
@@ -77,13 +78,13 @@ impl Quota {
 
     async fn take(
         &self,
-        shared: &Arc<Shared>,
+        auth: &Arc<Auth>,
         limit: Option<&Limit>,
         tokens: u64,
         of: &str,
     ) -> Result<(), Error> {
         let Some(limit) = limit else { return Ok(()) };
-        let Some(wait) = limiter::take(shared, limit, tokens).await?.retry_after else {
+        let Some(wait) = limiter::take(auth, limit, tokens).await?.retry_after else {
             return Ok(());
         };
         let message = format!("user {:?} has reached its limit of {of}, {}", self.user, limit.rate);

@@ -5,6 +5,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use latitude_directory::{
     Counter, Directory, KeyspaceRecord, KeyspaceState, NodeRecord, RangeRecord,
@@ -16,15 +17,17 @@ use latitude_types::{Error, Key, KeySpan, KeyspaceId, Level, RangeId, Reason};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::Cluster;
 use crate::cluster::identity::Membership;
-use crate::shared::Shared;
 
 /// The directory as this node has it. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Catalog {
     current: Arc<watch::Sender<Arc<Directory>>>,
     /// Changes when a newer one seems to exist.
-    pub(crate) behind: Arc<watch::Sender<()>>,
+    behind: Arc<watch::Sender<()>>,
+    /// Whether this node has an open replica of the meta range.
+    is_local: Arc<AtomicBool>,
 }
 
 /// Keys and values of the meta range.
@@ -58,6 +61,7 @@ impl Catalog {
         Self {
             current: Arc::new(watch::Sender::new(Arc::default())),
             behind: Arc::new(watch::Sender::new(())),
+            is_local: Arc::default(),
         }
     }
 
@@ -74,6 +78,20 @@ impl Catalog {
     /// Says that a newer one seems to exist.
     pub(crate) fn is_behind(&self) {
         self.behind.send_replace(());
+    }
+
+    /// Changes after each call of [`Catalog::is_behind`].
+    pub(crate) fn watch_behind(&self) -> watch::Receiver<()> {
+        self.behind.subscribe()
+    }
+
+    /// Whether the catalog follows a replica of the meta range on this node, instead of other nodes.
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_local.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_local(&self, is_local: bool) {
+        self.is_local.store(is_local, Ordering::Release);
     }
 
     /// Takes a directory unless the one known is newer.
@@ -160,8 +178,8 @@ pub(crate) fn known_before(
 }
 
 /// Notes where the meta range and the nodes are, whenever that changes.
-pub(crate) async fn keep_noted(shared: Arc<Shared>) {
-    let mut watch = shared.catalog.watch();
+pub(crate) async fn keep_noted(cluster: Arc<Cluster>) {
+    let mut watch = cluster.catalog.watch();
     let mut last = None;
     loop {
         let directory = Arc::clone(&watch.borrow_and_update());
@@ -175,16 +193,14 @@ pub(crate) async fn keep_noted(shared: Arc<Shared>) {
                 let mut batch = Batch::new();
                 batch.put(Column::Node, key::node::cluster(), noted.clone());
                 // It is durable with what is synced next. Lost, the one before it serves nearly as well.
-                match shared.engine.write(batch) {
+                match cluster.host.engine.write(batch) {
                     Ok(()) => last = Some(noted),
                     Err(error) => tracing::warn!(%error, "where the cluster is cannot be noted"),
                 }
             }
         }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            changed = watch.changed() => if changed.is_err() { return },
+        if watch.changed().await.is_err() {
+            return;
         }
     }
 }

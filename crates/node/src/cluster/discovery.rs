@@ -11,9 +11,10 @@ use latitude_types::NodeId;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
+use super::Cluster;
 use crate::cluster::peers::{address_from, region_addresses};
-use crate::cluster::{liveness, wall_clock};
-use crate::shared::Shared;
+use crate::cluster::wall_clock;
+use crate::host::Host;
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -21,26 +22,26 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 
 /// Who this node is, for others that found a cluster.
-pub(crate) fn identify(shared: &Shared) -> pb::IdentifyReply {
-    let membership = shared.membership();
+pub(crate) fn identify(cluster: &Cluster) -> pb::IdentifyReply {
+    let membership = cluster.membership();
     let mut reply = pb::IdentifyReply {
-        store_id: Bytes::copy_from_slice(&shared.config.store.0),
-        region: shared.config.region.clone(),
-        zone: shared.config.zone.clone(),
-        address: shared.address.default.clone(),
-        region_addresses: region_addresses(&shared.address),
+        store_id: Bytes::copy_from_slice(&cluster.host.config.store.0),
+        region: cluster.host.config.region.clone(),
+        zone: cluster.host.config.zone.clone(),
+        address: cluster.host.address.default.clone(),
+        region_addresses: region_addresses(&cluster.host.address),
         cluster_id: membership
             .as_ref()
             .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
         node: membership.map_or(0, |membership| membership.node.0),
         ..pb::IdentifyReply::default()
     };
-    wall_clock::tell(shared, &mut reply);
+    wall_clock::tell(&cluster.host, &mut reply);
     reply
 }
 
-pub(crate) async fn ask_who(shared: &Shared, address: &str) -> Result<pb::IdentifyReply, String> {
-    let mut client = unary_peer(shared, address)?;
+pub(crate) async fn ask_who(host: &Host, address: &str) -> Result<pb::IdentifyReply, String> {
+    let mut client = unary_peer(host, address)?;
     let reply = timeout(CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await;
     reply
         .map_err(|_| "no answer".to_string())?
@@ -56,35 +57,26 @@ pub(crate) fn cause_of(status: &tonic::Status) -> String {
 
 /// Learns from the join list where other nodes are, while some are not heard: all may have been started at new
 /// addresses, and then no record tells them.
-pub(crate) async fn look_for_others(shared: Arc<Shared>) {
-    let Some(membership) = shared.membership() else { return };
+pub(crate) async fn look_for_others(cluster: Arc<Cluster>) {
+    let Some(membership) = cluster.membership() else { return };
     loop {
-        for address in &shared.config.join {
-            if liveness::all_are_live(&shared) {
+        for address in &cluster.host.config.join {
+            if cluster.all_are_live() {
                 break;
             }
-            let found = tokio::select! {
-                biased;
-                () = shared.stop.cancelled() => return,
-                found = ask_who(&shared, address) => found,
-            };
-            let Ok(who) = found else { continue };
+            let Ok(who) = ask_who(&cluster.host, address).await else { continue };
             let node = NodeId(who.node);
             let is_of_cluster = who.cluster_id == membership.cluster.id.0.as_slice();
-            if is_of_cluster && node != membership.node && !liveness::is_live(&shared, node) {
-                shared.peers().found(node, address_from(&who.address, &who.region_addresses));
+            if is_of_cluster && node != membership.node && !cluster.is_live(node) {
+                cluster.peers.found(node, address_from(&who.address, &who.region_addresses));
             }
         }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_AGAIN) => {}
-        }
+        sleep(LOOK_AGAIN).await;
     }
 }
 
 /// A client for calls to a node that may be in no cluster yet.
-pub(crate) fn unary_peer(shared: &Shared, address: &str) -> Result<PeerClient<Channel>, String> {
-    let channel = net::channel(Arc::clone(&shared.net), address, Duration::from_secs(2));
+pub(crate) fn unary_peer(host: &Host, address: &str) -> Result<PeerClient<Channel>, String> {
+    let channel = net::channel(Arc::clone(&host.net), address, Duration::from_secs(2));
     Ok(PeerClient::new(channel.map_err(|error| format!("{address} is no address: {error}"))?))
 }

@@ -5,7 +5,7 @@ use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{ClusterIdentity, Error, NodeId, Reason, StoreId};
 use serde::{Deserialize, Serialize};
 
-use crate::shared::Shared;
+use super::Cluster;
 
 const VERSION: u8 = 2;
 
@@ -90,12 +90,14 @@ impl Identity {
     }
 }
 
-/// Changes the store's record of its node, durably.
-pub(crate) async fn save(shared: &Shared, identity: Identity) -> Result<(), Error> {
-    let internal = |message: String| Error::new(Reason::Internal, message);
-    let mut batch = Batch::new();
-    identity.stage(&mut batch);
-    shared.engine.write(batch).map_err(|error| internal(error.to_string()))?;
-    *shared.identity.lock() = identity;
-    shared.committer.durable().await.map_err(|error| internal(error.to_string()))
+impl Cluster {
+    /// Changes the store's record of its node, durably.
+    pub(crate) async fn save_identity(&self, identity: Identity) -> Result<(), Error> {
+        let internal = |message: String| Error::new(Reason::Internal, message);
+        let mut batch = Batch::new();
+        identity.stage(&mut batch);
+        self.host.engine.write(batch).map_err(|error| internal(error.to_string()))?;
+        *self.identity.lock() = identity;
+        self.host.committer.durable().await.map_err(|error| internal(error.to_string()))
+    }
 }

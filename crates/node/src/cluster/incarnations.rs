@@ -40,8 +40,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
-use crate::cluster::identity::{self, IdentityError};
-use crate::shared::Shared;
+use super::Cluster;
+use crate::cluster::identity::IdentityError;
 
 /// So many incarnations are kept and told. A node that was away for more starts takes the last incarnation's word.
 const LIVES_MAX: usize = 64;
@@ -263,6 +263,11 @@ impl Incarnations {
         Ok(Self { inner: Arc::new(inner) })
     }
 
+    /// How often a node was started on this store, this start included.
+    pub(crate) fn starts(&self) -> u32 {
+        self.inner.history.starts
+    }
+
     /// This node's last incarnations, as it names them on each connection.
     pub(crate) fn told(&self) -> Vec<pb::Life> {
         let lives = self.inner.history.lives.iter();
@@ -422,13 +427,13 @@ fn enough(voters: usize, others: usize) -> usize {
 
 /// Ends this node's part in everything once another one says that its store is left behind; and opens what
 /// waits as others let it in.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let mut left_behind = shared.incarnations.inner.left_behind.subscribe();
-    let mut let_in_by = shared.incarnations.inner.let_in_by.subscribe();
+pub(crate) async fn keep(cluster: Arc<Cluster>) {
+    let mut left_behind = cluster.incarnations.inner.left_behind.subscribe();
+    let mut let_in_by = cluster.incarnations.inner.let_in_by.subscribe();
     loop {
         let reason = left_behind.borrow_and_update().clone();
         if let Some(reason) = reason {
-            let has_left = shared.node().is_ok_and(|own| has_left(own).ends_with(said(&reason)));
+            let has_left = cluster.node().is_ok_and(|own| has_left(own).ends_with(said(&reason)));
             let reason = match has_left {
                 true => format!("{reason}; its replicas neither vote nor serve"),
                 false => format!(
@@ -441,22 +446,21 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 true => tracing::info!("the node has left the cluster: it can be stopped"),
                 false => tracing::error!(%reason, "the store is quarantined"),
             }
-            let mut identity = shared.identity.lock().clone();
+            let mut identity = cluster.identity.lock().clone();
             identity.quarantine.get_or_insert(reason);
-            if let Err(error) = identity::save(&shared, identity).await {
-                shared.fail(format!(
+            if let Err(error) = cluster.save_identity(identity).await {
+                cluster.host.tasks.fail(format!(
                     "the store is to be quarantined, and that cannot be noted: {error}"
                 ));
             }
-            shared.reconcile.notify_one();
+            cluster.quarantine_changed.notify_one();
             return;
         }
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             changed = left_behind.changed() => if changed.is_err() { return },
             changed = let_in_by.changed() => match changed {
-                Ok(()) => shared.reconcile.notify_one(),
+                Ok(()) => cluster.quarantine_changed.notify_one(),
                 Err(_) => return,
             },
         }

@@ -19,8 +19,9 @@ use latitude_consistency::{ClockLook, Grant, LeaseRule, silence_after_start};
 use latitude_storage::{Batch, Column, Engine, Kind, key};
 use latitude_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
+use crate::host::Host;
 use crate::host::clock::Clock;
 use crate::host::config::{NodeConfig, ReadMode};
 
@@ -127,9 +128,17 @@ impl Leases {
         self.inner.promise.own.as_micros() as u64
     }
 
-    /// What may be in the store once the silence is over; `None`: the same.
-    pub(crate) fn after_silence(&self) -> Option<Batch> {
-        self.inner.promise.after_silence()
+    /// Waits until the silence after the start is over, and then drops the promise of the previous incarnation from
+    /// the store: no leader relies on it any more.
+    pub(super) async fn forget_former_promise(self, host: Arc<Host>) {
+        let Some(until) = self.silent_until() else { return };
+        sleep_until(until).await;
+        if let Some(batch) = self.inner.promise.after_silence()
+            && let Err(error) = host.engine.write(batch)
+        {
+            // The promise stays in the store, and the next start is silent for it once more.
+            tracing::warn!(%error, "a former promise could not be forgotten");
+        }
     }
 
     /// Takes in what a peer said when a connection to it was made, before any answer of its on it.

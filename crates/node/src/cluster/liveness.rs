@@ -6,37 +6,121 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_types::{Error, NodeId, Reason, ReplicaId};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::shared::Shared;
+use super::Cluster;
+use crate::host::Host;
 
 /// How often each node is asked, if heartbeats are not more frequent.
 const PING_EVERY: Duration = Duration::from_millis(250);
 /// A node is live if it answered within this many intervals.
 const PATIENCE: u32 = 4;
 
+impl Cluster {
+    /// Whether a node has answered lately. A node always hears itself.
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        let heard = || self.peers.state(node).heard;
+        self.node() == Ok(node)
+            || heard().is_some_and(|heard| heard.elapsed() <= self.liveness_timeout())
+    }
+
+    /// Whether a node gives no sign of life at the moment. That may pass: a request goes elsewhere, and nothing else
+    /// changes.
+    pub(crate) fn is_mute(&self, node: NodeId) -> bool {
+        let own = self.node().unwrap_or_default();
+        self.peers.silences().reports(own, node)
+    }
+
+    /// Whether every other node has answered lately.
+    pub(crate) fn all_are_live(&self) -> bool {
+        self.other_nodes().into_iter().all(|node| self.is_live(node))
+    }
+
+    /// How long a node has not answered; since the start of this one, if it has never.
+    pub(crate) fn silence(&self, node: NodeId) -> Duration {
+        match self.node() == Ok(node) {
+            true => Duration::ZERO,
+            false => self.peers.state(node).heard.unwrap_or(self.host.started).elapsed(),
+        }
+    }
+
+    /// The nodes of these replicas that are not live.
+    pub(crate) fn silent_nodes(&self, replicas: &[ReplicaId]) -> Vec<NodeId> {
+        replicas.iter().map(|replica| replica.node).filter(|node| !self.is_live(*node)).collect()
+    }
+
+    pub(crate) fn other_nodes(&self) -> Vec<NodeId> {
+        let own = self.node().ok();
+        self.catalog
+            .current()
+            .nodes()
+            .map(|node| node.id)
+            .filter(|node| Some(*node) != own)
+            .collect()
+    }
+
+    /// A node that has said nothing for so long is not live.
+    pub(crate) fn liveness_timeout(&self) -> Duration {
+        interval(&self.host) * PATIENCE
+    }
+
+    /// How often every other node is asked: often enough that a lost leader is noticed within a second.
+    pub(crate) fn ping_interval(&self) -> Duration {
+        interval(&self.host).min(PING_EVERY)
+    }
+
+    /// Reports the nodes that have given no sign of life, and drops what they have reported.
+    pub(crate) fn report_silent(&self, awake_since: Instant) {
+        let Ok(own) = self.node() else { return };
+        let is_silent = |node: &NodeId| {
+            let state = self.peers.state(*node);
+            let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
+            match state.seen() {
+                Some(seen) => seen.max(awake_since).elapsed() > patience,
+                // Never heard since the start, or its process has ended.
+                None => state.heard.is_some() || awake_since.elapsed() > patience,
+            }
+        };
+        let silent: BTreeSet<_> = self.other_nodes().into_iter().filter(is_silent).collect();
+        let mut silences = self.peers.silences();
+        silent.iter().for_each(|node| silences.forget(*node));
+        silences.report(own, silent);
+    }
+
+    /// The warning of `admin status` while a live node is further away than Raft's timing allows.
+    pub(crate) fn distance_warning(&self) -> Option<String> {
+        self.node().ok()?;
+        let live = self.other_nodes().into_iter().filter(|node| self.is_live(*node));
+        let measured = live.filter_map(|node| Some((self.peers.state(node).round_trip?, node)));
+        let (round_trip, node) = measured.max()?;
+        let (measured, planned) =
+            (round_trip.as_millis(), round_trip_planned(&self.host).as_millis());
+        (measured > planned).then(|| {
+        format!(
+            "the round trip to {node} is {measured} ms, but the Raft timing allows {planned} ms: this causes \
+             needless elections. Restart every node with --round-trip-max {}ms",
+            (measured * 5 / 4).next_multiple_of(10)
+        )
+    })
+    }
+}
+
 /// Asks every node, for as long as this one runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let every = ping_interval(&shared);
+pub(crate) async fn keep(cluster: Arc<Cluster>) {
+    let every = cluster.ping_interval();
     let mut too_far = BTreeSet::new();
     loop {
-        warn_of_distance(&shared, &mut too_far);
-        let patience = patience(&shared);
-        let mut pings = JoinSet::new();
-        for node in others(&shared) {
-            let peers = shared.peers().clone();
-            pings.spawn(async move {
+        warn_of_distance(&cluster, &mut too_far);
+        let patience = cluster.liveness_timeout();
+
+        for node in cluster.other_nodes() {
+            let peers = cluster.peers.clone();
+            cluster.host.tasks.spawn("ping", async move {
                 // A node that does not answer is seen by its silence.
                 let _ = tokio::time::timeout(patience, peers.ping(node)).await;
             });
         }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(every) => {}
-        }
-        pings.detach_all();
+        sleep(every).await;
     }
 }
 
@@ -45,10 +129,10 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 ///
 /// The timing is a constant of the cluster, because the longest election timeout is the leader's lease, so
 /// no node may change its own by what it measures.
-fn warn_of_distance(shared: &Shared, too_far: &mut BTreeSet<NodeId>) {
-    let most = round_trip_planned(shared);
-    for node in others(shared) {
-        let Some(round_trip) = shared.peers().state(node).round_trip else { continue };
+fn warn_of_distance(cluster: &Cluster, too_far: &mut BTreeSet<NodeId>) {
+    let most = round_trip_planned(&cluster.host);
+    for node in cluster.other_nodes() {
+        let Some(round_trip) = cluster.peers.state(node).round_trip else { continue };
         if round_trip <= most {
             too_far.remove(&node);
         } else if too_far.insert(node) {
@@ -62,57 +146,13 @@ fn warn_of_distance(shared: &Shared, too_far: &mut BTreeSet<NodeId>) {
     }
 }
 
-/// The warning of `admin status` while a live node is further away than Raft's timing allows.
-pub(crate) fn distance_warning(shared: &Shared) -> Option<String> {
-    shared.node().ok()?;
-    let live = others(shared).into_iter().filter(|node| is_live(shared, *node));
-    let measured = live.filter_map(|node| Some((shared.peers().state(node).round_trip?, node)));
-    let (round_trip, node) = measured.max()?;
-    let (measured, planned) = (round_trip.as_millis(), round_trip_planned(shared).as_millis());
-    (measured > planned).then(|| {
-        format!(
-            "the round trip to {node} is {measured} ms, but the Raft timing allows {planned} ms: this causes \
-             needless elections. Restart every node with --round-trip-max {}ms",
-            (measured * 5 / 4).next_multiple_of(10)
-        )
-    })
-}
-
 /// The longest round trip in which a heartbeat is acknowledged in time.
-fn round_trip_planned(shared: &Shared) -> Duration {
-    interval(shared) / 2
+fn round_trip_planned(host: &Host) -> Duration {
+    interval(host) / 2
 }
 
-/// How often every other node is asked: often enough that a lost leader is noticed within a second.
-pub(crate) fn ping_interval(shared: &Shared) -> Duration {
-    interval(shared).min(PING_EVERY)
-}
-
-fn interval(shared: &Shared) -> Duration {
-    shared.config.settings.heartbeat_interval
-}
-
-pub(crate) fn others(shared: &Shared) -> Vec<NodeId> {
-    let own = shared.node().ok();
-    shared.catalog.current().nodes().map(|node| node.id).filter(|node| Some(*node) != own).collect()
-}
-
-/// A node that has said nothing for so long is not live.
-pub(crate) fn patience(shared: &Shared) -> Duration {
-    interval(shared) * PATIENCE
-}
-
-/// Whether a node has answered lately. A node always hears itself.
-pub(crate) fn is_live(shared: &Shared, node: NodeId) -> bool {
-    let heard = || shared.peers().state(node).heard;
-    shared.node() == Ok(node) || heard().is_some_and(|heard| heard.elapsed() <= patience(shared))
-}
-
-/// Whether a node gives no sign of life at the moment. That may pass: a request goes elsewhere, and nothing else
-/// changes.
-pub(crate) fn is_mute(shared: &Shared, node: NodeId) -> bool {
-    let own = shared.node().unwrap_or_default();
-    shared.peers().silences().reports(own, node)
+fn interval(host: &Host) -> Duration {
+    host.config.settings.heartbeat_interval
 }
 
 /// The refusal of a change for which the version of every node must be known.
@@ -121,41 +161,5 @@ pub(crate) fn unheard(node: NodeId) -> Error {
     Error::new(Reason::Unreachable, message)
 }
 
-/// Whether every other node has answered lately.
-pub(crate) fn all_are_live(shared: &Shared) -> bool {
-    others(shared).into_iter().all(|node| is_live(shared, node))
-}
-
-/// How long a node has not answered; since the start of this one, if it has never.
-pub(crate) fn silence(shared: &Shared, node: NodeId) -> Duration {
-    match shared.node() == Ok(node) {
-        true => Duration::ZERO,
-        false => shared.peers().state(node).heard.unwrap_or(shared.started).elapsed(),
-    }
-}
-
-/// The nodes of these replicas that are not live.
-pub(crate) fn silent(shared: &Shared, replicas: &[ReplicaId]) -> Vec<NodeId> {
-    replicas.iter().map(|replica| replica.node).filter(|node| !is_live(shared, *node)).collect()
-}
-
 /// A node is silent after so long without a sign of life, and three round trips. Pings leave several times as often.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_millis(800);
-
-/// Reports the nodes that have given no sign of life, and drops what they have reported.
-pub(crate) fn report_silent(shared: &Shared, awake_since: Instant) {
-    let Ok(own) = shared.node() else { return };
-    let is_silent = |node: &NodeId| {
-        let state = shared.peers().state(*node);
-        let patience = SILENT_AFTER + 3 * state.round_trip.unwrap_or_default();
-        match state.seen() {
-            Some(seen) => seen.max(awake_since).elapsed() > patience,
-            // Never heard since the start, or its process has ended.
-            None => state.heard.is_some() || awake_since.elapsed() > patience,
-        }
-    };
-    let silent: BTreeSet<_> = others(shared).into_iter().filter(is_silent).collect();
-    let mut silences = shared.peers().silences();
-    silent.iter().for_each(|node| silences.forget(*node));
-    silences.report(own, silent);
-}

@@ -17,26 +17,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use latitude_clock::{OffsetQuorum, Reading};
 use latitude_consensus::Class;
-use latitude_directory::CHANGES_LEVEL;
-use latitude_rpc::net::{self, Net};
+use latitude_directory::{CHANGES_LEVEL, LEVEL};
 use latitude_rpc::pb::peer::{Frame, Greeting, Message};
 use latitude_streams::Silences;
 use latitude_types::{Generation, NodeId};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::mpsc;
+use tokio::sync::{SetOnce, mpsc};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use self::addresses::Told;
 pub(crate) use self::addresses::{address_from, region_addresses};
 use self::link::Call;
 use crate::cluster::catalog::Catalog;
+use crate::cluster::identity::Membership;
 use crate::cluster::incarnations::Incarnations;
 use crate::cluster::leases::Leases;
-use crate::host::clock::Clock;
+use crate::host::Host;
 use crate::host::log_throttle::LogThrottle;
 
 /// What is known of a peer from what it says.
@@ -79,16 +79,14 @@ pub(crate) struct Peers {
 }
 
 struct Inner {
-    net: Arc<dyn Net>,
-    clock: Clock,
+    host: Arc<Host>,
     catalog: Catalog,
     leases: Leases,
     incarnations: Incarnations,
-    greeting: Greeting,
-    region: String,
-    connect_timeout: Duration,
+    /// Empty until the node has joined. Until then the catalog has no nodes, so no connection is opened.
+    membership: Arc<SetOnce<Membership>>,
+    /// The timeout for a connection attempt, and for a connection that owes replies.
     silence_max: Duration,
-    stop: CancellationToken,
     queues: Mutex<BTreeMap<(NodeId, Class), mpsc::UnboundedSender<Call>>>,
     channels: Mutex<BTreeMap<String, Channel>>,
     states: Mutex<BTreeMap<NodeId, PeerState>>,
@@ -101,45 +99,21 @@ struct Inner {
     at_odds: Mutex<Option<Instant>>,
 }
 
-pub(crate) struct PeersConfig {
-    pub(crate) net: Arc<dyn Net>,
-    pub(crate) clock: Clock,
-    pub(crate) catalog: Catalog,
-    pub(crate) leases: Leases,
-    pub(crate) incarnations: Incarnations,
-    /// What this node says of itself first; class and receiver are filled in.
-    pub(crate) greeting: Greeting,
-    /// This node's region: decides by which of a peer's addresses it is reached.
-    pub(crate) region: String,
-    /// A connection attempt, or an established connection's silence, longer than this is a failure.
-    pub(crate) silence_max: Duration,
-    pub(crate) stop: CancellationToken,
-}
-
 impl Peers {
-    pub(crate) fn new(config: PeersConfig) -> Self {
-        let PeersConfig {
-            net,
-            clock,
-            catalog,
-            leases,
-            incarnations,
-            greeting,
-            region,
-            silence_max,
-            stop,
-        } = config;
+    pub(super) fn new(
+        host: &Arc<Host>,
+        catalog: &Catalog,
+        leases: &Leases,
+        incarnations: &Incarnations,
+        membership: &Arc<SetOnce<Membership>>,
+    ) -> Self {
         let inner = Inner {
-            net,
-            clock,
-            catalog,
-            leases,
-            incarnations,
-            greeting,
-            region,
-            connect_timeout: silence_max,
-            silence_max,
-            stop,
+            host: Arc::clone(host),
+            catalog: catalog.clone(),
+            leases: leases.clone(),
+            incarnations: incarnations.clone(),
+            membership: Arc::clone(membership),
+            silence_max: host.config.settings.election_timeout_max.max(Duration::from_secs(1)),
             queues: Mutex::default(),
             channels: Mutex::default(),
             states: Mutex::default(),
@@ -175,7 +149,7 @@ impl Peers {
 
     /// This node's clocks, for a message about to leave.
     pub(crate) fn reading(&self) -> Reading {
-        self.inner.clock.hybrid().reading()
+        self.inner.host.clock.hybrid().reading()
     }
 
     fn note(&self, node: NodeId, change: impl FnOnce(&mut PeerState)) {
@@ -221,7 +195,7 @@ impl Peers {
         let has_changed = directory.ranges().any(|record| record.next_generation() > Generation(2));
         let unheard = directory.level().max(if has_changed { CHANGES_LEVEL } else { 0 });
         let level = |node: NodeId| match self.state(node).level {
-            _ if node == own => self.inner.greeting.feature_level,
+            _ if node == own => LEVEL,
             0 => unheard,
             level => level,
         };
@@ -229,10 +203,31 @@ impl Peers {
         levels.min().unwrap_or((0, own))
     }
 
-    /// The first frame to a node on a connection of a class.
+    /// The first frame on a connection to a node, which identifies this node.
     pub(crate) fn hello(&self, to: NodeId, class: i32) -> Frame {
-        let greeting = Greeting { to_node: to.0, class, ..self.inner.greeting.clone() };
-        Frame { greeting: Some(greeting), ..self.frame(Vec::new()) }
+        let Inner { host, leases, incarnations, membership, .. } = &*self.inner;
+        let greeting = membership.get().map(|membership| Greeting {
+            cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
+            cluster_incarnation: membership.cluster.incarnation,
+            node: membership.node.0,
+            to_node: to.0,
+            class,
+            store_id: Bytes::copy_from_slice(&host.config.store.0),
+            feature_level: LEVEL,
+            restores_folds: true,
+            reports_health: true,
+            address: host.address.default.clone(),
+            region_addresses: region_addresses(&host.address),
+            store_starts: incarnations.starts(),
+            lease_us: leases.promised_us(),
+            lives: incarnations.told(),
+        });
+        Frame { greeting, ..self.frame(Vec::new()) }
+    }
+
+    /// This node's id.
+    fn own(&self) -> NodeId {
+        self.inner.membership.get().map(|membership| membership.node).unwrap_or_default()
     }
 
     /// A frame with this node's clocks, read when it is made.

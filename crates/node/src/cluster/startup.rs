@@ -1,11 +1,16 @@
-//! The phases of a node's start.
+//! The phases of a node's start, and access to the layers that exist only after it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_types::{Error, Reason};
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+
+use super::Cluster;
 
 /// How long a request waits for a node that begins. Clients give up on a node that is silent for a second.
-pub(crate) const BEGINS_WITHIN: Duration = Duration::from_millis(600);
+const BEGINS_WITHIN: Duration = Duration::from_millis(600);
 
 /// When to ask again a node that is about to serve.
 const TRY_AGAIN: Duration = Duration::from_millis(100);
@@ -44,5 +49,48 @@ impl StartupPhase {
             _ => Reason::NoLeader,
         };
         Error::new(reason, format!("not yet: {}", self.why())).retry_after(TRY_AGAIN)
+    }
+}
+
+/// A layer that is built when the node joins a cluster, for code that runs before that.
+pub(crate) struct AfterJoin<T> {
+    cluster: Arc<Cluster>,
+    layer: SetOnce<Arc<T>>,
+}
+
+impl<T> AfterJoin<T> {
+    pub(crate) fn new(cluster: &Arc<Cluster>) -> Self {
+        Self { cluster: Arc::clone(cluster), layer: SetOnce::new() }
+    }
+
+    /// Publishes the layer. A node joins only once.
+    pub(crate) fn set(&self, layer: &Arc<T>) {
+        assert!(self.layer.set(Arc::clone(layer)).is_ok(), "the layer was built twice");
+    }
+
+    /// The layer, or the error for a request that arrives too early.
+    pub(crate) fn get(&self) -> Result<&Arc<T>, Error> {
+        self.layer.get().ok_or_else(|| self.cluster.not_joined())
+    }
+
+    /// Waits for the layer without a timeout.
+    pub(crate) async fn wait(&self) -> &Arc<T> {
+        self.layer.wait().await
+    }
+
+    /// Gives a starting node a moment to join, which usually saves the client a retry.
+    pub(crate) async fn wait_briefly(&self) {
+        if self.layer.initialized() {
+            return;
+        }
+        let mut phase = self.cluster.phase.subscribe();
+        let joined = async {
+            tokio::select! {
+                biased;
+                _ = self.wait() => {}
+                _ = phase.wait_for(Option::is_none) => {}
+            }
+        };
+        let _ = timeout(BEGINS_WITHIN, joined).await;
     }
 }

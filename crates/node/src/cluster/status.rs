@@ -7,25 +7,28 @@ use latitude_directory::{NodeRecord, NodeState};
 use latitude_rpc::pb::v1;
 use latitude_types::NodeId;
 
-use crate::cluster::liveness::is_live;
-use crate::shared::Shared;
+use super::Cluster;
 
 /// Every node as this one sees it.
-pub(crate) fn node_statuses(shared: &Shared) -> Vec<v1::NodeStatus> {
-    if shared.joined.borrow().is_none() {
+pub(crate) fn node_statuses(cluster: &Cluster) -> Vec<v1::NodeStatus> {
+    if cluster.membership().is_none() {
         return Vec::new();
     }
-    let directory = shared.catalog.current();
+    let directory = cluster.catalog.current();
     let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
     for replica in directory.ranges().flat_map(|range| range.held()) {
         *held.entry(replica.node).or_default() += 1;
     }
     let held = |node| held.get(&node).copied().unwrap_or(0);
-    directory.nodes().map(|record| node_status(shared, record, held(record.id))).collect()
+    directory.nodes().map(|record| node_status(cluster, record, held(record.id))).collect()
 }
 
-pub(crate) fn node_status(shared: &Shared, record: &NodeRecord, replicas: usize) -> v1::NodeStatus {
-    let peers = shared.peers();
+pub(crate) fn node_status(
+    cluster: &Cluster,
+    record: &NodeRecord,
+    replicas: usize,
+) -> v1::NodeStatus {
+    let peers = &cluster.peers;
     let state = match record.state {
         NodeState::Up => v1::NodeState::Up,
         state if state.is_gone() => v1::NodeState::Gone,
@@ -34,10 +37,10 @@ pub(crate) fn node_status(shared: &Shared, record: &NodeRecord, replicas: usize)
     let round_trip = peers.state(record.id).round_trip;
     v1::NodeStatus {
         node: record.id.0,
-        address: place_of(shared, record).default,
+        address: place_of(cluster, record).default,
         region: record.region.clone(),
         zone: record.zone.clone(),
-        live: state != v1::NodeState::Gone && is_live(shared, record.id),
+        live: state != v1::NodeState::Gone && cluster.is_live(record.id),
         round_trip_us: round_trip.map_or(0, |rtt| rtt.as_micros() as u64),
         clock_offset_ms: peers.clock_offset_ms(record.id),
         store_id: Bytes::copy_from_slice(&record.store.0),
@@ -47,10 +50,10 @@ pub(crate) fn node_status(shared: &Shared, record: &NodeRecord, replicas: usize)
 }
 
 /// Where a node is reached now. Its record follows once the meta range can be written.
-pub(crate) fn place_of(shared: &Shared, record: &NodeRecord) -> latitude_directory::Address {
-    let told = || shared.peers().place_of(record.id);
-    match shared.node() == Ok(record.id) {
-        true => shared.address.clone(),
+pub(crate) fn place_of(cluster: &Cluster, record: &NodeRecord) -> latitude_directory::Address {
+    let told = || cluster.peers.place_of(record.id);
+    match cluster.node() == Ok(record.id) {
+        true => cluster.host.address.clone(),
         false => told().unwrap_or_else(|| record.address.clone()),
     }
 }

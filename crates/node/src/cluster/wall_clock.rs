@@ -12,6 +12,7 @@
 //! no other clock to compare: it follows a jump that has lasted for [`ALONE_AFTER`], and goes on from what it has
 //! given, however far ahead that is.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -20,10 +21,11 @@ use latitude_directory::NodeRecord;
 use latitude_rpc::pb::peer::{IdentifyReply, IdentifyRequest};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Cluster;
 use crate::cluster::catalog;
 use crate::cluster::discovery::unary_peer;
 use crate::cluster::startup::StartupPhase;
-use crate::shared::Shared;
+use crate::host::Host;
 
 /// How often a clock that is in doubt is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -36,18 +38,18 @@ const ALONE_AFTER: Duration = Duration::from_secs(60);
 const FAR: Duration = BOUND_RESERVE.saturating_add(Duration::from_secs(2));
 
 /// Returns once this node may give times: its clock is near real time, or near that of most nodes.
-pub(crate) async fn settle(shared: &Shared) {
-    let others = others_in_store(shared);
-    let (clock, size) = (shared.clock.hybrid(), others.len() + 1);
+pub(crate) async fn settle(cluster: &Cluster) {
+    let others = others_in_store(cluster);
+    let (clock, size) = (cluster.host.clock.hybrid(), others.len() + 1);
     let began = Instant::now();
     loop {
-        let told = ask(shared, &others).await;
+        let told = ask(&cluster.host, &others).await;
         // No time of this incarnation has been given: it begins where the wall clock is now.
         clock.go_by(clock.wall_us());
         match judge_wall(&told, size, clock.max_offset() / 2) {
             WallVerdict::Wrong { ahead_us } => {
                 let why = format!("this host's clock is {} those of most nodes", apart(ahead_us));
-                wait(shared, why, LOOK_EVERY).await;
+                wait(cluster, why, LOOK_EVERY).await;
                 continue;
             }
             WallVerdict::Open if began.elapsed() < SILENCE_MAX => {
@@ -67,22 +69,22 @@ pub(crate) async fn settle(shared: &Shared) {
         let settles = clock.settles_in();
         if settles <= FAR {
             let why = "this node has just started, and its clock waits for real time".to_string();
-            wait(shared, why, settles).await;
+            wait(cluster, why, settles).await;
             return;
         }
         let why = format!(
             "this node has given times that are {settles:.0?} ahead of this host's clock, and waits for it"
         );
-        wait(shared, why, LOOK_EVERY).await;
+        wait(cluster, why, LOOK_EVERY).await;
     }
 }
 
-async fn wait(shared: &Shared, why: String, time: Duration) {
+async fn wait(cluster: &Cluster, why: String, time: Duration) {
     if time.is_zero() {
         return;
     }
     let phase = Some(StartupPhase::Settling(why));
-    shared.phase.send_if_modified(|now| {
+    cluster.phase.send_if_modified(|now| {
         let changed = *now != phase;
         if changed {
             tracing::info!(why = phase.as_ref().map(StartupPhase::why), "not serving yet");
@@ -94,16 +96,12 @@ async fn wait(shared: &Shared, why: String, time: Duration) {
 }
 
 /// Has the node follow its wall clock, or not, for as long as it runs in a cluster.
-pub(crate) async fn keep(shared: std::sync::Arc<Shared>) {
+pub(crate) async fn keep(cluster: Arc<Cluster>) {
     let mut jumped: Option<(i64, Instant)> = None;
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
-        }
-        let clock = shared.clock.hybrid();
-        let (jump, at_odds) = (clock.wall_jump_us(), shared.peers().is_unsynced());
+        sleep(LOOK_EVERY).await;
+        let clock = cluster.host.clock.hybrid();
+        let (jump, at_odds) = (clock.wall_jump_us(), cluster.peers.is_unsynced());
         let limit = clock.max_offset() / 2;
         match (jump, jumped) {
             (None, _) => jumped = None,
@@ -121,11 +119,11 @@ pub(crate) async fn keep(shared: std::sync::Arc<Shared>) {
         if jump.is_none() && !at_odds {
             continue;
         }
-        let directory = shared.catalog.current();
-        let own = shared.node().ok();
+        let directory = cluster.catalog.current();
+        let own = cluster.node().ok();
         let others: Vec<_> =
             directory.nodes().filter(|node| Some(node.id) != own).cloned().collect();
-        let told = ask(&shared, &others).await;
+        let told = ask(&cluster.host, &others).await;
         let size = others.len() + 1;
         let lasts = jumped.is_some_and(|(_, since)| since.elapsed() >= ALONE_AFTER);
         if judge_wall(&told, size, limit) != WallVerdict::Right || others.is_empty() && !lasts {
@@ -142,9 +140,9 @@ pub(crate) async fn keep(shared: std::sync::Arc<Shared>) {
 }
 
 /// Why this node gives no times, or goes by others than its wall clock's.
-pub(crate) fn trouble(shared: &Shared) -> Option<String> {
-    if shared.peers.get().is_some_and(|peers| peers.is_unsynced()) {
-        return Some(match shared.clock.hybrid().wall_jump_us() {
+pub(crate) fn trouble(cluster: &Cluster) -> Option<String> {
+    if cluster.peers.is_unsynced() {
+        return Some(match cluster.host.clock.hybrid().wall_jump_us() {
             Some(jump) => format!(
                 "the node's clock differs from those of most nodes; its wall clock has jumped, and is {} the time that \
                  has passed",
@@ -157,21 +155,21 @@ pub(crate) fn trouble(shared: &Shared) -> Option<String> {
 }
 
 /// Adds what this node's clocks show to what it says of itself.
-pub(crate) fn tell(shared: &Shared, reply: &mut IdentifyReply) {
-    let clock = shared.clock.hybrid();
+pub(crate) fn tell(host: &Host, reply: &mut IdentifyReply) {
+    let clock = host.clock.hybrid();
     let wall_us = clock.wall_us();
     reply.wall_us = wall_us;
     // One that has not begun stands where it has been, and will go on from there if most do.
-    reply.time_us = match shared.clock.is_settled() {
+    reply.time_us = match host.clock.is_settled() {
         true => clock.physical_us(),
         false => wall_us.saturating_add_signed(clock.ahead_us().max(0)),
     };
 }
 
 /// Goes by the time of a cluster that this node is about to join, if that keeps another one than the wall clocks.
-pub(crate) fn join(shared: &Shared, member: &IdentifyReply) {
+pub(crate) fn join(host: &Host, member: &IdentifyReply) {
     let ahead_us = member.time_us.saturating_sub(member.wall_us);
-    let clock = shared.clock.hybrid();
+    let clock = host.clock.hybrid();
     let limit_us = (clock.max_offset() / 2).as_micros() as u64;
     // Where the wall clocks differ one of them is wrong, and that is for a majority to say.
     if ahead_us > limit_us && member.wall_us.abs_diff(clock.wall_us()) <= 2 * limit_us {
@@ -179,13 +177,13 @@ pub(crate) fn join(shared: &Shared, member: &IdentifyReply) {
     }
 }
 
-async fn ask(shared: &Shared, others: &[NodeRecord]) -> Vec<OtherClocks> {
-    let asked = others.iter().map(|node| timeout(ASK_TIMEOUT, ask_one(shared, node)));
+async fn ask(host: &Host, others: &[NodeRecord]) -> Vec<OtherClocks> {
+    let asked = others.iter().map(|node| timeout(ASK_TIMEOUT, ask_one(host, node)));
     join_all(asked).await.into_iter().filter_map(|told| told.ok()?).collect()
 }
 
-async fn ask_one(shared: &Shared, node: &NodeRecord) -> Option<OtherClocks> {
-    let mut client = unary_peer(shared, node.address.seen_from(&shared.config.region)).ok()?;
+async fn ask_one(host: &Host, node: &NodeRecord) -> Option<OtherClocks> {
+    let mut client = unary_peer(host, node.address.seen_from(&host.config.region)).ok()?;
     // The first answer comes when there is a connection: only the second tells how long the way is.
     client.identify(IdentifyRequest {}).await.ok()?;
     let asked = Instant::now();
@@ -194,7 +192,7 @@ async fn ask_one(shared: &Shared, node: &NodeRecord) -> Option<OtherClocks> {
     if told.wall_us == 0 || told.store_id != node.store.0.as_slice() {
         return None;
     }
-    let then_us = shared.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
+    let then_us = host.clock.hybrid().wall_us().saturating_sub(uncertainty_us);
     let ahead = |of: u64| of.wrapping_sub(then_us) as i64;
     Some(OtherClocks {
         wall_ahead_us: ahead(told.wall_us),
@@ -204,10 +202,10 @@ async fn ask_one(shared: &Shared, node: &NodeRecord) -> Option<OtherClocks> {
 }
 
 /// The other nodes of this one's cluster, as its store knows them.
-fn others_in_store(shared: &Shared) -> Vec<NodeRecord> {
-    let identity = shared.identity.lock().clone();
+fn others_in_store(cluster: &Cluster) -> Vec<NodeRecord> {
+    let identity = cluster.identity.lock().clone();
     let Some(membership) = identity.membership else { return Vec::new() };
-    let mut nodes = catalog::stored_nodes(&*shared.engine, &membership);
+    let mut nodes = catalog::stored_nodes(&*cluster.host.engine, &membership);
     nodes.retain(|node| node.id != membership.node);
     nodes
 }

@@ -12,8 +12,8 @@ use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::control::bootstrap::decode_node;
-use crate::kv::meta;
-use crate::shared::Shared;
+use crate::host::Host;
+use crate::kv::{Kv, meta};
 
 /// The pause after a failed attempt.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
@@ -21,55 +21,51 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
 /// Keeps the record right for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    shared.stop.run_until_cancelled(keep_right(&shared)).await;
-}
-
-async fn keep_right(shared: &Arc<Shared>) {
-    let Ok(node) = shared.node() else { return };
+pub(crate) async fn keep(kv: Arc<Kv>) {
+    let Ok(node) = kv.cluster.node() else { return };
     // Its own record, from the meta range and not from the founding.
-    shared.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
+    kv.cluster.catalog.wait_for(|directory| (directory.version() > 0).then_some(())).await;
     let is_wrong = |directory: &Arc<Directory>| {
-        directory.node(node).is_some_and(|known| moved_here(shared, known).is_some())
+        directory.node(node).is_some_and(|known| moved_here(&kv.host, known).is_some())
     };
     // One look is not enough: the node may not have heard yet of the place that it announced before its last start.
-    let mut directories = shared.catalog.watch();
+    let mut directories = kv.cluster.catalog.watch();
     while directories.wait_for(is_wrong).await.is_ok() {
-        announce(shared, node).await;
+        announce(&kv, node).await;
         if directories.wait_for(|directory| !is_wrong(directory)).await.is_err() {
             return;
         }
     }
 }
 
-async fn announce(shared: &Arc<Shared>, node: NodeId) {
+async fn announce(kv: &Kv, node: NodeId) {
     // A copy of the store must not lead the others away from the original.
-    if shared.catalog.current().nodes().count() > 1 {
-        shared.incarnations.are_let_in().await;
+    if kv.cluster.catalog.current().nodes().count() > 1 {
+        kv.cluster.incarnations.are_let_in().await;
     }
-    while let Err(error) = update(shared, node).await {
+    while let Err(error) = update(kv, node).await {
         tracing::warn!(%error, "the cluster does not know this node's new place yet");
         sleep(AGAIN_AFTER).await;
     }
-    tracing::info!(address = shared.address.default, "the cluster knows this node's new place");
+    tracing::info!(address = kv.host.address.default, "the cluster knows this node's new place");
 }
 
-async fn update(shared: &Arc<Shared>, node: NodeId) -> Result<(), Error> {
-    let stored = meta::get(shared, &key::node(node), Instant::now() + READ_WITHIN).await?;
+async fn update(kv: &Kv, node: NodeId) -> Result<(), Error> {
+    let stored = meta::get(kv, &key::node(node), Instant::now() + READ_WITHIN).await?;
     let missing = || Error::new(Reason::Internal, "the meta range has no record of this node");
     let known = decode_node(&stored.ok_or_else(missing)?)?;
-    match moved_here(shared, &known) {
-        Some(moved) => meta::write_node(shared, &known, &moved).await,
+    match moved_here(&kv.host, &known) {
+        Some(moved) => meta::write_node(kv, &known, &moved).await,
         None => Ok(()),
     }
 }
 
 /// The record with this node's present place. `None`: it has that place already.
-fn moved_here(shared: &Shared, known: &NodeRecord) -> Option<NodeRecord> {
+fn moved_here(host: &Host, known: &NodeRecord) -> Option<NodeRecord> {
     let moved = NodeRecord {
-        region: shared.config.region.clone(),
-        zone: shared.config.zone.clone(),
-        address: shared.address.clone(),
+        region: host.config.region.clone(),
+        zone: host.config.zone.clone(),
+        address: host.address.clone(),
         ..known.clone()
     };
     (moved != *known).then_some(moved)

@@ -12,11 +12,11 @@ use latitude_rpc::pb::peer::HealthRequest;
 use latitude_types::{NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::liveness::{is_live, patience};
+use super::Control;
+use crate::cluster::Cluster;
 use crate::control::health::is_short_of_disk;
 use crate::control::records::node_info;
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A range whose leader was moved, by us or by hand, is left alone for this many election timeouts.
@@ -29,21 +29,17 @@ const HAND_OVERS_MAX: usize = 256;
 const REPLICAS_PER_LOOK: usize = 256;
 
 /// Balances for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let rest = shared.config.settings.election_timeout_max * REST;
+pub(crate) async fn keep(control: Arc<Control>) {
+    let rest = control.host.config.settings.election_timeout_max * REST;
     let mut resting: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut fenced = false;
     let mut left_out = 0;
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
-        }
-        if *shared.draining.borrow() {
+        sleep(LOOK_EVERY).await;
+        if control.host.is_draining() {
             continue;
         }
-        let was_fenced = std::mem::replace(&mut fenced, shared.peers().is_unsynced());
+        let was_fenced = std::mem::replace(&mut fenced, control.cluster.peers.is_unsynced());
         match (was_fenced, fenced) {
             (false, true) => {
                 Mark::NodeFenced.hit();
@@ -59,32 +55,32 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         }
         if fenced {
             // Its clock is the odd one out, so it must not stamp: others can lead.
-            hand_over(&shared, LOOK_EVERY).await;
+            hand_over(&control, LOOK_EVERY).await;
             continue;
         }
-        if *shared.disk_full.borrow() {
+        if control.host.is_disk_full() {
             // As a leader it would reject every write of its ranges. Without an heir that has space it keeps them.
-            let mut led = shared.all_ranges();
+            let mut led = control.replicas.all();
             led.retain(|handle| handle.leads());
-            transfer_all(led, |handle| heir(&shared, handle, |node| has_space(&shared, node)))
+            transfer_all(led, |handle| heir(&control, handle, |node| has_space(&control, node)))
                 .await;
             continue;
         }
         resting.retain(|_, since| since.elapsed() < rest);
-        let replicas = shared.ranges.read().len();
+        let replicas = control.replicas.count();
         if resting.is_empty() && left_out < replicas / REPLICAS_PER_LOOK {
             left_out += 1;
             continue;
         }
         left_out = 0;
-        balance(&shared, &mut resting).await;
+        balance(&control, &mut resting).await;
     }
 }
 
-async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
-    let Ok(own) = shared.node() else { return };
-    let directory = shared.catalog.current();
-    let handles = shared.all_ranges();
+async fn balance(control: &Control, resting: &mut BTreeMap<RangeId, Instant>) {
+    let Ok(own) = control.cluster.node() else { return };
+    let directory = control.cluster.catalog.current();
+    let handles = control.replicas.all();
     let mut led: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut ranges = Vec::with_capacity(handles.len());
     for handle in &handles {
@@ -124,7 +120,7 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
         .nodes()
         .map(|record| {
             let mut info = node_info(record);
-            info.live = can_take_over(shared, record.id) && has_space(shared, record.id);
+            info.live = can_take_over(&control.cluster, record.id) && has_space(control, record.id);
             info.leaders = led.get(&record.id).copied().unwrap_or(0);
             info
         })
@@ -132,13 +128,13 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
     let mine = |transfer: &latitude_placement::Transfer| transfer.from == own;
     let mut transfers = Vec::new();
     for transfer in rebalance_leaders(&nodes, &ranges, TRANSFERS_MAX).into_iter().filter(mine) {
-        let Some(handle) = shared.range(transfer.range) else { continue };
+        let Some(handle) = control.replicas.get(transfer.range) else { continue };
         resting.insert(transfer.range, Instant::now());
-        if shared.leases.are_in_use() {
+        if control.cluster.leases.are_in_use() {
             Mark::TransferUnderLease.hit();
         }
         transfers.push(async move {
-            if !keeps_running(shared, transfer.to).await {
+            if !keeps_running(&control.cluster, transfer.to).await {
                 return;
             }
             match handle.group.transfer_leader(transfer.to).await {
@@ -154,35 +150,36 @@ async fn balance(shared: &Shared, resting: &mut BTreeMap<RangeId, Instant>) {
 }
 
 /// Whether a node answers, and would not refuse a transfer because it has just started.
-fn can_take_over(shared: &Shared, node: NodeId) -> bool {
-    is_live(shared, node) && !shared.leases.may_be_silent(node)
+fn can_take_over(cluster: &Cluster, node: NodeId) -> bool {
+    cluster.is_live(node) && !cluster.leases.may_be_silent(node)
 }
 
 /// Asks a node whether it is not stopping. A stopping node hands over its ranges, and a leadership that returned to it
 /// would end with its process.
-async fn keeps_running(shared: &Shared, node: NodeId) -> bool {
-    if !shared.peers().state(node).reports_health {
+async fn keeps_running(cluster: &Cluster, node: NodeId) -> bool {
+    if !cluster.peers.state(node).reports_health {
         return true;
     }
-    let report = timeout(patience(shared), shared.peers().health(node, HealthRequest::default()));
+    let report =
+        timeout(cluster.liveness_timeout(), cluster.peers.health(node, HealthRequest::default()));
     matches!(report.await, Ok(Ok(report)) if !report.stopping)
 }
 
-fn has_space(shared: &Shared, node: NodeId) -> bool {
-    !is_short_of_disk(shared, node)
+fn has_space(control: &Control, node: NodeId) -> bool {
+    !is_short_of_disk(control, node)
 }
 
 /// Hands every leadership to another node, as far as one can take it. Returns whether that took less than `patience`.
-pub(crate) async fn hand_over(shared: &Shared, patience: Duration) -> bool {
+pub(crate) async fn hand_over(control: &Control, patience: Duration) -> bool {
     let deadline = Instant::now() + patience;
     loop {
-        let mut led = shared.all_ranges();
-        led.retain(|handle| handle.leads() && another_voter_runs(shared, handle));
+        let mut led = control.replicas.all();
+        led.retain(|handle| handle.leads() && another_voter_runs(&control.cluster, handle));
         if led.is_empty() || Instant::now() >= deadline {
             return led.is_empty();
         }
         // If no voter can take over yet, that may change.
-        transfer_all(led, |handle| heir(shared, handle, |_| Instant::now() < deadline)).await;
+        transfer_all(led, |handle| heir(control, handle, |_| Instant::now() < deadline)).await;
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -201,19 +198,19 @@ async fn transfer_all(led: Vec<Replica>, choose: impl Fn(&Replica) -> Option<Rep
 }
 
 /// Whether a wait for an heir can succeed. The last node of a cluster that is shut down has none.
-fn another_voter_runs(shared: &Shared, handle: &Replica) -> bool {
-    let runs = |voter: &ReplicaId| !shared.peers().state(voter.node).has_ended();
+fn another_voter_runs(cluster: &Cluster, handle: &Replica) -> bool {
+    let runs = |voter: &ReplicaId| !cluster.peers.state(voter.node).has_ended();
     handle.group.voters().iter().filter(|voter| **voter != handle.group.replica()).any(runs)
 }
 
 /// The best voter among those that can take a range over and are on a fit node: one with disk space, then the one
 /// with the longest log.
-fn heir(shared: &Shared, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
+fn heir(control: &Control, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let (group, status) = (&handle.group, handle.group.status());
     let can_lead = |voter: &ReplicaId| {
         *voter != group.replica()
             && is_fit(voter.node)
-            && can_take_over(shared, voter.node)
+            && can_take_over(&control.cluster, voter.node)
             && group.keeps_up(&status, *voter)
     };
     let voters = status.voters.iter().copied().filter(can_lead);
@@ -221,5 +218,5 @@ fn heir(shared: &Shared, handle: &Replica, is_fit: impl Fn(NodeId) -> bool) -> O
     let begun = status.leadership.token.and_then(|token| group.handed_over_to(token));
     begun
         .filter(can_lead)
-        .or(voters.max_by_key(|voter| (has_space(shared, voter.node), group.matched(*voter))))
+        .or(voters.max_by_key(|voter| (has_space(control, voter.node), group.matched(*voter))))
 }

@@ -1,13 +1,8 @@
-//! How a node comes into a cluster, and how a cluster comes to be.
+//! Gets a node into a cluster.
 //!
-//! ```text
-//!   latitude init ─▶ one node: asks all of its join list who they are
-//!                    └─ writes a plan (synced) ─▶ Adopt ─▶ every founder ─▶ itself ─▶ meta range elects
-//!                                                                              └─ node records, `default`
-//!   a node that is in no cluster: asks its join list for a place (Join), until one has it
-//! ```
-//!
-//! Every step can be repeated: a founder that dies half-way finds its plan when init is run again.
+//! A node without a membership in its store founds a cluster ([`found`]), is adopted by a founder, or asks the nodes of
+//! its join list to admit it ([`join`], [`admission`]). Each way ends in [`Bootstrap::become_member`]. The node waits for
+//! that with [`Bootstrap::membership`], and then builds the layers that need a node id.
 
 mod admission;
 mod found;
@@ -19,18 +14,98 @@ use std::time::Duration;
 use latitude_directory::{NodeRecord, NodeState, RangeRecord};
 use latitude_rpc::pb::peer as pb;
 use latitude_types::{Error, NodeId, Reason, StoreId};
+use tokio::sync::SetOnce;
 
 pub(crate) use self::admission::admit;
-pub(crate) use self::found::{adopt, init, resume};
-pub(crate) use self::join::look_for_cluster;
-use crate::cluster::identity::{Membership, save};
+pub(crate) use self::found::{adopt, init};
+use crate::cluster::Cluster;
+use crate::cluster::identity::Membership;
 use crate::cluster::peers::address_from;
-use crate::node;
-use crate::shared::Shared;
+use crate::cluster::startup::{AfterJoin, StartupPhase};
+use crate::host::Host;
+use crate::kv::Kv;
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// How long a cluster may take to give a node its place.
 const ADMISSION_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The part of the control layer that runs before the node has joined.
+pub(crate) struct Bootstrap {
+    host: Arc<Host>,
+    cluster: Arc<Cluster>,
+    /// A founder writes the first records through this layer.
+    kv: Arc<AfterJoin<Kv>>,
+    /// Set once it is durable in the store.
+    membership: SetOnce<Membership>,
+    /// Held while this node founds a cluster.
+    founding: tokio::sync::Mutex<()>,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(cluster: &Arc<Cluster>, kv: &Arc<AfterJoin<Kv>>) -> Self {
+        Self {
+            host: Arc::clone(&cluster.host),
+            cluster: Arc::clone(cluster),
+            kv: Arc::clone(kv),
+            membership: SetOnce::new_with(cluster.identity.lock().membership.clone()),
+            founding: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Starts to found or join a cluster, unless the store has one already. The clock has settled.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let is_member = self.membership.initialized();
+        let has_plan = self.cluster.identity.lock().plan.is_some();
+        let is_alone = self.host.config.join.is_empty();
+        self.cluster.phase.send_replace(Some(match is_member {
+            true => StartupPhase::Opening,
+            false if is_alone || has_plan => StartupPhase::Founding,
+            false => StartupPhase::Looking,
+        }));
+        let (tasks, this) = (&self.host.tasks, Arc::clone(self));
+        match is_member {
+            _ if has_plan => tasks.spawn("resume founding", found::resume(this)),
+            true => {}
+            false if is_alone => tasks.spawn("found cluster", found::alone(this)),
+            false => tasks.spawn("join cluster", join::look_for_cluster(this)),
+        }
+    }
+
+    /// Resolves once the store has a membership.
+    pub(crate) async fn membership(&self) -> &Membership {
+        self.membership.wait().await
+    }
+
+    /// Persists a membership and waits until the node serves. Repeating it with the same membership changes nothing.
+    async fn become_member(&self, membership: Membership) -> Result<&Kv, Error> {
+        match self.membership.get() {
+            Some(current)
+                if (current.cluster, current.node) == (membership.cluster, membership.node) => {}
+            Some(current) => {
+                let message =
+                    format!("this node is {} of cluster {} already", current.node, current.cluster);
+                return Err(Error::new(Reason::AlreadyInitialized, message));
+            }
+            None => {
+                let mut identity = self.cluster.identity.lock().clone();
+                identity.membership = Some(membership.clone());
+                self.cluster.save_identity(identity).await?;
+                // A concurrent call for the same membership may have set it.
+                let _ = self.membership.set(membership);
+            }
+        }
+        self.serving().await
+    }
+
+    /// Waits until the node has built its layers from the membership.
+    async fn serving(&self) -> Result<&Kv, Error> {
+        tokio::select! {
+            biased;
+            kv = self.kv.wait() => Ok(kv),
+            () = self.host.tasks.stopped() => Err(Error::new(Reason::ShuttingDown, "the node is stopping")),
+        }
+    }
+}
 
 fn sixteen(bytes: &[u8], what: &str) -> Result<[u8; 16], Error> {
     <[u8; 16]>::try_from(bytes)
@@ -54,21 +129,4 @@ fn decode_range(bytes: &[u8]) -> Result<RangeRecord, Error> {
 
 pub(crate) fn decode_node(bytes: &[u8]) -> Result<NodeRecord, Error> {
     NodeRecord::decode(bytes).map_err(|error| Error::new(Reason::Malformed, error.to_string()))
-}
-
-/// Takes a place in a cluster, durably, and begins to act on it. The same place again changes nothing.
-async fn become_member(shared: &Arc<Shared>, membership: Membership) -> Result<(), Error> {
-    if let Some(current) = shared.membership() {
-        if (current.cluster, current.node) == (membership.cluster, membership.node) {
-            return Ok(());
-        }
-        let message =
-            format!("this node is {} of cluster {} already", current.node, current.cluster);
-        return Err(Error::new(Reason::AlreadyInitialized, message));
-    }
-    let mut identity = shared.identity.lock().clone();
-    identity.membership = Some(membership.clone());
-    save(shared, identity).await?;
-    node::join_cluster(shared, membership);
-    Ok(())
 }

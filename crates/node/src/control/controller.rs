@@ -26,13 +26,14 @@ use latitude_rpc::pb::peer::MemberAnswer;
 use latitude_types::{CommitTimestamp, Generation, RangeId, ReplicaId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::liveness::is_live;
+use super::Control;
+use crate::cluster::Cluster;
 use crate::control::members;
 use crate::control::records::to_replicas;
-use crate::replica::catalog_sync;
+use crate::host::Host;
+use crate::kv::Kv;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::Shared;
 
 /// How often the ranges are compared with their records.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -87,14 +88,13 @@ struct Changing {
 }
 
 /// Changes what is to be changed, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn keep(control: Arc<Control>) {
     let mut visits = Visits::default();
     let mut ranges: BTreeMap<RangeId, Changing> = BTreeMap::new();
     let mut working: FuturesUnordered<Working> = FuturesUnordered::new();
     loop {
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             Some((range, token, work, outcome)) = working.next(), if !working.is_empty() => {
                 if let Some(changing) = ranges.get_mut(&range).filter(|of| of.token == token) {
                     changing.ended(range, work, outcome);
@@ -103,12 +103,12 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             }
             () = sleep(LOOK_EVERY) => {}
         }
-        if *shared.draining.borrow() {
+        if control.host.is_draining() {
             continue;
         }
         // First: the directory below must not be older than the one that chose them.
-        let handles = visits.next(&shared);
-        let directory = shared.catalog.current();
+        let handles = visits.next(&control.replicas);
+        let directory = control.cluster.catalog.current();
         let mut led = BTreeSet::new();
         for handle in handles {
             let Some(record) = directory.range(handle.id()) else { continue };
@@ -122,10 +122,10 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             if changing.token != token {
                 *changing = Changing::new(token);
             }
-            working.extend(changing.step(&shared, &handle, &directory, record));
+            working.extend(changing.step(&control, &handle, &directory, record));
         }
         ranges.retain(|range, changing| led.contains(range) || !changing.under_way.is_empty());
-        shared.progress.lock().retain(|range, _| led.contains(range));
+        control.progress.lock().retain(|range, _| led.contains(range));
     }
 }
 
@@ -211,7 +211,7 @@ impl Changing {
     /// Begins what can be done now.
     fn step(
         &mut self,
-        shared: &Arc<Shared>,
+        control: &Arc<Control>,
         handle: &Replica,
         directory: &Directory,
         record: &Arc<RangeRecord>,
@@ -222,9 +222,9 @@ impl Changing {
             return Vec::new();
         }
         if !self.is_current {
-            let shared = Arc::clone(shared);
+            let control = Arc::clone(control);
             let refresh = async move {
-                match catalog_sync::refresh(&shared).await {
+                match control.replicas.refresh_catalog().await {
                     true => Outcome::Done,
                     false => Outcome::Failed("the newest directory is not known".into()),
                 }
@@ -237,12 +237,12 @@ impl Changing {
             // A node that left now would learn from the directory that the child's keys have left it too.
             return Vec::new();
         }
-        let mut begun = self.ask(shared, handle, record, &configuration);
+        let mut begun = self.ask(&control.kv, handle, record, &configuration);
         let (desired, actual) =
-            self.compare(shared, handle, directory, record, &configuration, &origins);
+            self.compare(&control.cluster, handle, directory, record, &configuration, &origins);
         let mut steps = next_steps(&desired, &actual);
         if let Some(waits_for) = progress::tell(&desired, &actual) {
-            shared.progress.lock().insert(range, waits_for);
+            control.progress.lock().insert(range, waits_for);
         }
         // A first replica that never began can only be made like later ones.
         let missing = actual.peers.iter().filter(|(replica, peer)| {
@@ -255,15 +255,21 @@ impl Changing {
         let damaged = record.leaving().iter().filter(|old| {
             record.replica_on(old.node) == Some(**old)
                 && configuration.learners.contains(*old)
-                && is_live(shared, old.node)
+                && control.cluster.is_live(old.node)
                 && self.answers.get(*old).is_some_and(|answer| !answer.exists)
         });
         steps.extend(damaged.map(|replica| Step::SendSnapshot(*replica)));
         for step in steps {
-            let clock = self.latest_clock(shared);
+            let clock = self.latest_clock(&control.host);
             let (configuration, answers) = (&configuration, &self.answers);
-            let context =
-                steps::Context { shared, handle, directory, record, configuration, answers };
+            let context = steps::Context {
+                kv: &control.kv,
+                handle,
+                directory,
+                record,
+                configuration,
+                answers,
+            };
             if let Some((work, doing)) = context.begin(self.token, &origins, clock, step) {
                 begun.extend(self.begin(range, work, doing));
             }
@@ -274,7 +280,7 @@ impl Changing {
     /// Asks every other replica how far it is.
     fn ask(
         &mut self,
-        shared: &Arc<Shared>,
+        kv: &Arc<Kv>,
         handle: &Replica,
         record: &RangeRecord,
         configuration: &Configuration,
@@ -284,12 +290,12 @@ impl Changing {
         self.answers.retain(|replica, _| asked.contains(replica));
         let range = handle.id();
         let ask = |replica: ReplicaId| {
-            let shared = Arc::clone(shared);
+            let kv = Arc::clone(kv);
             let question = async move {
-                if replica.node == shared.node().unwrap_or_default() {
-                    return members::answer(&shared, range, replica.generation).await;
+                if replica.node == kv.cluster.node().unwrap_or_default() {
+                    return members::answer(&kv, range, replica.generation).await;
                 }
-                let answer = shared.peers().ask_member(replica, range).await;
+                let answer = kv.cluster.peers.ask_member(replica, range).await;
                 answer.map_err(|error| error.0)
             };
             let answered = async move {
@@ -305,15 +311,15 @@ impl Changing {
     }
 
     /// Every node that has answered had a clock up to there.
-    fn latest_clock(&self, shared: &Shared) -> Timestamp {
+    fn latest_clock(&self, host: &Host) -> Timestamp {
         let answered = self.answers.values().map(|answer| Timestamp(answer.clock));
-        answered.fold(shared.clock.hybrid().peek(), Timestamp::max)
+        answered.fold(host.clock.hybrid().peek(), Timestamp::max)
     }
 
     /// What the rule compares.
     fn compare(
         &mut self,
-        shared: &Shared,
+        cluster: &Cluster,
         handle: &Replica,
         directory: &Directory,
         record: &RangeRecord,
@@ -341,7 +347,7 @@ impl Changing {
             let is_member = configuration.members().contains(&replica);
             let answers = match is_member {
                 true => !status.silent.contains(&replica),
-                false => is_live(shared, replica.node),
+                false => cluster.is_live(replica.node),
             };
             Peer {
                 answers,

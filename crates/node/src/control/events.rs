@@ -8,46 +8,40 @@ use std::time::Duration;
 
 use latitude_consensus::LeaderToken;
 use latitude_types::{NodeId, RangeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use crate::cluster::liveness::{self, patience, silence};
-use crate::replica::handle::is_led;
-use crate::shared::Shared;
+use crate::cluster::Cluster;
+use crate::replica::Replicas;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// An election is no news yet.
 const LEADERLESS_FOR: Duration = Duration::from_secs(5);
 /// So many ranges are named.
 const NAMED_MAX: usize = 8;
 
-/// Tells what happens, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+/// The periodic job that logs cluster events.
+pub(super) fn logger(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut silent: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut led: BTreeMap<RangeId, LeaderToken> = BTreeMap::new();
     let mut leaderless: BTreeMap<RangeId, Instant> = BTreeMap::new();
     let mut told_since = None;
-    loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
-        }
-        tell_silent(&shared, &mut silent);
+    move || {
+        tell_silent(&replicas.cluster, &mut silent);
         let mut elected = Vec::new();
         let mut unled = BTreeSet::new();
-        for handle in shared.awake_ranges() {
+        for handle in replicas.awake() {
             let range = handle.id();
             if let Some(token) = handle.group.leadership().token
                 && led.insert(range, token) != Some(token)
             {
                 elected.push(range);
             }
-            if !is_led(&shared, &handle) {
+            if !handle.is_led(&replicas.cluster) {
                 unled.insert(range);
             }
         }
         if !elected.is_empty() {
-            led.retain(|range, _| shared.range(*range).is_some());
+            led.retain(|range, _| replicas.get(*range).is_some());
             tracing::info!(count = elected.len(), ranges = names(elected.iter()), "elected leader");
         }
         leaderless.retain(|range, _| unled.contains(range));
@@ -71,11 +65,11 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-fn tell_silent(shared: &Shared, silent: &mut BTreeMap<NodeId, Instant>) {
-    let others = liveness::others(shared);
+fn tell_silent(cluster: &Cluster, silent: &mut BTreeMap<NodeId, Instant>) {
+    let others = cluster.other_nodes();
     silent.retain(|node, _| others.contains(node));
     for node in others {
-        let is_silent = silence(shared, node) > patience(shared);
+        let is_silent = cluster.silence(node) > cluster.liveness_timeout();
         match silent.get(&node) {
             None if is_silent => {
                 silent.insert(node, Instant::now());

@@ -17,10 +17,10 @@ use futures::future::join_all;
 use latitude_types::{RangeId, ReplicaId};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::liveness;
+use crate::cluster::Cluster;
+use crate::host::Host;
 use crate::replica::handle::Replica;
-use crate::replica::quiescence;
-use crate::shared::Shared;
+use crate::replica::{Replicas, quiescence};
 
 /// If this task runs so much later than it should, the whole machine may have stood still: then silence proves nothing.
 const LATE: Duration = Duration::from_millis(150);
@@ -32,36 +32,34 @@ const NEXT_AFTER_EACH: Duration = Duration::from_millis(1);
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
 /// Looks for lost leaders for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let every = liveness::ping_interval(&shared);
+pub(crate) async fn keep(replicas: Arc<Replicas>) {
+    let every = replicas.cluster.ping_interval();
     let mut awake_since = Instant::now();
     let mut lost: BTreeMap<RangeId, (ReplicaId, Instant)> = BTreeMap::new();
     loop {
         let due = Instant::now() + every;
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(every) => {}
-        }
+        sleep(every).await;
         if due.elapsed() > LATE {
             awake_since = Instant::now();
         }
-        liveness::report_silent(&shared, awake_since);
-        quiescence::follow_nodes(&shared);
-        if *shared.draining.borrow() {
+        replicas.cluster.report_silent(awake_since);
+        quiescence::follow_nodes(&replicas);
+        if replicas.host.is_draining() {
             continue;
         }
-        if shared.peers().silences().is_empty() {
+        if replicas.cluster.peers.silences().is_empty() {
             lost.clear();
             continue;
         }
-        let ranges = shared.awake_ranges();
+        let ranges = replicas.awake();
         lost.retain(|range, _| ranges.binary_search_by_key(range, Replica::id).is_ok());
-        let turn =
-            NEXT_AFTER + NEXT_AFTER_EACH * lost.len() as u32 + 2 * shared.peers().round_trip_max();
+        let turn = NEXT_AFTER
+            + NEXT_AFTER_EACH * lost.len() as u32
+            + 2 * replicas.cluster.peers.round_trip_max();
         let mut campaigns = Vec::new();
         for handle in &ranges {
-            let leader = lost_leader(&shared, handle).filter(|_| !may_be_leased(&shared, handle));
+            let leader = lost_leader(&replicas.cluster, handle)
+                .filter(|_| !may_be_leased(&replicas.cluster, handle));
             let Some(leader) = leader else {
                 lost.remove(&handle.id());
                 continue;
@@ -70,19 +68,19 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             if *known != leader {
                 (*known, *since) = (leader, Instant::now());
             }
-            let Some(place) = place_in_line(&shared, handle) else { continue };
+            let Some(place) = place_in_line(&replicas.cluster, handle) else { continue };
             if since.elapsed() >= turn * place {
                 // If it fails, Raft's own timeouts find the next leader.
                 *since = Instant::now() + Duration::from_secs(1);
-                campaigns.push(succeed(&shared, handle, leader));
+                campaigns.push(succeed(&replicas.host, handle, leader));
             }
         }
         join_all(campaigns).await;
     }
 }
 
-async fn succeed(shared: &Shared, handle: &Replica, lost: ReplicaId) {
-    let (now, written) = (shared.clock.hybrid().peek(), handle.group.stamp_max().time);
+async fn succeed(host: &Host, handle: &Replica, lost: ReplicaId) {
+    let (now, written) = (host.clock.hybrid().peek(), handle.group.stamp_max().time);
     let logs_may_differ = now.ms().saturating_sub(written.ms()) < WRITTEN_WITHIN_MS;
     if let Err(error) = handle.group.succeed(lost, logs_may_differ).await {
         tracing::debug!(range = %handle.id(), %error, "not elected in the place of a lost leader");
@@ -90,28 +88,28 @@ async fn succeed(shared: &Shared, handle: &Replica, lost: ReplicaId) {
 }
 
 /// The leader of a range, if most of the voters do not hear it: of each set, while the configuration is joint.
-fn lost_leader(shared: &Shared, handle: &Replica) -> Option<ReplicaId> {
+fn lost_leader(cluster: &Cluster, handle: &Replica) -> Option<ReplicaId> {
     let leadership = handle.group.leadership();
     let leader = leadership.leader.filter(|_| leadership.token.is_none())?;
     let configuration = Arc::clone(&handle.group.configuration().borrow());
-    let silences = shared.peers().silences();
+    let silences = cluster.peers.silences();
     let nodes = |set: &BTreeSet<ReplicaId>| set.iter().map(|voter| voter.node).collect();
     let is_lost = configuration.voters.iter().all(|set| silences.is_lost(leader.node, &nodes(set)));
     (is_lost && !configuration.voters.is_empty()).then_some(leader)
 }
 
 /// Whether any voter promises a lease. One is enough: the leader may not know that the others have withdrawn theirs.
-fn may_be_leased(shared: &Shared, handle: &Replica) -> bool {
-    shared.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
+fn may_be_leased(cluster: &Cluster, handle: &Replica) -> bool {
+    cluster.leases.any_promised(handle.group.voters().into_iter().map(|voter| voter.node))
 }
 
 /// How many voters that are heard come before this node: the preferred leader is the first.
-fn place_in_line(shared: &Shared, handle: &Replica) -> Option<u32> {
+fn place_in_line(cluster: &Cluster, handle: &Replica) -> Option<u32> {
     let own = handle.group.replica();
-    let directory = shared.catalog.current();
+    let directory = cluster.catalog.current();
     let record = directory.range(handle.id()).unwrap_or(&handle.record);
     let voters = handle.group.voters();
-    let silent = shared.peers().silences().reported_by(own.node);
+    let silent = cluster.peers.silences().reported_by(own.node);
     let in_line = record.voters.iter().filter(|voter| voters.contains(voter));
     let mut in_line = in_line.filter(|voter| !silent.contains(&voter.node));
     in_line.position(|voter| *voter == own).map(|place| place as u32)

@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::report::report;
 use self::rule::Survey;
-use crate::cluster::liveness::{self, is_live};
-use crate::shared::Shared;
+use super::Control;
+use crate::replica::Replicas;
 
 /// Probes and scrapes share a result of this age, so that many of them cost the cluster no more than one.
 pub(crate) const FOR_PROBES: Duration = Duration::from_secs(1);
@@ -45,61 +45,62 @@ pub(crate) struct Evidence {
     polled: Mutex<BTreeMap<NodeId, HealthReport>>,
 }
 
-/// The health of the cluster, by reports that were requested at most `age_max` before this call. `None` while the node
-/// is in no cluster, or has not read its directory.
-pub(crate) async fn of_cluster(shared: &Shared, age_max: Duration) -> Option<v1::ClusterHealth> {
-    let own = shared.node().ok()?;
-    let directory = shared.catalog.current();
+/// The health of the cluster, by reports that were requested at most `age_max` before this call. `None` if the node
+/// has not read its directory yet, or has left the cluster.
+pub(crate) async fn of_cluster(control: &Control, age_max: Duration) -> Option<v1::ClusterHealth> {
+    let own = control.cluster.node().ok()?;
+    let directory = control.cluster.catalog.current();
     if directory.version() == 0 || directory.is_gone(own) {
         return None;
     }
     let asked = Instant::now();
-    let mut last = shared.evidence.last.lock().await;
+    let mut last = control.evidence.last.lock().await;
     if let Some((_, health)) = last.as_ref().filter(|(begun, _)| *begun + age_max > asked) {
         return Some(health.clone());
     }
     let begun = Instant::now();
-    let health = advice::explain(survey(shared).await);
+    let health = advice::explain(survey(&control.replicas).await);
     *last = Some((begun, health.clone()));
     Some(health)
 }
 
 /// Collects reports. A replica that lags gets a moment to reach the index that its range had at the start.
-async fn survey(shared: &Shared) -> rule::Findings {
+async fn survey(replicas: &Replicas) -> rule::Findings {
     let request = HealthRequest { replicas: true };
-    let mut survey =
-        Survey::new(collect(shared, &shared.catalog.current(), request, |_| true).await);
+    let mut survey = Survey::new(
+        collect(replicas, &replicas.cluster.catalog.current(), request, |_| true).await,
+    );
     for pause in CATCH_UP_PAUSES_MS {
-        let directory = shared.catalog.current();
+        let directory = replicas.cluster.catalog.current();
         let (lagging, is_stale) = (survey.lagging(), survey.is_ahead_of(&directory));
         if is_stale {
-            shared.catalog.is_behind();
+            replicas.cluster.catalog.is_behind();
         } else if lagging.is_empty() {
             break;
         }
         sleep(Duration::from_millis(pause)).await;
-        let reports = collect(shared, &directory, request, |node| lagging.contains(&node)).await;
+        let reports = collect(replicas, &directory, request, |node| lagging.contains(&node)).await;
         let all_answered = reports.len() == lagging.len();
         survey.update(reports);
         if !all_answered {
             break;
         }
     }
-    survey.judge(&shared.catalog.current())
+    survey.judge(&replicas.cluster.catalog.current())
 }
 
 /// The reports of the wanted nodes that are live and answer in time.
 async fn collect(
-    shared: &Shared,
+    replicas: &Replicas,
     directory: &Directory,
     request: HealthRequest,
     is_wanted: impl Fn(NodeId) -> bool,
 ) -> BTreeMap<NodeId, HealthReport> {
-    let peers = shared.peers();
+    let peers = &replicas.cluster.peers;
     let within = REPORT_WITHIN + 2 * peers.round_trip_max();
     let ask = |node: NodeId| async move {
-        let report = if shared.node() == Ok(node) {
-            report(shared, request)
+        let report = if replicas.cluster.node() == Ok(node) {
+            report(replicas, request)
         } else if peers.state(node).reports_health {
             timeout(within, peers.health(node, request)).await.ok()?.ok()?
         } else if request.replicas {
@@ -111,28 +112,31 @@ async fn collect(
     };
     let nodes = directory.nodes().map(|node| node.id);
     let asked: Vec<_> =
-        nodes.filter(|id| is_wanted(*id) && is_live(shared, *id)).map(ask).collect();
+        nodes.filter(|id| is_wanted(*id) && replicas.cluster.is_live(*id)).map(ask).collect();
     join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// Polls the other nodes for damage and disk space until the node stops.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let poll = async {
-        loop {
-            sleep(POLL_EVERY).await;
-            let (others, directory) = (liveness::others(&shared), shared.catalog.current());
-            let request = HealthRequest::default();
-            let reports = collect(&shared, &directory, request, |id| others.contains(&id)).await;
-            *shared.evidence.polled.lock() = reports;
-        }
-    };
-    shared.stop.run_until_cancelled(poll).await;
+pub(crate) async fn keep(control: Arc<Control>) {
+    loop {
+        sleep(POLL_EVERY).await;
+        let (others, directory) =
+            (control.cluster.other_nodes(), control.cluster.catalog.current());
+        let request = HealthRequest::default();
+        let reports =
+            collect(&control.replicas, &directory, request, |id| others.contains(&id)).await;
+        *control.evidence.polled.lock() = reports;
+    }
 }
 
 /// The replicas that their nodes have lately reported as quarantined.
-pub(crate) fn damaged_replicas(shared: &Shared) -> BTreeSet<(RangeId, ReplicaId)> {
-    let own = shared.node().ok().map(|own| (own, report(shared, HealthRequest::default())));
-    let polled = shared.evidence.polled.lock();
+pub(crate) fn damaged_replicas(control: &Control) -> BTreeSet<(RangeId, ReplicaId)> {
+    let own = control
+        .cluster
+        .node()
+        .ok()
+        .map(|own| (own, report(&control.replicas, HealthRequest::default())));
+    let polled = control.evidence.polled.lock();
     let reports = polled.iter().chain(own.as_ref().map(|(own, report)| (own, report)));
     let replicas = reports.flat_map(|(&node, report)| {
         report.damaged.iter().map(move |damaged| {
@@ -144,31 +148,31 @@ pub(crate) fn damaged_replicas(shared: &Shared) -> BTreeSet<(RangeId, ReplicaId)
 }
 
 /// Whether a node has lately reported that its whole store is quarantined for good.
-pub(crate) fn has_damaged_store(shared: &Shared, node: NodeId) -> bool {
-    has_reported(shared, node, |report| report.store_damaged)
+pub(crate) fn has_damaged_store(control: &Control, node: NodeId) -> bool {
+    has_reported(control, node, |report| report.store_damaged)
 }
 
 /// Whether a node has lately reported less free space than its floor.
-pub(crate) fn is_short_of_disk(shared: &Shared, node: NodeId) -> bool {
-    has_reported(shared, node, |report| report.disk_full)
+pub(crate) fn is_short_of_disk(control: &Control, node: NodeId) -> bool {
+    has_reported(control, node, |report| report.disk_full)
 }
 
-fn has_reported(shared: &Shared, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
-    match shared.node() == Ok(node) {
-        true => fault(&report(shared, HealthRequest::default())),
-        false => shared.evidence.polled.lock().get(&node).is_some_and(fault),
+fn has_reported(control: &Control, node: NodeId, fault: fn(&HealthReport) -> bool) -> bool {
+    match control.cluster.node() == Ok(node) {
+        true => fault(&report(&control.replicas, HealthRequest::default())),
+        false => control.evidence.polled.lock().get(&node).is_some_and(fault),
     }
 }
 
 /// A range with a voter on this node that has no quorum while the node is silent.
-pub(crate) fn needs(shared: &Shared, directory: &Directory, node: NodeId) -> Option<RangeId> {
-    let damaged = damaged_replicas(shared);
+pub(crate) fn needs(control: &Control, directory: &Directory, node: NodeId) -> Option<RangeId> {
+    let damaged = damaged_replicas(control);
     let needs = |range: &&Arc<RangeRecord>| {
         let votes = |voter: &&ReplicaId| {
             voter.node != node
                 && !directory.is_gone(voter.node)
-                && is_live(shared, voter.node)
-                && !has_damaged_store(shared, voter.node)
+                && control.cluster.is_live(voter.node)
+                && !has_damaged_store(control, voter.node)
                 && !damaged.contains(&(range.id, **voter))
         };
         range.voters.iter().any(|voter| voter.node == node)

@@ -1,35 +1,25 @@
 //! What nodes hold and serve.
 //!
 //! ```text
-//!   request ─▶ meters ─┬─▶ relief: the ranges led here split
+//!   request ─▶ meters ─┬─▶ hot_ranges: the ranges led here split
 //!                      └─▶ report ─ from every node ─▶ Loads ─▶ planner, `admin hot`, `top`
 //! ```
 
-mod hot_ranges;
+pub(super) mod hot_ranges;
 mod report;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use latitude_placement::load::Traffic;
 use latitude_rpc::pb::peer::LoadAnswer;
 use latitude_rpc::pb::v1::Heat;
 use latitude_types::{NodeId, RangeId};
 use tokio::time::timeout;
 
+use crate::kv::Kv;
 pub(crate) use hot_ranges::why_no_split;
 pub(crate) use report::{add_traffic, own};
-
-use crate::cluster::liveness::{self, is_live};
-use crate::kv::meters;
-use crate::shared::Shared;
-
-/// Measures load and acts on it, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let both = join(meters::keep(&shared), hot_ranges::keep(&shared));
-    shared.stop.run_until_cancelled(Box::pin(both)).await;
-}
 
 /// The reports of the nodes that answer.
 #[derive(Default)]
@@ -53,19 +43,19 @@ pub(crate) struct RangeLoad {
 
 impl Loads {
     /// Asks every live node.
-    pub(crate) async fn ask(shared: &Shared) -> Self {
-        let own_id = shared.node().unwrap_or_default();
-        let directory = shared.catalog.current();
+    pub(crate) async fn ask(kv: &Kv) -> Self {
+        let own_id = kv.cluster.node().unwrap_or_default();
+        let directory = kv.cluster.catalog.current();
         let others = directory.nodes().map(|node| node.id);
-        let others = others.filter(|node| *node != own_id && is_live(shared, *node));
-        let patience = liveness::patience(shared);
+        let others = others.filter(|node| *node != own_id && kv.cluster.is_live(*node));
+        let patience = kv.cluster.liveness_timeout();
         let asked = others.map(|node| async move {
-            let answer = timeout(patience, shared.peers().load(node)).await;
+            let answer = timeout(patience, kv.cluster.peers.load(node)).await;
             Some((node, answer.ok()?.ok()?))
         });
         let answers = join_all(asked.collect::<Vec<_>>()).await;
         let mut loads = Self::default();
-        for (node, answer) in answers.into_iter().flatten().chain([(own_id, own(shared))]) {
+        for (node, answer) in answers.into_iter().flatten().chain([(own_id, own(kv))]) {
             for range in &answer.ranges {
                 let known = loads.ranges.entry(RangeId(range.range_id)).or_default();
                 known.bytes = known.bytes.max(range.bytes);
@@ -80,8 +70,8 @@ impl Loads {
     }
 
     /// Replaces the reports by new ones.
-    pub(crate) async fn ask_again(&mut self, shared: &Shared) {
-        let earlier = std::mem::replace(self, Self::ask(shared).await);
+    pub(crate) async fn ask_again(&mut self, kv: &Kv) {
+        let earlier = std::mem::replace(self, Self::ask(kv).await);
         self.ranges
             .iter_mut()
             .for_each(|(id, load)| load.is_new = !earlier.ranges.contains_key(id));

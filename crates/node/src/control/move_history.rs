@@ -3,8 +3,6 @@
 //! The node that begins a change writes its row. The leader of the meta range notes when it has ended, and drops old
 //! rows. Nothing else depends on them: see [`Move`].
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
 use latitude_rpc::pb::v1;
@@ -12,8 +10,9 @@ use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Error, Generation, NodeId};
 use tokio::time::Instant;
 
+use crate::host::Host;
+use crate::kv::Kv;
 use crate::kv::meta::{WRITE_WITHIN, execute_meta, write_record};
-use crate::shared::Shared;
 
 /// Moves that have ended are kept up to this number.
 const ENDED_MAX: usize = 100;
@@ -30,50 +29,50 @@ pub(crate) struct Why {
 }
 
 /// The time by this node's clock, in milliseconds of the Unix epoch.
-pub(crate) fn now_ms(shared: &Shared) -> u64 {
-    shared.clock.hybrid().physical_us() / 1000
+pub(crate) fn now_ms(host: &Host) -> u64 {
+    host.clock.hybrid().physical_us() / 1000
 }
 
 /// Notes a change that is about to be written into the range's record.
-async fn announce(shared: &Arc<Shared>, changed: &RangeRecord, why: Why) -> Result<Move, Error> {
+async fn announce(kv: &Kv, changed: &RangeRecord, why: Why) -> Result<Move, Error> {
     let Why { reason, from, to, bytes } = why;
     let generation = Generation(changed.next_generation().0 - 1);
-    let (range, began_ms) = (changed.id, now_ms(shared));
+    let (range, began_ms) = (changed.id, now_ms(&kv.host));
     let begun = Move { range, generation, reason, from, to, bytes, began_ms, ended: None };
-    write(shared, &begun).await?;
+    write(kv, &begun).await?;
     Ok(begun)
 }
 
 /// Drops the note of a change that did not begin, or ended long ago.
-async fn forget(shared: &Arc<Shared>, old: &Move) -> Result<(), Error> {
+async fn forget(kv: &Kv, old: &Move) -> Result<(), Error> {
     let key = Bytes::copy_from_slice(old.key().as_bytes());
     let delete = Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
-    execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await.map(drop)
+    execute_meta(kv, delete, Instant::now() + WRITE_WITHIN).await.map(drop)
 }
 
-async fn write(shared: &Arc<Shared>, noted: &Move) -> Result<(), Error> {
+async fn write(kv: &Kv, noted: &Move) -> Result<(), Error> {
     let put = Operation::Put(v1::Put {
         key: Bytes::copy_from_slice(noted.key().as_bytes()),
         value: noted.encode().into(),
         ..v1::Put::default()
     });
-    execute_meta(shared, put, Instant::now() + WRITE_WITHIN).await.map(drop)
+    execute_meta(kv, put, Instant::now() + WRITE_WITHIN).await.map(drop)
 }
 
 /// Brings the notes up to date. Called by the leader of the meta range.
-pub(crate) async fn keep(shared: &Arc<Shared>, directory: &Directory) -> Result<(), Error> {
-    let now = now_ms(shared);
+pub(crate) async fn keep(kv: &Kv, directory: &Directory) -> Result<(), Error> {
+    let now = now_ms(&kv.host);
     let mut ended = Vec::new();
     for noted in directory.moves() {
         match noted.stage(directory.range(noted.range).map(|record| &**record)) {
             Stage::Joining | Stage::Leaving => {}
             Stage::Announced if now < noted.began_ms + BEGINS_WITHIN_MS => {}
-            Stage::Announced => forget(shared, &noted).await?,
+            Stage::Announced => forget(kv, &noted).await?,
             Stage::Ended(ending) => {
                 let took = now.saturating_sub(noted.began_ms);
                 if noted.ended.is_none() {
                     tell(&noted, ending, took);
-                    write(shared, &Move { ended: Some((now, ending)), ..noted.clone() }).await?;
+                    write(kv, &Move { ended: Some((now, ending)), ..noted.clone() }).await?;
                 }
                 ended.push(noted);
             }
@@ -81,7 +80,7 @@ pub(crate) async fn keep(shared: &Arc<Shared>, directory: &Directory) -> Result<
     }
     ended.sort_by_key(|noted| noted.ended.map_or(now, |(at, _)| at));
     for old in &ended[..ended.len().saturating_sub(ENDED_MAX)] {
-        forget(shared, old).await?;
+        forget(kv, old).await?;
     }
     Ok(())
 }
@@ -102,7 +101,7 @@ fn name(node: Option<NodeId>) -> String {
 
 /// Begins a change of a range's replicas, and notes it.
 pub(crate) async fn begin(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     record: &RangeRecord,
     changed: &RangeRecord,
     why: Why,
@@ -110,12 +109,12 @@ pub(crate) async fn begin(
     let range = record.id;
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
     let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
-    let noted = announce(shared, changed, why).await?;
-    let written = write_record(shared, record, changed).await;
+    let noted = announce(kv, changed, why).await?;
+    let written = write_record(kv, record, changed).await;
     match &written {
         Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
         // If it was written after all, the note is missing, and nothing else.
-        Err(error) if !error.may_have_applied() => drop(forget(shared, &noted).await),
+        Err(error) if !error.may_have_applied() => drop(forget(kv, &noted).await),
         Err(_) => {}
     }
     written

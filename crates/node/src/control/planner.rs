@@ -23,54 +23,51 @@ use tokio::time::{Instant, sleep};
 
 use self::departures::Departures;
 use self::view::cluster;
-use crate::cluster::liveness::{is_live, silence};
+use super::Control;
+use crate::cluster::Cluster;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
-use crate::kv::meta;
-use crate::shared::Shared;
+use crate::host::Host;
+use crate::kv::{Kv, meta};
 
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A silent node whose address another store has taken over is lost after so long, or earlier if every silent one is.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Plans for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn keep(control: Arc<Control>) {
     let mut blocked = Vec::new();
-    let window = shared.config.thresholds.window;
+    let window = control.host.config.thresholds.window;
     let mut loads = Loads::default();
     let mut departures = Departures::default();
     // When the nodes were asked, and how many ranges there were: a split makes sizes wrong.
     let mut asked: Option<(Instant, usize)> = None;
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY.min(window)) => {}
-        }
-        let leads = shared.range(RangeId::META).is_some_and(|meta| meta.leads());
-        if !leads || *shared.draining.borrow() {
+        sleep(LOOK_EVERY.min(window)).await;
+        let leads = control.replicas.get(RangeId::META).is_some_and(|meta| meta.leads());
+        if !leads || control.host.is_draining() {
             continue;
         }
-        let directory = shared.catalog.current();
-        if let Err(error) = follow_nodes(&shared, &directory, &mut departures).await {
+        let directory = control.cluster.catalog.current();
+        if let Err(error) = follow_nodes(&control.kv, &directory, &mut departures).await {
             tracing::debug!(%error, "the records of the nodes are not up to date");
             continue;
         }
         let ranges = directory.ranges().count();
         if asked.is_none_or(|(at, then)| at.elapsed() >= window / 2 || then != ranges) {
             asked = Some((Instant::now(), ranges));
-            loads.ask_again(&shared).await;
+            loads.ask_again(&control.kv).await;
         }
-        let cluster = cluster(&shared, &directory, &loads);
+        let cluster = cluster(&control, &directory, &loads);
         let Plan { next, blocked: now } = plan(&cluster, &Limits::default());
         if now != blocked {
             now.iter().filter(|one| !blocked.contains(one)).for_each(tell_blocked);
             blocked = now;
         }
-        for proposal in next.into_iter().filter(|one| may_begin(&shared, &directory, one)) {
+        for proposal in next.into_iter().filter(|one| may_begin(&control.host, &directory, one)) {
             let Some(record) = directory.range(proposal.range) else { continue };
             let (range, reason) = (proposal.range, proposal.reason);
-            if let Err(error) = begin(&shared, &directory, record, proposal).await {
+            if let Err(error) = begin(&control.kv, &directory, record, proposal).await {
                 tracing::debug!(%range, %reason, %error, "no change has begun");
             }
         }
@@ -84,41 +81,40 @@ fn tell_blocked(blocked: &Blocked) {
 
 /// While the rebalancer is off or paused, replicas only leave the nodes that an operator has told to leave. A
 /// pause does not stop the rebuild of a damaged replica, which stays on its node.
-fn may_begin(shared: &Shared, directory: &Directory, proposal: &Proposal) -> bool {
-    let is_on = shared.config.rebalance && !directory.is_paused();
+fn may_begin(host: &Host, directory: &Directory, proposal: &Proposal) -> bool {
+    let is_on = host.config.rebalance && !directory.is_paused();
     let leaves = |node| directory.node(node).is_some_and(|node| node.state.is_leaving());
-    let rebuilds =
-        shared.config.rebalance && proposal.from.is_some() && proposal.from == proposal.to;
+    let rebuilds = host.config.rebalance && proposal.from.is_some() && proposal.from == proposal.to;
     is_on || rebuilds || proposal.from.is_some_and(leaves) || proposal.action == Action::Cancel
 }
 
 /// Brings the notes of the meta range up to date: what all nodes can read, which moves have ended, which nodes have
 /// left.
 async fn follow_nodes(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     directory: &Directory,
     departures: &mut Departures,
 ) -> Result<(), Error> {
-    let (level, _) = shared.peers().lowest_level(shared.node()?);
+    let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
     if level.min(LEVEL) > directory.level() {
-        meta::put(shared, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
+        meta::put(kv, &directory_key::level(), level.min(LEVEL).to_string().into()).await?;
     }
-    move_history::keep(shared, directory).await?;
+    move_history::keep(kv, directory).await?;
     departures.retain(|node| directory.node(node).is_some_and(|node| node.state.is_leaving()));
     for node in directory.nodes() {
         let changed = if node.state.is_leaving() {
             match node.retire(directory) {
-                Ok(gone) if departures.is_due(shared, node.id).await => Some(gone),
+                Ok(gone) if departures.is_due(kv, node.id).await => Some(gone),
                 _ => None,
             }
-        } else if let Some(other) = replaced_by(shared, directory, node) {
+        } else if let Some(other) = replaced_by(&kv.cluster, directory, node) {
             tracing::warn!(node = %node.id, by = %other, "lost: another store has its address");
             node.forget(level).ok()
         } else {
             None
         };
         if let Some(changed) = changed {
-            meta::write_node(shared, node, &changed).await?;
+            meta::write_node(kv, node, &changed).await?;
             tracing::info!(node = %node.id, "the node has left the cluster");
         }
     }
@@ -126,25 +122,25 @@ async fn follow_nodes(
 }
 
 /// The node that has taken a silent one's address, on another store: the old store is lost.
-fn replaced_by(shared: &Shared, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
-    let lost_after = LOST_AFTER.min(shared.config.replace_after);
-    if is_live(shared, node.id) || silence(shared, node.id) < lost_after {
+fn replaced_by(cluster: &Cluster, directory: &Directory, node: &NodeRecord) -> Option<NodeId> {
+    let lost_after = LOST_AFTER.min(cluster.host.config.replace_after);
+    if cluster.is_live(node.id) || cluster.silence(node.id) < lost_after {
         return None;
     }
     let takes_over = |other: &&NodeRecord| {
-        other.id > node.id && other.address == node.address && is_live(shared, other.id)
+        other.id > node.id && other.address == node.address && cluster.is_live(other.id)
     };
     directory.nodes().find(takes_over).map(|other| other.id)
 }
 
 /// Writes what was proposed into the range's record.
 async fn begin(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     directory: &Directory,
     record: &RangeRecord,
     proposal: Proposal,
 ) -> Result<(), Error> {
-    let (level, _) = shared.peers().lowest_level(shared.node()?);
+    let (level, _) = kv.cluster.peers.lowest_level(kv.cluster.node()?);
     let Proposal { reason, from, to, bytes, .. } = proposal;
     let why = Why { reason: reason.to_string(), from, to, bytes };
     let refused = |error: latitude_directory::ChangeError| {
@@ -153,14 +149,12 @@ async fn begin(
     match proposal.action {
         Action::Begin(Replicas { voters, learners }) => {
             let changed = record.begin(Placement { voters, learners }, directory, level);
-            move_history::begin(shared, record, &changed.map_err(refused)?, why).await
+            move_history::begin(kv, record, &changed.map_err(refused)?, why).await
         }
-        Action::Cancel => {
-            meta::write_record(shared, record, &record.cancel().map_err(refused)?).await
-        }
+        Action::Cancel => meta::write_record(kv, record, &record.cancel().map_err(refused)?).await,
         Action::Prefer(node) => {
             let changed = record.prefer(node, level).map_err(refused)?;
-            meta::write_record(shared, record, &changed).await
+            meta::write_record(kv, record, &changed).await
         }
     }
 }

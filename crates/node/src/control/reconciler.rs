@@ -17,65 +17,61 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group, ReadError};
+use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::RangeMeta;
 use latitude_storage::{Batch, Column, key};
-use latitude_types::{
-    Epoch, Generation, KeySpan, KeyspaceId, NodeId, RangeId, ReplicaId, RoutingKey,
-};
+use latitude_types::{Epoch, Generation, KeySpan, NodeId, RangeId, ReplicaId, RoutingKey};
 
 use crate::control::split;
-use crate::replica::closed_timestamps::{Closing, gone};
-use crate::replica::handle::{Replica, ReplicaParts};
-use crate::replica::proposer::Proposer;
-use crate::replica::quarantine::{self, is_quarantined};
-use crate::replica::single_flight::SingleFlight;
+use crate::host::Host;
+use crate::host::tasks::spawn_detached;
+use crate::kv::Kv;
+use crate::replica::Replicas;
+use crate::replica::handle::Replica;
 use crate::replica::stored::{StoredReplicas, stage_replica};
-use crate::replica::{self};
-use crate::shared::Shared;
 use crate::streams;
 
 /// Reconciles whenever the directory changes, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let mut directory = shared.catalog.watch();
+pub(crate) async fn keep(kv: Arc<Kv>) {
+    let mut directory = kv.cluster.catalog.watch();
     loop {
-        if let Err(error) = reconcile(&shared).await {
-            shared.fail(error);
+        if let Err(error) = reconcile(&kv).await {
+            kv.host.tasks.fail(error);
             return;
         }
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             changed = directory.changed() => if changed.is_err() { return },
-            () = shared.reconcile.notified() => {}
-            () = shared.snapshots.bases().divided() => {}
+            () = kv.replicas.reconcile.notified() => {}
+            () = kv.cluster.quarantine_changed.notified() => {}
+            () = kv.replicas.snapshots.bases().divided() => {}
         }
     }
 }
 
-async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
-    let Ok(node) = shared.node() else { return Ok(()) };
-    if shared.identity.lock().quarantine.is_some() {
+async fn reconcile(kv: &Kv) -> Result<(), String> {
+    let Ok(node) = kv.cluster.node() else { return Ok(()) };
+    if kv.cluster.identity.lock().quarantine.is_some() {
         // It may have been found while they were open.
-        for handle in shared.all_ranges() {
-            replica::close(shared, handle.id()).await;
+        for handle in kv.replicas.all() {
+            kv.replicas.close(handle.id()).await;
         }
         return Ok(());
     }
-    let directory = shared.catalog.current();
+    let directory = kv.cluster.catalog.current();
     // First: a replica that is being made is in the store after this.
-    give_up_expected(shared, node, &directory).await;
-    let mut replicas =
-        StoredReplicas::load(&*shared.engine, node).map_err(|error| error.to_string())?;
-    if let Some(batch) = replicas.begin_to_note(&directory) {
-        shared.engine.write(batch).map_err(|error| error.to_string())?;
+    give_up_expected(&kv.replicas, node, &directory).await;
+    let mut stored =
+        StoredReplicas::load(&*kv.host.engine, node).map_err(|error| error.to_string())?;
+    if let Some(batch) = stored.begin_to_note(&directory) {
+        kv.host.engine.write(batch).map_err(|error| error.to_string())?;
     }
-    let children = unrecorded(shared, &replicas, &directory);
+    let children = unrecorded(&kv.host, &stored, &directory);
     let mut all_may_open = directory.version() > 0;
     // What the node knew when it stopped may name another replica of the meta range than its store has. Without that
     // one it might never learn better.
-    let own_meta = replicas.of(RangeId::META).filter(|_| directory.version() == 0);
+    let own_meta = stored.of(RangeId::META).filter(|_| directory.version() == 0);
     let own_meta = own_meta.and_then(|replica| Some((replica, directory.range(RangeId::META)?)));
     let named = directory
         .replicas_on(node)
@@ -83,7 +79,7 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
 
     let unnamed = children.values().flatten().map(|(replica, record)| (*replica, record));
     // A snapshot may replace the stored replica at any moment, so that one must not be opened.
-    let expected = shared.registry.expected();
+    let expected = kv.replicas.registry.expected();
     let is_superseded = |range, replica| {
         expected
             .iter()
@@ -91,63 +87,66 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
     };
     let mut is_synced = false;
     for (replica, record) in unnamed.chain(named).chain(own_meta) {
-        if shared.range(record.id).is_some()
-            || is_quarantined(shared, record.id)
+        if kv.replicas.get(record.id).is_some()
+            || kv.replicas.is_quarantined(record.id)
             || is_superseded(record.id, replica)
         {
             continue;
         }
-        if !shared.incarnations.may_open(node, record) {
+        if !kv.cluster.incarnations.may_open(node, record) {
             all_may_open = false;
             continue;
         }
-        if !replicas.hold(record.id, replica) {
+        if !stored.hold(record.id, replica) {
             // An older one is to go first.
-            if !replicas.may_grow_by(&directory) || replicas.has(record.id) {
+            if !stored.may_grow_by(&directory) || stored.has(record.id) {
                 continue;
             }
             if !is_new(record) {
-                expect(shared, &replicas, &directory, replica, record)?;
+                expect(kv, &stored, &directory, replica, record)?;
                 continue;
             }
-            be_born(shared, &replicas, &directory, replica, record).await?;
+            be_born(&kv.host, &stored, &directory, replica, record).await?;
         }
         // A snapshot is making it at this moment, or a split has made it instead.
-        shared.registry.expect_no_more(record.id).await;
+        kv.replicas.registry.expect_no_more(record.id).await;
         if replica.generation == CHILD_GENERATION && !is_synced {
             // The batch of a split is not synced, and Raft relies on the log that it opens.
-            shared.committer.durable().await.map_err(|error| error.to_string())?;
+            kv.host.committer.durable().await.map_err(|error| error.to_string())?;
             is_synced = true;
         }
-        open(shared, replica, record).await?;
+        open(kv, replica, record).await?;
     }
-    if all_may_open && shared.incarnations.trial().is_some() {
-        shared.engine.write(shared.incarnations.pass_trial()).map_err(|error| error.to_string())?;
+    if all_may_open && kv.cluster.incarnations.trial().is_some() {
+        kv.host
+            .engine
+            .write(kv.cluster.incarnations.pass_trial())
+            .map_err(|error| error.to_string())?;
     }
     // An old directory may not know yet what is to be here.
-    if directory.version() > 0 && replicas.may_grow_by(&directory) {
-        rebuild::prepare(shared, &replicas, &directory).await?;
+    if directory.version() > 0 && stored.may_grow_by(&directory) {
+        rebuild::prepare(kv, &stored, &directory).await?;
         let may_open = |keyspace, span: &KeySpan| {
-            directory.ranges_in(keyspace, span).any(|record| {
-                replicas.has(record.id) || record.held().any(|held| held.node == node)
-            })
+            directory
+                .ranges_in(keyspace, span)
+                .any(|record| stored.has(record.id) || record.held().any(|held| held.node == node))
         };
-        shared.streams().give_up_all_but(may_open);
+        kv.streams.give_up_all_but(may_open);
         let is_due = |gap: &RangeMeta| may_open(gap.keyspace, &gap.span);
-        shared
+        kv.replicas
             .snapshots
             .bases()
-            .drop_gaps(&*shared.engine, is_due)
+            .drop_gaps(&*kv.host.engine, is_due)
             .await
             .map_err(|error| error.to_string())?;
     }
-    for (range, replica) in replicas.unwanted_in(&directory) {
+    for (range, replica) in stored.unwanted_in(&directory) {
         if children.contains_key(&range) {
             continue;
         }
-        bury(shared, &replicas, &directory, range, replica).await?;
+        bury(kv, &stored, &directory, range, replica).await?;
         // A later replica of the range may be wanted, and its stored local writes may go.
-        shared.reconcile.notify_one();
+        kv.replicas.reconcile.notify_one();
     }
     Ok(())
 }
@@ -155,17 +154,17 @@ async fn reconcile(shared: &Arc<Shared>) -> Result<(), String> {
 /// The children of splits that the store has and the directory lacks, unless their keyspace was dropped. One whose
 /// base cannot be read is neither opened nor deleted.
 fn unrecorded(
-    shared: &Shared,
-    replicas: &StoredReplicas,
+    host: &Host,
+    stored: &StoredReplicas,
     directory: &Directory,
 ) -> BTreeMap<RangeId, Option<(ReplicaId, Arc<RangeRecord>)>> {
     let child = |(range, replica): (RangeId, ReplicaId)| {
-        let Ok((meta, members)) = Bases::read(&*shared.engine, range) else {
+        let Ok((meta, members)) = Bases::read(&*host.engine, range) else {
             return Some((range, None));
         };
         Some((range, Some((replica, Arc::new(split::record_of(&meta, &members, directory)?)))))
     };
-    let unknown = replicas.unknown_to(directory);
+    let unknown = stored.unknown_to(directory);
     unknown
         .filter(|(_, replica)| replica.generation == CHILD_GENERATION)
         .filter_map(child)
@@ -179,50 +178,56 @@ fn is_new(record: &RangeRecord) -> bool {
 }
 
 /// Expects no replica any more that is there by now, or that this directory does not name.
-async fn give_up_expected(shared: &Shared, node: NodeId, directory: &Directory) {
-    for expected in shared.registry.expected() {
+async fn give_up_expected(replicas: &Replicas, node: NodeId, directory: &Directory) {
+    for expected in replicas.registry.expected() {
         let (range, replica) = (expected.range(), expected.replica());
         let is_wanted =
             directory.replicas_on(node).any(|(held, of)| (held, of.id) == (replica, range));
         if !is_wanted || expected.is_made() {
-            shared.registry.expect_no_more(range).await;
+            replicas.registry.expect_no_more(range).await;
         }
     }
 }
 
 /// Lets the leader of a range make a replica here, in the place of the stored one if there is one.
 pub(crate) fn expect(
-    shared: &Arc<Shared>,
-    replicas: &StoredReplicas,
+    kv: &Kv,
+    stored: &StoredReplicas,
     directory: &Directory,
     replica: ReplicaId,
     record: &RangeRecord,
 ) -> Result<(), String> {
     let is_expected =
         |expected: &Creation| (expected.range(), expected.replica()) == (record.id, replica);
-    if shared.registry.expected().iter().any(is_expected) {
+    if kv.replicas.registry.expected().iter().any(is_expected) {
         return Ok(());
     }
     // The directory is noted now, by this task as ever, and the replica when it begins to exist.
     let mut batch = Batch::new();
-    replicas.stage_note(directory, &mut batch);
-    shared.engine.write(batch).map_err(|error| error.to_string())?;
-    let (range, of_made) = (record.id, Arc::downgrade(shared));
-    let of_note = Arc::downgrade(shared);
+    stored.stage_note(directory, &mut batch);
+    kv.host.engine.write(batch).map_err(|error| error.to_string())?;
+    let (range, of_made) = (record.id, Arc::downgrade(&kv.replicas));
+    let of_note = Arc::downgrade(&kv.replicas);
     let note = move |batch: &mut Batch| {
         // Before the batch is written: the new replica must never be reported as damaged.
-        if let Some(shared) = of_note.upgrade() {
-            quarantine::release(&shared, range);
+        if let Some(replicas) = of_note.upgrade() {
+            replicas.end_quarantine(range);
         }
         stage_replica(range, replica, batch);
     };
     let made = move || {
-        if let Some(shared) = of_made.upgrade() {
-            shared.reconcile.notify_one();
+        if let Some(replicas) = of_made.upgrade() {
+            replicas.reconcile.notify_one();
         }
     };
-    let creation = Creation::new(&shared.group_context(), replica, meta_of(record), note, made);
-    shared.registry.expect(match replicas.of(range) {
+    let creation = Creation::new(
+        &kv.streams.group_context(&kv.replicas),
+        replica,
+        meta_of(record),
+        note,
+        made,
+    );
+    kv.replicas.registry.expect(match stored.of(range) {
         Some(old) => creation.replacing(old.generation),
         None => creation,
     });
@@ -246,8 +251,8 @@ fn meta_of(record: &RangeRecord) -> RangeMeta {
 
 /// Writes the first rows of a replica and makes them durable.
 async fn be_born(
-    shared: &Shared,
-    replicas: &StoredReplicas,
+    host: &Host,
+    stored: &StoredReplicas,
     directory: &Directory,
     replica: ReplicaId,
     record: &RangeRecord,
@@ -256,125 +261,47 @@ async fn be_born(
     let (voters, learners) = (record.voters.clone(), record.learners.clone());
     let birth = Birth { meta, voters, learners };
     let mut batch = Batch::new();
-    birth.stage(replica, &*shared.engine, &mut batch);
-    replicas.stage_birth(record.id, replica, directory, &mut batch);
-    shared.engine.write(batch).map_err(|error| error.to_string())?;
-    shared.committer.durable().await.map_err(|error| error.to_string())
+    birth.stage(replica, &*host.engine, &mut batch);
+    stored.stage_birth(record.id, replica, directory, &mut batch);
+    host.engine.write(batch).map_err(|error| error.to_string())?;
+    host.committer.durable().await.map_err(|error| error.to_string())
 }
 
 /// Opens a replica and lets it take part.
-async fn open(
-    shared: &Arc<Shared>,
-    replica: ReplicaId,
-    record: &Arc<RangeRecord>,
-) -> Result<(), String> {
-    let group = match Group::open(&shared.group_context(), record.id, replica).await {
+async fn open(kv: &Kv, replica: ReplicaId, record: &Arc<RangeRecord>) -> Result<(), String> {
+    let group = match Group::open(&kv.streams.group_context(&kv.replicas), record.id, replica).await
+    {
         Ok(group) => group,
         Err(error) => {
             // It may have acknowledged what it no longer has.
-            rebuild::quarantine(shared, record, &error.to_string());
+            rebuild::quarantine(kv, record, &error.to_string());
             return Ok(());
         }
     };
-    let keyspace: KeyspaceId = record.keyspace;
-    let (proposer, propose) = Proposer::new(
-        group.clone(),
-        keyspace,
-        shared.clock.clone(),
-        replica.node,
-        shared.peers().clone(),
-        Arc::clone(&shared.metrics),
-    );
-    let (reads, read) = {
-        let (group, wait) = (group.clone(), shared.config.settings.election_timeout_max);
-        SingleFlight::new(ReadError::Stopped, move || {
-            let group = group.clone();
-            async move { group.read_index(wait).await }.boxed()
-        })
-    };
-    let (leased_reads, read_by_lease) = {
-        let (group, leases) = (group.clone(), shared.leases.clone());
-        SingleFlight::new(ReadError::Stopped, move || {
-            let (group, leases) = (group.clone(), leases.clone());
-            async move { leases.read_index(&group, None).await }.boxed()
-        })
-    };
-    let (closes, close) = {
-        let (shared, range) = (Arc::clone(shared), record.id);
-        SingleFlight::new(gone(), move || {
-            let shared = Arc::clone(&shared);
-            async move { shared.range(range).ok_or_else(gone)?.close().await }.boxed()
-        })
-    };
-    let (closing, learn_closed) = Closing::new(Arc::clone(shared), record.id);
-    let watch = {
-        let (shared, group) = (Arc::clone(shared), group.clone());
-        async move {
-            let reason = group.failed().await;
-            if quarantine::is_corruption(&reason) {
-                quarantine::quarantine_failed(shared, group.range(), &reason).await;
-                return;
-            }
-            // A replica that cannot apply or store what it must would differ from the others.
-            shared.fail(format!(
-                "replica {} of range {} failed: {reason}",
-                group.replica(),
-                group.range()
-            ));
-        }
-    };
-    let end_silence = {
-        let group = group.clone();
-        async move { group.end_silence().await }
-    };
-    let tasks = [
-        tokio::spawn(propose),
-        tokio::spawn(read),
-        tokio::spawn(read_by_lease),
-        tokio::spawn(close),
-        tokio::spawn(learn_closed),
-        tokio::spawn(watch),
-        tokio::spawn(end_silence),
-        tokio::spawn(group.keep_log_short()),
-        tokio::spawn(group.make_audits()),
-        tokio::spawn(shared.metrics.count_elections(group.clone())),
-    ];
     let campaigns_first =
         replica.generation != CHILD_GENERATION && record.voters.first() == Some(&replica);
-    let campaign = campaigns_first.then(|| {
-        let group = group.clone();
-        tokio::spawn(async move { group.repeat_first_campaign().await })
-    });
-    let tasks = tasks.iter().chain(&campaign).map(tokio::task::JoinHandle::abort_handle).collect();
-    let handle = Replica::new(ReplicaParts {
-        record: Arc::clone(record),
-        group: group.clone(),
-        proposer,
-        reads,
-        leased_reads,
-        closes,
-        leases: shared.leases.clone(),
-        closing,
-        tasks,
-    });
+    let handle = Replica::start(&kv.replicas, &group, record, campaigns_first);
     // Before a request can read here: a range without an overlay knows of no origin, and would wait for none.
-    handle.know_members(shared.streams());
+    kv.streams.track_members(&handle);
     let origins = Arc::clone(&group.origins().borrow());
     let is_new = group.configuration().borrow().at() == 0;
     // The range may have split since a replica that this one replaces claimed its keys.
-    shared.streams().folded(record.id, &origins);
-    shared.streams().open_range(record.id, &origins, is_new);
-    shared.ranges.write().insert(record.id, handle.clone());
+    kv.streams.folded(record.id, &origins);
+    kv.streams.open_range(record.id, &origins, is_new);
+    kv.replicas.insert(handle.clone());
     // Ends with the group it follows.
-    tokio::spawn(streams::follow_base(Arc::clone(shared), handle));
-    shared.registry.insert(group.clone());
+    spawn_detached(
+        "follow base",
+        streams::follow_base(kv.streams.clone(), Arc::clone(&kv.replicas), handle),
+    );
+    kv.replicas.registry.insert(group.clone());
     if record.id == RangeId::META {
         // Here it can be read from now on.
-        shared.catalog.is_behind();
+        kv.cluster.catalog.is_behind();
     }
     if replica.generation == CHILD_GENERATION {
-        let parent = shared.streams().range_at(keyspace, RoutingKey::Below(record.span.start()));
-        if parent.and_then(|parent| shared.range(parent)).is_some_and(|parent| parent.leads()) {
+        let parent = kv.streams.range_at(record.keyspace, RoutingKey::Below(record.span.start()));
+        if parent.and_then(|parent| kv.replicas.get(parent)).is_some_and(|parent| parent.leads()) {
             group.campaign_after_split().await;
         }
     } else if campaigns_first {
@@ -389,23 +316,22 @@ async fn open(
 /// Its range was dropped, or its record does not name it. A record names a replica until the committed configuration
 /// has excluded it, and all that its node took is in the log by then.
 async fn bury(
-    shared: &Shared,
-    replicas: &StoredReplicas,
+    kv: &Kv,
+    stored: &StoredReplicas,
     directory: &Directory,
     range: RangeId,
     replica: ReplicaId,
 ) -> Result<(), String> {
-    let handle = shared.ranges.write().remove(&range);
-    shared.registry.remove(range);
+    let handle = kv.replicas.remove(range);
     let mut batch = Batch::new();
-    shared.streams().close_range(range);
+    kv.streams.close_range(range);
     if let Some(handle) = handle {
         handle.stop().await;
     }
     // Until the space is reclaimed no other range gets these keys.
-    let _changing = shared.snapshots.bases().lock().await;
+    let _changing = kv.replicas.snapshots.bases().lock().await;
     // By the span in the base: the keys that it has given away are another replica's.
-    let base = latitude_range::Reader::new(range, &*shared.engine);
+    let base = latitude_range::Reader::new(range, &*kv.host.engine);
     let rows = base.ok().map(|base| key::base::value_span(base.meta().keyspace, &base.meta().span));
     let own = key::local::span_of(range);
     batch.delete_range(Column::Base, own.start, own.end);
@@ -415,14 +341,14 @@ async fn bury(
     for (column, rows) in &large {
         batch.delete_range(*column, rows.start.clone(), rows.end.clone());
     }
-    replicas.stage_end(range, directory, &mut batch);
+    stored.stage_end(range, directory, &mut batch);
     batch.delete(Column::Node, key::node::installing(range));
-    shared.engine.write(batch).map_err(|error| error.to_string())?;
-    shared.committer.durable().await.map_err(|error| error.to_string())?;
+    kv.host.engine.write(batch).map_err(|error| error.to_string())?;
+    kv.host.committer.durable().await.map_err(|error| error.to_string())?;
     for (column, rows) in large {
-        shared.engine.reclaim(column, rows);
+        kv.host.engine.reclaim(column, rows);
     }
-    quarantine::release(shared, range);
+    kv.replicas.end_quarantine(range);
     tracing::debug!(%range, %replica, "replica removed");
     Ok(())
 }

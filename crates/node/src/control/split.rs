@@ -20,32 +20,33 @@ use latitude_range::{Body, RangeMeta, Split};
 use latitude_types::{Error, Key, RangeId, Reason, ReplicaId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::liveness;
+use crate::cluster::{Cluster, liveness};
 use crate::control::controller;
+use crate::kv::Kv;
 use crate::kv::meta::{self, WRITE_WITHIN, put_if_absent};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
 pub(crate) use repair::keep;
 
 /// Splits a range that this node leads. Returns the child once the directory here has it.
-pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Result<RangeId, Error> {
+pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, Error> {
     let deadline = Instant::now() + WRITE_WITHIN;
-    let handle = shared.range(range).ok_or_else(gone)?;
-    let checked = check(shared, &handle, at.clone())?;
-    if !shared.catalog.current().has_splits() {
-        meta::put(shared, &directory_key::splits(), "true".into()).await?;
+    let handle = kv.replicas.get(range).ok_or_else(gone)?;
+    let checked = check(&kv.cluster, &handle, at.clone())?;
+    if !kv.cluster.catalog.current().has_splits() {
+        meta::put(kv, &directory_key::splits(), "true".into()).await?;
     }
-    let child = RangeId(meta::allocate(shared, Counter::Range, 1, deadline).await?);
+    let child = RangeId(meta::allocate(kv, Counter::Range, 1, deadline).await?);
     let divide = async {
         handle.proposer.change_origins(Body::Split(Split { child, ..checked })).await?;
-        if Bases::read(&*shared.engine, child).is_err() {
+        if Bases::read(&*kv.host.engine, child).is_err() {
             return Err(changing(range, "has just changed"));
         }
         tracing::info!(%range, %child, "a range has split");
-        let opened = shared.registry.wait_for(|| shared.range(child)).await;
-        write_record(shared, &opened.record).await?;
-        Ok(shared
+        let opened = kv.replicas.registry.wait_for(|| kv.replicas.get(child)).await;
+        write_record(kv, &opened.record).await?;
+        Ok(kv
+            .cluster
             .catalog
             .wait_for(|directory| directory.range(child).map(|record| record.id))
             .await)
@@ -58,10 +59,10 @@ pub(crate) async fn split(shared: &Arc<Shared>, range: RangeId, at: Key) -> Resu
 }
 
 /// The split of a range as it is now, without the child's id; or why the range cannot split.
-fn check(shared: &Shared, handle: &Replica, at: Key) -> Result<Split, Error> {
+fn check(cluster: &Cluster, handle: &Replica, at: Key) -> Result<Split, Error> {
     let range = handle.id();
     let invalid = |message: String| Err(Error::new(Reason::ArgumentInvalid, message));
-    match shared.peers().lowest_level(shared.node()?) {
+    match cluster.peers.lowest_level(cluster.node()?) {
         (0, node) => return Err(liveness::unheard(node)),
         (..SPLIT_LEVEL, node) => {
             return invalid(format!("{node} runs a version without splits: upgrade it first"));
@@ -71,7 +72,7 @@ fn check(shared: &Shared, handle: &Replica, at: Key) -> Result<Split, Error> {
     // First: the entry has no effect if the configuration changes after this.
     let configuration = Arc::clone(&handle.group.configuration().borrow());
     let origins = Arc::clone(&handle.group.origins().borrow());
-    let directory = shared.catalog.current();
+    let directory = cluster.catalog.current();
     let Some(record) = directory.range(range).filter(|record| record.epoch == origins.epoch) else {
         return Err(changing(range, "has just split"));
     };
@@ -120,9 +121,9 @@ pub(crate) fn record_of(
 
 /// Writes a child's record unless it has one. A range without a record neither moves nor splits, so every member
 /// writes the same span and replicas.
-pub(super) async fn write_record(shared: &Arc<Shared>, record: &RangeRecord) -> Result<(), Error> {
+pub(super) async fn write_record(kv: &Kv, record: &RangeRecord) -> Result<(), Error> {
     let deadline = Instant::now() + WRITE_WITHIN;
-    put_if_absent(shared, directory_key::range(record.id), record.encode(), deadline).await?;
-    shared.catalog.is_behind();
+    put_if_absent(kv, directory_key::range(record.id), record.encode(), deadline).await?;
+    kv.cluster.catalog.is_behind();
     Ok(())
 }

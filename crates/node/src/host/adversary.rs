@@ -21,7 +21,7 @@ use latitude_consensus::{Failpoints, Step};
 use latitude_types::{Error, RangeId, Reason};
 use rand::RngExt;
 
-use crate::shared::Shared;
+use super::Host;
 
 /// How long changes are withheld.
 const WITHHELD: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ impl Failpoints for Late {
     }
 }
 
-impl Shared {
+impl Host {
     /// Withholds local writes of another node that have arrived.
     pub(crate) async fn withhold(&self) {
         if self.config.adversary {

@@ -15,7 +15,6 @@ use latitude_storage::{Batch, Column, Engine, key};
 use latitude_types::{Error, Reason, Timestamp};
 use tokio::sync::Mutex;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
-use tokio_util::sync::CancellationToken;
 
 /// How often the bound is looked at. Well below half the reserve.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -212,17 +211,13 @@ impl Clock {
     }
 
     /// Keeps the bound ahead, so that no request waits for it.
-    pub(crate) async fn keep(self, stop: CancellationToken) {
-        while !stop.is_cancelled() {
+    pub(crate) async fn keep(self) {
+        loop {
             if let Some(bound) = self.inner.hybrid.bound_to_persist() {
                 // A full disk may have room at the next attempt. Any other failure of the store stops the node.
                 self.raise_to(bound, bound).await;
             }
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                () = sleep(LOOK_EVERY) => {}
-            }
+            sleep(LOOK_EVERY).await;
         }
     }
 }

@@ -5,11 +5,7 @@ use std::time::Duration;
 use latitude_consensus::{Settings, SnapshotSettings};
 use latitude_directory::Address;
 use latitude_placement::load::Thresholds;
-use latitude_storage::Engine;
 use latitude_types::StoreId;
-
-use crate::cluster::catalog;
-use crate::cluster::identity::Identity;
 
 /// What a node is told.
 #[derive(Clone, Debug)]
@@ -46,17 +42,6 @@ pub struct NodeConfig {
     pub replace_after: Duration,
     /// Whether it gives the worst answers that levels allow, for tests of applications.
     pub adversary: bool,
-}
-
-impl NodeConfig {
-    /// The region that the node of this store last had in its cluster.
-    ///
-    /// `None` if it has not joined a cluster yet, or if the store cannot be read, which its start then reports.
-    pub fn stored_region(engine: &dyn Engine, store: StoreId) -> Option<String> {
-        let membership = Identity::load(engine, store).ok()?.membership?;
-        let directory = catalog::known_before(engine, &membership).ok()?;
-        Some(directory.node(membership.node)?.region.clone())
-    }
 }
 
 /// How a leader proves a strict read.

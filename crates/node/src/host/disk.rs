@@ -2,38 +2,30 @@
 //! compactions, which write before they give back. Deletes go on, for they are what makes room.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
-use crate::shared::Shared;
+use super::Host;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Watches the free space for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let least = shared.config.limits.free_space_floor;
-    loop {
-        let floor = if least == 0 { 0 } else { least.max(shared.engine.room_needed()) };
-        match shared.engine.free_space() {
-            Ok(free) => {
-                shared.disk_full.send_if_modified(|full| {
-                    // Back only with an eighth more than the floor, so that it does not flutter.
-                    let now_full = if *full { free < floor + floor / 8 } else { free < floor };
-                    let changed = now_full != *full;
-                    *full = now_full;
-                    if changed {
-                        tracing::warn!(free, floor, refused = now_full, "writes and free space");
-                    }
-                    changed
-                });
-            }
-            Err(error) => tracing::warn!(%error, "the free space cannot be read"),
-        }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
-        }
+/// Checks the free space now, and periodically until the node stops.
+pub(super) fn watch(host: &Arc<Host>) {
+    check(host);
+    let watched = Arc::clone(host);
+    host.tasks.every("disk watch", LOOK_EVERY, move || check(&watched));
+}
+
+fn check(host: &Host) {
+    let least = host.config.limits.free_space_floor;
+    let floor = if least == 0 { 0 } else { least.max(host.engine.room_needed()) };
+    let free = match host.engine.free_space() {
+        Ok(free) => free,
+        Err(error) => return tracing::warn!(%error, "the free space cannot be read"),
+    };
+    // Writes resume only at an eighth above the floor, so that the state does not flap.
+    let is_full = free < if host.is_disk_full() { floor + floor / 8 } else { floor };
+    if host.disk_full.swap(is_full, Ordering::Relaxed) != is_full {
+        tracing::warn!(free, floor, refused = is_full, "writes and free space");
     }
 }

@@ -79,12 +79,12 @@ fn is_read(reply: &v1::Reply) -> bool {
 
 /// An error in the place of a reply. The session has seen nothing of it.
 pub(crate) fn refused(reply: &v1::Reply, error: &Error) -> v1::Reply {
-    v1::Reply {
-        tag: reply.tag,
-        clock: reply.clock,
-        result: Some(reply::Result::Error(error_to_pb(error))),
-        ..v1::Reply::default()
-    }
+    v1::Reply { tag: reply.tag, clock: reply.clock, ..error_reply(error) }
+}
+
+/// The reply to a command that failed.
+pub(crate) fn error_reply(error: &Error) -> v1::Reply {
+    v1::Reply { result: Some(reply::Result::Error(error_to_pb(error))), ..v1::Reply::default() }
 }
 
 #[cfg(test)]

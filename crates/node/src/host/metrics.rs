@@ -1,4 +1,4 @@
-//! What a node counts, for Prometheus. One registry per node: several nodes can live in one process.
+//! The counters and histograms that the layers update. Each node has its own: several nodes can share a process.
 //!
 //! `docs/operating/monitoring.md` lists them all. A name that was released stays.
 
@@ -12,10 +12,7 @@ use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
 use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Level, RangeId};
-use parking_lot::Mutex;
-use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::encoding::text::{encode, encode_registry};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -23,12 +20,6 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use self::elections::Elections;
-use crate::api::metrics::certificates::Certificates;
-use crate::api::metrics::gauges::Readings;
-use crate::api::metrics::hot_keys::Heat;
-use crate::api::metrics::process::Process;
-use crate::auth::access::Principal;
-use crate::shared::Shared;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabels {
@@ -106,10 +97,8 @@ impl Asked {
 
 /// What a node counts.
 pub(crate) struct Metrics {
-    registry: Mutex<Registry>,
-    readings: Readings,
-    certificates: Certificates,
-    pub(crate) heat: Heat,
+    pub(crate) size_splits: Counter,
+    pub(crate) load_splits: Counter,
     operations: Family<ResultLabels, Counter>,
     operation_seconds: Family<OperationLabels, Histogram>,
     passed_on: Counter,
@@ -124,12 +113,6 @@ pub(crate) struct Metrics {
     audits: Family<AuditLabels, Counter>,
 }
 
-/// The first 64 bytes of a user's text as a label value. Bytes that would end a label or its line are percent-encoded.
-pub(crate) fn label(text: &[u8]) -> String {
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
-    percent_encode(&text[..text.len().min(64)], ESCAPED).to_string()
-}
-
 /// From a tenth of a millisecond to 13 s.
 fn latencies() -> Histogram {
     Histogram::new(exponential_buckets(0.0001, 2.0, 18))
@@ -137,11 +120,9 @@ fn latencies() -> Histogram {
 
 impl Metrics {
     pub(crate) fn new() -> Self {
-        let mut registry = Registry::with_prefix("latitude");
-        let metrics = Self {
-            readings: Readings::register(&mut registry),
-            certificates: Certificates::register(&mut registry),
-            heat: Heat::register(&mut registry),
+        Self {
+            size_splits: Counter::default(),
+            load_splits: Counter::default(),
             operations: Family::default(),
             operation_seconds: Family::new_with_constructor(latencies),
             passed_on: Counter::default(),
@@ -155,72 +136,84 @@ impl Metrics {
             // Up to 15 s, each bucket an eighth wider: a wide-area round trip more or less must show.
             local_write_folded: Histogram::new(exponential_buckets(0.005, 1.125, 69)),
             audits: Family::default(),
-            registry: Mutex::default(),
-        };
+        }
+    }
+
+    /// Adds the counters to the registry of an exporter.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "size_splits",
+            "Large ranges that this node has split",
+            self.size_splits.clone(),
+        );
+        registry.register(
+            "load_splits",
+            "Hot ranges that this node has split",
+            self.load_splits.clone(),
+        );
         let build = [("version", env!("CARGO_PKG_VERSION").to_string())];
         let build = build.into_iter().chain([("feature_level", CHANGES_LEVEL.to_string())]);
         registry.register("build", "What runs here", Info::new(build.collect::<Vec<_>>()));
         registry.register(
             "operations",
             "Operations answered, by level and by reason of failure",
-            metrics.operations.clone(),
+            self.operations.clone(),
         );
         registry.register(
             "operation_seconds",
             "Time an operation took on this node",
-            metrics.operation_seconds.clone(),
+            self.operation_seconds.clone(),
         );
         registry.register(
             "passed_on",
             "Operations that another node served for this one: both count them",
-            metrics.passed_on.clone(),
+            self.passed_on.clone(),
         );
         registry.register(
             "named_fold_bytes",
             "Bytes of log entries that leaders did not send, because this node had the deltas",
-            metrics.named_fold_bytes.clone(),
+            self.named_fold_bytes.clone(),
         );
         registry.register(
             "named_folds_refused",
             "Appends that leaders had to send again, because this node lacked a delta",
-            metrics.named_folds_refused.clone(),
+            self.named_folds_refused.clone(),
         );
         registry.register(
             "elections",
             "Elections won by replicas of this node",
-            metrics.elections.won.clone(),
+            self.elections.won.clone(),
         );
         registry.register(
             "requests",
             "Requests answered, by the kind of answer; latitude_operations_total says more",
-            metrics.requests.clone(),
+            self.requests.clone(),
         );
         registry.register(
             "request_seconds",
             "Time a request took on this node; latitude_operation_seconds says more",
-            metrics.request_seconds.clone(),
+            self.request_seconds.clone(),
         );
         registry.register(
             "entry_operations",
             "Operations in one log entry",
-            metrics.entry_operations.clone(),
+            self.entry_operations.clone(),
         );
         registry.register(
             "sequential_waits",
             "Sequential reads that waited until the replica knew enough",
-            metrics.sequential_waits.clone(),
+            self.sequential_waits.clone(),
         );
         registry.register(
             "local_write_folded_seconds",
             "Time from a local write taken by this node to its fold being applied here",
-            metrics.local_write_folded.clone(),
+            self.local_write_folded.clone(),
         );
         registry.register(
             "audits",
             "Audits of ranges run from here, by what they found",
-            metrics.audits.clone(),
+            self.audits.clone(),
         );
-        Self { registry: Mutex::new(registry), ..metrics }
     }
 
     pub(crate) fn observe_entry(&self, operations: usize) {
@@ -281,26 +274,5 @@ impl Metrics {
             .observe(seconds);
         self.requests.get_or_create(&RequestLabels { operation: kind, result }).inc();
         self.request_seconds.get_or_create(&KindLabels { operation: kind }).observe(seconds);
-    }
-
-    /// All metrics as OpenMetrics text. `health` is `None` if it is not known.
-    pub(crate) fn render(
-        &self,
-        shared: &Shared,
-        principal: Option<&Principal>,
-        health: Option<&v1::ClusterHealth>,
-    ) -> String {
-        let registry = self.registry.lock();
-        self.readings.refresh(shared, health);
-        self.certificates.refresh(shared);
-        self.heat.refresh(shared, principal);
-        // Its names have no prefix.
-        let mut process = Registry::default();
-        process.register_collector(Box::new(Process));
-        let mut text = String::new();
-        let encoded =
-            encode_registry(&mut text, &process).and_then(|()| encode(&mut text, &registry));
-        encoded.expect("writing to a string cannot fail");
-        text
     }
 }

@@ -7,10 +7,8 @@ use latitude_directory::KeyspaceRecord;
 use latitude_types::{Error, KeyspaceId, Reason};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::peers::Peers;
 use crate::cluster::startup::StartupPhase;
-use crate::replica::catalog_sync;
-use crate::shared::Shared;
+use crate::replica::Replicas;
 
 /// A call without a deadline waits so long for a refresh, and so many round trips.
 ///
@@ -19,36 +17,39 @@ use crate::shared::Shared;
 const PATIENCE: (Duration, u32) = (Duration::from_millis(750), 8);
 
 /// The keyspace of that name, for a call without a deadline.
-pub(crate) async fn keyspace(shared: &Shared, name: &str) -> Result<Arc<KeyspaceRecord>, Error> {
-    let round_trip = shared.peers.get().map(Peers::round_trip_max).unwrap_or_default();
-    keyspace_until(shared, name, None, || Instant::now() + PATIENCE.0 + PATIENCE.1 * round_trip)
+pub(crate) async fn keyspace(
+    replicas: &Replicas,
+    name: &str,
+) -> Result<Arc<KeyspaceRecord>, Error> {
+    let round_trip = replicas.cluster.peers.round_trip_max();
+    keyspace_until(replicas, name, None, || Instant::now() + PATIENCE.0 + PATIENCE.1 * round_trip)
         .await
 }
 
 /// The keyspace to which a listing is limited. `None`: the name is empty, and all are listed.
-pub(crate) async fn listed(shared: &Shared, name: &str) -> Result<Option<KeyspaceId>, Error> {
+pub(crate) async fn listed(replicas: &Replicas, name: &str) -> Result<Option<KeyspaceId>, Error> {
     match name {
         "" => Ok(None),
-        name => Ok(Some(keyspace(shared, name).await?.id)),
+        name => Ok(Some(keyspace(replicas, name).await?.id)),
     }
 }
 
 /// The keyspace of that name, and with that id if one is `known`. A refresh ends at the instant that `until` returns.
 pub(crate) async fn keyspace_until(
-    shared: &Shared,
+    replicas: &Replicas,
     name: &str,
     known: Option<KeyspaceId>,
     until: impl FnOnce() -> Instant,
 ) -> Result<Arc<KeyspaceRecord>, Error> {
-    let found = shared.catalog.current().keyspace(name, known).cloned();
+    let found = replicas.cluster.catalog.current().keyspace(name, known).cloned();
     if found.is_ok() {
         return found;
     }
     // One look that is not older than the question: what was created before it is there.
-    let is_current = refresh_until(shared, until()).await;
-    let directory = shared.catalog.current();
+    let is_current = refresh_until(replicas, until()).await;
+    let directory = replicas.cluster.catalog.current();
     if directory.version() == 0 {
-        if let Some(why) = shared.identity.lock().quarantine.clone() {
+        if let Some(why) = replicas.cluster.identity.lock().quarantine.clone() {
             return Err(Error::new(Reason::ReplicaQuarantined, why));
         }
         let message =
@@ -70,9 +71,9 @@ pub(crate) async fn keyspace_until(
 }
 
 /// Refreshes the directory. Returns whether it was current by then.
-pub(crate) async fn refresh_until(shared: &Shared, until: Instant) -> bool {
+pub(crate) async fn refresh_until(replicas: &Replicas, until: Instant) -> bool {
     // Boxed, or every command would carry the room for it.
-    timeout_at(until, Box::pin(catalog_sync::refresh(shared))).await.unwrap_or(false)
+    timeout_at(until, Box::pin(replicas.refresh_catalog())).await.unwrap_or(false)
 }
 
 /// The keyspace that every cluster has.

@@ -10,12 +10,12 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, KeyspaceId, OperationKind, Outcome, Reason};
 use tokio::time::{Instant, sleep};
 
+use super::Kv;
 use crate::cluster::catalog::meta_keyspace;
 use crate::cluster::startup::StartupPhase;
 use crate::kv::router::{id_to_wire, parse, route};
 use crate::kv::write_ids::OwnId;
-use crate::replica::catalog_sync;
-use crate::shared::Shared;
+use crate::replica::Replicas;
 
 /// How long a record may take to be written.
 pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
@@ -24,39 +24,35 @@ pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 /// Reads a row of the meta range, strictly.
-pub(crate) async fn get(
-    shared: &Arc<Shared>,
-    key: &Key,
-    deadline: Instant,
-) -> Result<Option<Bytes>, Error> {
+pub(crate) async fn get(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<Bytes>, Error> {
     let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
-    match execute_meta(shared, get, deadline).await?.result {
+    match execute_meta(kv, get, deadline).await?.result {
         Some(v1::reply::Result::Get(found)) => Ok(found.value),
         _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
     }
 }
 
 /// Writes a row of the meta range.
-pub(crate) async fn put(shared: &Arc<Shared>, key: &Key, value: Bytes) -> Result<(), Error> {
+pub(crate) async fn put(kv: &Kv, key: &Key, value: Bytes) -> Result<(), Error> {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let put = v1::command::Operation::Put(v1::Put { key, value, ..v1::Put::default() });
-    execute_meta(shared, put, Instant::now() + WRITE_WITHIN).await?;
-    shared.catalog.is_behind();
+    execute_meta(kv, put, Instant::now() + WRITE_WITHIN).await?;
+    kv.cluster.catalog.is_behind();
     Ok(())
 }
 
 /// Removes a row of the meta range.
-pub(crate) async fn delete(shared: &Arc<Shared>, key: &Key) -> Result<(), Error> {
+pub(crate) async fn delete(kv: &Kv, key: &Key) -> Result<(), Error> {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let delete = v1::command::Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
-    execute_meta(shared, delete, Instant::now() + WRITE_WITHIN).await?;
-    shared.catalog.is_behind();
+    execute_meta(kv, delete, Instant::now() + WRITE_WITHIN).await?;
+    kv.cluster.catalog.is_behind();
     Ok(())
 }
 
 /// Replaces a row of the meta range, if it is what is expected.
 pub(crate) async fn swap(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     key: &Key,
     expected: Option<Vec<u8>>,
     value: Vec<u8>,
@@ -71,8 +67,8 @@ pub(crate) async fn swap(
         new_value: Some(value.into()),
     });
     let deadline = Instant::now() + WRITE_WITHIN;
-    let result = execute_meta(shared, swap, deadline).await?.result;
-    shared.catalog.is_behind();
+    let result = execute_meta(kv, swap, deadline).await?.result;
+    kv.cluster.catalog.is_behind();
     match result {
         Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
         _ => {
@@ -84,40 +80,43 @@ pub(crate) async fn swap(
 
 /// Puts a record in place of the one that is known.
 pub(crate) async fn write_record(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     known: &RangeRecord,
     record: &RangeRecord,
 ) -> Result<(), Error> {
-    let directory = shared.catalog.current();
-    swap(shared, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
+    let directory = kv.cluster.catalog.current();
+    swap(kv, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
         .await
 }
 
 /// The same for a node's record.
 pub(crate) async fn write_node(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     known: &NodeRecord,
     record: &NodeRecord,
 ) -> Result<(), Error> {
-    swap(shared, &directory_key::node(known.id), Some(known.encode()), record.encode()).await
+    swap(kv, &directory_key::node(known.id), Some(known.encode()), record.encode()).await
 }
 
 /// The directory as it is now. While the meta range changes its leader it is waited for.
-pub(crate) async fn newest(shared: &Shared, deadline: Instant) -> Result<Arc<Directory>, Error> {
+pub(crate) async fn newest(
+    replicas: &Replicas,
+    deadline: Instant,
+) -> Result<Arc<Directory>, Error> {
     let give_up = deadline.max(Instant::now() + WRITE_WITHIN);
-    while !catalog_sync::refresh(shared).await {
+    while !replicas.refresh_catalog().await {
         if Instant::now() >= give_up {
             let message = "the newest directory is not known here: too few nodes answer";
             return Err(Error::new(Reason::Unreachable, message));
         }
         sleep(LOOK_AGAIN).await;
     }
-    Ok(shared.catalog.current())
+    Ok(replicas.cluster.catalog.current())
 }
 
 /// Writes a record of the meta range unless there is one; `true`: it was written.
 pub(crate) async fn put_if_absent(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     key: Key,
     value: Vec<u8>,
     deadline: Instant,
@@ -127,7 +126,7 @@ pub(crate) async fn put_if_absent(
         expected: Some(v1::compare_and_set::Expected::Absent(true)),
         new_value: Some(value.into()),
     });
-    match execute_meta(shared, operation, deadline).await?.result {
+    match execute_meta(kv, operation, deadline).await?.result {
         Some(v1::reply::Result::CompareAndSet(result)) => Ok(result.applied),
         _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
     }
@@ -135,7 +134,7 @@ pub(crate) async fn put_if_absent(
 
 /// Takes `count` numbers that were never used and never will be again; returns the first.
 pub(crate) async fn allocate(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     counter: Counter,
     count: u64,
     deadline: Instant,
@@ -144,7 +143,7 @@ pub(crate) async fn allocate(
     let key = Bytes::copy_from_slice(directory_key::next(counter).as_bytes());
     loop {
         let get = v1::command::Operation::Get(v1::Get { key: key.clone() });
-        let Some(v1::reply::Result::Get(found)) = execute_meta(shared, get, deadline).await?.result
+        let Some(v1::reply::Result::Get(found)) = execute_meta(kv, get, deadline).await?.result
         else {
             return Err(internal("the meta range answered something else"));
         };
@@ -163,7 +162,7 @@ pub(crate) async fn allocate(
             expected: Some(v1::compare_and_set::Expected::Value(value)),
             new_value: Some((next + count).to_string().into_bytes().into()),
         });
-        match execute_meta(shared, swap, deadline).await?.result {
+        match execute_meta(kv, swap, deadline).await?.result {
             Some(v1::reply::Result::CompareAndSet(result)) if result.applied => return Ok(next),
             // Another request took some at the same time.
             Some(v1::reply::Result::CompareAndSet(_)) => {}
@@ -174,12 +173,12 @@ pub(crate) async fn allocate(
 
 /// A command of this node's own, on the meta range.
 pub(crate) async fn execute_meta(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     operation: v1::command::Operation,
     deadline: Instant,
 ) -> Result<v1::Reply, Error> {
     let left = deadline.saturating_duration_since(Instant::now());
-    let own_id = OwnId::make(shared, OperationKind::Log).await?;
+    let own_id = OwnId::make(kv, OperationKind::Log).await?;
     let command = v1::Command {
         // How the node it is passed on to knows that the meta range is meant.
         keyspace_id: KeyspaceId::META.0,
@@ -188,20 +187,17 @@ pub(crate) async fn execute_meta(
         id: Some(id_to_wire(&own_id.id)),
         ..v1::Command::default()
     };
-    execute_on_meta(shared, command).await
+    execute_on_meta(kv, command).await
 }
 
 /// Does what a command says on the meta range, here or at another node.
-pub(crate) async fn execute_on_meta(
-    shared: &Arc<Shared>,
-    command: v1::Command,
-) -> Result<v1::Reply, Error> {
+pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1::Reply, Error> {
     let keyspace = meta_keyspace();
     let started = Instant::now();
-    let request = parse(shared, command.clone(), &keyspace, started)?;
+    let request = parse(&kv.cluster, command.clone(), &keyspace, started)?;
     let mut unknown = false;
     loop {
-        let result = route(shared, &command, &request, &keyspace, started).await;
+        let result = route(kv, &command, &request, &keyspace, started).await;
         let error = match result {
             Ok(v1::Reply { result: Some(v1::reply::Result::Error(wire)), .. }) => {
                 Error::from_wire(wire)?

@@ -2,6 +2,7 @@
 //! also if its replica leaves: the planner adds the rates of all nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::Route;
@@ -11,9 +12,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::Kv;
+use crate::host::Host;
 use crate::kv::request::{Operation, Request};
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Requests to different ranges rarely wait for the same lock.
@@ -34,7 +36,7 @@ pub(crate) struct Meters {
 }
 
 /// Counts a request that a replica here has served.
-pub(crate) fn count(shared: &Shared, handle: &Replica, request: &Request) {
+pub(crate) fn count(kv: &Kv, handle: &Replica, request: &Request) {
     if handle.id() == RangeId::META {
         return;
     }
@@ -49,20 +51,20 @@ pub(crate) fn count(shared: &Shared, handle: &Replica, request: &Request) {
         Operation::Scan(scan) if scan.reverse => None,
         Operation::Scan(scan) => Key::new(scan.span.start()).ok(),
     };
-    let mut shard = shared.meters.shard(handle.id());
+    let mut shard = kv.meters.shard(handle.id());
     let (_, meter) =
         shard.entry(handle.id()).or_insert_with(|| (handle.group.epoch(), Meter::default()));
-    meter.count(region_of(shared, &request.region, request.no_forward), kind, key);
+    meter.count(region_of(&kv.host, &request.region, request.no_forward), kind, key);
 }
 
 /// The region of a client. One that names none is near the node that it asks, unless it looks for leaders by itself.
-pub(crate) fn region_of<'a>(shared: &'a Shared, named: &'a str, routes_itself: bool) -> &'a str {
-    if named.is_empty() && !routes_itself { &shared.config.region } else { named }
+pub(crate) fn region_of<'a>(host: &'a Host, named: &'a str, routes_itself: bool) -> &'a str {
+    if named.is_empty() && !routes_itself { &host.config.region } else { named }
 }
 
 /// Turns counts into rates, for ever.
-pub(crate) async fn keep(shared: &Shared) {
-    let (meters, thresholds) = (&shared.meters, &shared.config.thresholds);
+pub(crate) async fn keep(kv: Arc<Kv>) {
+    let (meters, thresholds) = (&kv.meters, &kv.host.config.thresholds);
     let (mut ticked, mut began) = (Instant::now(), Instant::now());
     loop {
         sleep(TICK.min(thresholds.period())).await;
@@ -72,7 +74,7 @@ pub(crate) async fn keep(shared: &Shared) {
         for shard in &meters.shards {
             shard.lock().retain(|id, (epoch, meter)| {
                 meter.tick(elapsed, thresholds);
-                let present = shared.range(*id).map_or(*epoch, |handle| handle.group.epoch());
+                let present = kv.replicas.get(*id).map_or(*epoch, |handle| handle.group.epoch());
                 if std::mem::replace(epoch, present) != present {
                     meter.halve();
                 }

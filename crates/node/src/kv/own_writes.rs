@@ -11,10 +11,9 @@ use latitude_range::has_folded;
 use latitude_types::{Error, NodeId, OriginTimestamps, Reason};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::Kv;
 use crate::kv::request::Request;
 use crate::kv::serve::Serving;
-
-use crate::shared::Shared;
 
 /// How long a fold that was proposed is waited for before it is proposed again.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -30,7 +29,7 @@ const WAIT_MAX: Duration = Duration::from_millis(800);
 ///
 /// A scan asks for those in its span, in the range that serves it.
 pub(crate) fn session_of_own_writes(
-    shared: &Shared,
+    kv: &Kv,
     keyspace: &KeyspaceRecord,
     request: &Request,
 ) -> Option<Token> {
@@ -38,10 +37,9 @@ pub(crate) fn session_of_own_writes(
         return None;
     }
 
-    let last =
-        shared.streams().own_beside(keyspace.id, request.routing_key(), || request.span())?;
-    let mut session = Token::new(shared.cluster()?);
-    session.ask_folded(shared.node().ok()?, last);
+    let last = kv.streams.own_beside(keyspace.id, request.routing_key(), || request.span())?;
+    let mut session = Token::new(kv.cluster.id()?);
+    session.ask_folded(kv.cluster.node().ok()?, last);
     Some(session)
 }
 
@@ -59,17 +57,12 @@ impl Serving<'_> {
         loop {
             let missing = {
                 let origins = origins.borrow_and_update();
-                self.shared.streams().own_unfolded(
-                    self.handle.id(),
-                    &origins.span,
-                    &origins,
-                    needed,
-                )
+                self.kv.streams.own_unfolded(self.handle.id(), &origins.span, &origins, needed)
             };
             let Some(missing) = missing else { return Ok(()) };
             Mark::FoldedForRead.hit();
             let folded = async {
-                self.shared.streams().propose_fold(self.handle.id(), needed.clone()).await?;
+                self.kv.streams.propose_fold(self.handle.id(), needed.clone()).await?;
                 // Applied soon, or not at all: then it is proposed again.
                 drop(timeout(LOOK_AGAIN, origins.changed()).await);
                 Ok::<(), Error>(())
@@ -88,7 +81,7 @@ impl Serving<'_> {
             return Ok(());
         }
         Mark::FoldedForWrite.hit();
-        let proposed = self.shared.streams().propose_fold(self.handle.id(), needed.clone());
+        let proposed = self.kv.streams.propose_fold(self.handle.id(), needed.clone());
         match timeout_at(self.fold_by(), proposed).await {
             Ok(proposed) => proposed,
             Err(_) => {

@@ -1,6 +1,5 @@
 //! Waits until a new keyspace serves requests.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,21 +9,18 @@ use latitude_rpc::{FromWire, ToWire};
 use latitude_types::{Error, KeySpan, Level, Reason};
 use tokio::time::{Instant, sleep};
 
-use crate::api::gateway;
-use crate::auth::access::Principal;
-use crate::shared::Shared;
+use super::Kv;
+use crate::host::frames::error_reply;
+use crate::host::metrics::Asked;
 
 /// Waits until every range of a keyspace answers a strict read.
-pub(crate) async fn wait_until_served(
-    shared: &Arc<Shared>,
-    name: &str,
-    deadline: Instant,
-) -> Result<(), Error> {
-    let known = shared.catalog.wait_for(|directory| directory.keyspace(name, None).ok().cloned());
+pub(crate) async fn wait_until_served(kv: &Kv, name: &str, deadline: Instant) -> Result<(), Error> {
+    let known =
+        kv.cluster.catalog.wait_for(|directory| directory.keyspace(name, None).ok().cloned());
     let keyspace = tokio::time::timeout_at(deadline, known).await.map_err(|_| {
         Error::new(Reason::DeadlineExceeded, format!("this node has not heard of {name:?} in time"))
     })?;
-    let directory = shared.catalog.current();
+    let directory = kv.cluster.catalog.current();
     let everything = KeySpan::all();
     let probes = directory.ranges_in(keyspace.id, &everything).map(|range| {
         // The least key of the range.
@@ -32,17 +28,12 @@ pub(crate) async fn wait_until_served(
             [] => Bytes::from_static(&[0]),
             start => Bytes::copy_from_slice(start),
         };
-        probe(shared, name.to_string(), key, deadline)
+        probe(kv, name.to_string(), key, deadline)
     });
     try_join_all(probes.collect::<Vec<_>>()).await.map(drop)
 }
 
-async fn probe(
-    shared: &Arc<Shared>,
-    keyspace: String,
-    key: Bytes,
-    deadline: Instant,
-) -> Result<(), Error> {
+async fn probe(kv: &Kv, keyspace: String, key: Bytes, deadline: Instant) -> Result<(), Error> {
     loop {
         let mut command = v1::Command {
             keyspace: keyspace.clone(),
@@ -51,7 +42,14 @@ async fn probe(
             operation: Some(v1::command::Operation::Get(v1::Get { key: key.clone() })),
             ..v1::Command::default()
         };
-        let error = match gateway::execute(shared, &Principal::node(), &mut command).await.result {
+        let (started, asked) = (Instant::now(), Asked::of(&command));
+        let read = async {
+            let (keyspace, mut request) = kv.parse(&command, started).await?;
+            kv.execute(&mut command, &mut request, &keyspace, started).await
+        };
+        let reply = read.await.unwrap_or_else(|error| error_reply(&error));
+        kv.host.metrics.observe_reply(asked, &reply, started.elapsed());
+        let error = match reply.result {
             Some(v1::reply::Result::Error(error)) => Error::from_wire(error)?,
             _ => return Ok(()),
         };

@@ -11,9 +11,9 @@ use latitude_directory::RangeRecord;
 use latitude_types::{Error, NodeId, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::liveness::{SILENT_AFTER, is_mute, patience, silence};
+use crate::cluster::Cluster;
+use crate::cluster::liveness::SILENT_AFTER;
 use crate::replica::handle::{Replica, no_quorum};
-use crate::shared::Shared;
 
 /// A waiting request checks for a lost quorum after this time. A read under a lease is answered before.
 const FIRST_CHECK: Duration = Duration::from_millis(20);
@@ -21,37 +21,37 @@ const FIRST_CHECK: Duration = Duration::from_millis(20);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The `NO_QUORUM` error for the range of a replica, if this node knows that the range has no quorum.
-pub(crate) fn missing(shared: &Shared, handle: &Replica) -> Option<Error> {
+pub(crate) fn missing(cluster: &Cluster, handle: &Replica) -> Option<Error> {
     let group = &handle.group;
     if group.leads_without_quorum() {
         return Some(handle.no_quorum(group.status().silent_voters()));
     }
-    if shared.peers().silences().is_empty() {
+    if cluster.peers.silences().is_empty() {
         return None;
     }
     // A leader that is reachable from here may reach voters that this node does not.
-    let leader = group.leadership().leader.filter(|leader| !is_unreachable(shared, leader.node));
-    let directory = shared.catalog.current();
+    let leader = group.leadership().leader.filter(|leader| !is_unreachable(cluster, leader.node));
+    let directory = cluster.catalog.current();
     let leader_misses =
-        |node| leader.is_none_or(|leader| shared.peers().silences().reports(leader.node, node));
+        |node| leader.is_none_or(|leader| cluster.peers.silences().reports(leader.node, node));
     let is_out =
-        |node| directory.is_gone(node) || is_unreachable(shared, node) && leader_misses(node);
+        |node| directory.is_gone(node) || is_unreachable(cluster, node) && leader_misses(node);
     let configuration = Arc::clone(&group.configuration().borrow());
     // A joint configuration needs a majority of each set.
     configuration.voters.iter().find_map(|voters| majority_out(handle.id(), voters.iter(), is_out))
 }
 
 /// The same by the directory, for a request that no reachable node has served.
-pub(crate) fn missing_by_record(shared: &Shared, record: &RangeRecord) -> Option<Error> {
-    majority_out(record.id, record.voters.iter(), |node| is_unreachable(shared, node))
+pub(crate) fn missing_by_record(cluster: &Cluster, record: &RangeRecord) -> Option<Error> {
+    majority_out(record.id, record.voters.iter(), |node| is_unreachable(cluster, node))
 }
 
 /// Resolves with the `NO_QUORUM` error once the quorum is known to be missing, or with `None` at `until`.
-pub(crate) async fn lost(shared: &Shared, handle: &Replica, until: Instant) -> Option<Error> {
+pub(crate) async fn lost(cluster: &Cluster, handle: &Replica, until: Instant) -> Option<Error> {
     let mut wait = FIRST_CHECK;
     loop {
         sleep_until(until.min(Instant::now() + wait)).await;
-        let missing = missing(shared, handle);
+        let missing = missing(cluster, handle);
         if missing.is_some() || Instant::now() >= until {
             return missing;
         }
@@ -72,14 +72,14 @@ fn majority_out<'a>(
 
 /// Whether the failure detector reports a node, and the node has not returned since. The detector allows for pauses of
 /// this process.
-fn is_unreachable(shared: &Shared, node: NodeId) -> bool {
-    if !is_mute(shared, node) {
+fn is_unreachable(cluster: &Cluster, node: NodeId) -> bool {
+    if !cluster.is_mute(node) {
         return false;
     }
-    let state = shared.peers().state(node);
+    let state = cluster.peers.state(node);
     match state.seen() {
         Some(seen) => seen.elapsed() > SILENT_AFTER,
         // Its process has ended; or it was never heard, and may still be starting together with this one.
-        None => state.heard.is_some() || silence(shared, node) > patience(shared),
+        None => state.heard.is_some() || cluster.silence(node) > cluster.liveness_timeout(),
     }
 }

@@ -65,7 +65,7 @@ impl Serving<'_> {
         let proof = tokio::select! {
             biased;
             proof = barrier => proof?,
-            missing = quorum::lost(self.shared, self.handle, self.give_up_at()) => {
+            missing = quorum::lost(&self.kv.cluster, self.handle, self.give_up_at()) => {
                 return Err(missing.unwrap_or_else(|| self.late()));
             }
         };

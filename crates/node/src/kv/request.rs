@@ -1,4 +1,4 @@
-//! A client's command, parsed once: nothing behind this speaks protobuf.
+//! A client's command, parsed, validated and planned once.
 
 #[cfg(test)]
 mod fuzz;

@@ -19,48 +19,90 @@ use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeySpan, KeyspaceId, Kind, Reason, ReplicaId, RoutingKey};
 use tokio::time::{Instant, sleep, timeout_at};
+use tracing::Instrument;
 
 use self::local_replica::serve;
 use self::search::{Next, Search};
+use super::Kv;
+use crate::cluster::Cluster;
 use crate::host::clock::in_time;
-use crate::kv::lookup;
+use crate::kv::lookup::{self, DEFAULT};
 use crate::kv::own_writes::session_of_own_writes;
-use crate::kv::request::{Request, WriteId};
+use crate::kv::request::{Request, WriteId, timeout_of};
 use crate::kv::serve::{Answer, give_up_at};
 use crate::kv::write_ids::OwnId;
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
-use crate::shared::Shared;
 
 /// How long a request waits for the end of an election at a node that does not lead.
 const ELECTED_WITHIN: Duration = Duration::from_millis(500);
 
+impl Kv {
+    /// Finds a command's keyspace, and parses the command for it. `started` is the time of its arrival.
+    pub(crate) async fn parse(
+        &self,
+        command: &v1::Command,
+        started: Instant,
+    ) -> Result<(Arc<KeyspaceRecord>, Request), Error> {
+        let name = if command.keyspace.is_empty() { DEFAULT } else { &command.keyspace };
+        let known = (command.keyspace_id != 0).then_some(KeyspaceId(command.keyspace_id));
+        let deadline = started + timeout_of(command, self.host.config.limits.default_timeout);
+        let until = || give_up_at(&self.cluster, deadline, started);
+        let keyspace = lookup::keyspace_until(&self.replicas, name, known, until).await?;
+        let request = parse(&self.cluster, command.clone(), &keyspace, started)?;
+        Ok((keyspace, request))
+    }
+
+    /// Serves a request on this node or another one. `command` is its wire form, for forwarding.
+    ///
+    /// Both are passed down by reference: each level would hold two copies in its future.
+    pub(crate) async fn execute(
+        &self,
+        command: &mut v1::Command,
+        request: &mut Request,
+        keyspace: &KeyspaceRecord,
+        started: Instant,
+    ) -> Result<v1::Reply, Error> {
+        if let Some(session) = &request.session {
+            let until = give_up_at(&self.cluster, request.deadline, started);
+            check_nodes(&self.replicas, session, until).await?;
+            // Before the request has any effect, so that its timestamps are above all that the session has seen (INV-2).
+            in_time(until, self.host.clock.admit_session(session.clock())).await?;
+        }
+        let span = tracing::debug_span!("request", id = %command.request_id, op = request.operation.name());
+        let result = at_an_accepted_level(self, command, request, keyspace, started)
+            .instrument(span.clone())
+            .await;
+        if let Err(error) = &result {
+            span.in_scope(|| tracing::debug!(%error, outcome = ?error.outcome, "failed"));
+        }
+        result
+    }
+}
+
 pub(crate) fn parse(
-    shared: &Shared,
+    cluster: &Cluster,
     command: v1::Command,
     keyspace: &KeyspaceRecord,
     now: Instant,
 ) -> Result<Request, Error> {
-    let cluster = shared.cluster().ok_or_else(|| shared.not_joined())?;
-    Request::parse(command, keyspace, cluster, now, shared.config.limits.default_timeout)
+    let id = cluster.id().ok_or_else(|| cluster.not_joined())?;
+    Request::parse(command, keyspace, id, now, cluster.host.config.limits.default_timeout)
 }
 
 /// A token names only nodes that there are, or were: their numbers bound its size. One that is made up would
 /// otherwise grow every session that meets what was written with it.
-pub(crate) async fn check_nodes(
-    shared: &Shared,
-    session: &Token,
-    until: Instant,
-) -> Result<(), Error> {
+async fn check_nodes(replicas: &Replicas, session: &Token, until: Instant) -> Result<(), Error> {
     let unknown = || {
-        let highest = shared.catalog.current().last_node();
+        let highest = replicas.cluster.catalog.current().last_node();
         session.nodes().find(|node| Some(*node) > highest || node.0 == 0)
     };
     if unknown().is_none() {
         return Ok(());
     }
     // A node that joined a moment ago, of which this one has not heard.
-    let is_current = lookup::refresh_until(shared, until).await;
+    let is_current = lookup::refresh_until(replicas, until).await;
     match unknown() {
         None => Ok(()),
         Some(node) if !is_current => Err(Error::new(
@@ -80,8 +122,8 @@ pub(crate) async fn check_nodes(
 }
 
 /// Serves a request at its level or, if that cannot be had and its client said so, at a weaker one.
-pub(crate) async fn at_an_accepted_level(
-    shared: &Arc<Shared>,
+async fn at_an_accepted_level(
+    kv: &Kv,
     command: &mut v1::Command,
     request: &mut Request,
     keyspace: &KeyspaceRecord,
@@ -93,7 +135,7 @@ pub(crate) async fn at_an_accepted_level(
             // What is left must be enough for the weaker level.
             request.deadline -= deadline.saturating_duration_since(Instant::now()) / 4;
         }
-        let result = route(shared, command, request, keyspace, started).await;
+        let result = route(kv, command, request, keyspace, started).await;
         let error = match result {
             Ok(mut reply) => {
                 if let (Some(why), Some(receipt)) = (request.fallback, &mut reply.receipt) {
@@ -120,13 +162,13 @@ pub(crate) async fn at_an_accepted_level(
 
 /// Serves a request here or, for a client that does not route by itself, wherever it can be served.
 pub(super) async fn route(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     command: &v1::Command,
     request: &Request,
     keyspace: &KeyspaceRecord,
     started: Instant,
 ) -> Result<v1::Reply, Error> {
-    let with_session = session_of_own_writes(shared, keyspace, request).map(|session| {
+    let with_session = session_of_own_writes(kv, keyspace, request).map(|session| {
         let mut request = Box::new(request.clone());
         (request.session, request.session_is_ours) = (Some(session), true);
         request
@@ -134,26 +176,19 @@ pub(super) async fn route(
     let request = with_session.as_deref().unwrap_or(request);
     if !request.no_forward {
         // Boxed, or every command of the SDK would carry the room for it.
-        return Box::pin(route_anywhere(
-            shared,
-            command.clone(),
-            request.clone(),
-            keyspace,
-            started,
-        ))
-        .await;
+        return Box::pin(route_anywhere(kv, command.clone(), request.clone(), keyspace, started))
+            .await;
     }
-    let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())?;
+    let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())?;
     local_replica::check_route(&record, request)?;
-    let here =
-        local_replica::replica(shared, &record, request).ok_or_else(|| elsewhere(&record))?;
-    let served = serve(shared, &here, request, started).await;
+    let here = local_replica::replica(kv, &record, request).ok_or_else(|| elsewhere(&record))?;
+    let served = serve(kv, &here, request, started).await;
     let served = match served {
         Err(error) if error.reason == Reason::NoLeader => {
             // An election is under way. Its end is known here before the client would ask again.
             match next_leader(&here, request.deadline).await {
                 Some(leader) if leader == here.group.replica() => {
-                    serve(shared, &here, request, started).await
+                    serve(kv, &here, request, started).await
                 }
                 Some(leader) => Err(not_leader(record.id, Some(leader))),
                 None => Err(error),
@@ -167,7 +202,7 @@ pub(super) async fn route(
 /// A write has one id at every node, so it happens once however often it is tried. An attempt of which it is not known
 /// whether it took effect is settled by a later one that succeeds, and by nothing else.
 async fn route_anywhere(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     mut command: v1::Command,
     mut request: Request,
     keyspace: &KeyspaceRecord,
@@ -180,8 +215,8 @@ async fn route_anywhere(
     // Kept until no attempt can be under way.
     let own_id = match request.operation.is_write() && request.id.is_none() {
         true => {
-            let until = give_up_at(shared, request.deadline, started);
-            Some(in_time(until, own_id(shared, &request)).await?)
+            let until = give_up_at(&kv.cluster, request.deadline, started);
+            Some(in_time(until, own_id(kv, &request)).await?)
         }
         false => None,
     };
@@ -189,16 +224,16 @@ async fn route_anywhere(
         command.id = Some(id_to_wire(&own.id));
         request.id = Some(own.id);
     }
-    let mut search = Search::new(shared, &request, started);
+    let mut search = Search::new(&kv.cluster, &request, started);
     let mut began = started;
     loop {
-        let record = find_range(&shared.catalog.current(), keyspace, request.routing_key())
+        let record = find_range(&kv.cluster.catalog.current(), keyspace, request.routing_key())
             .map_err(|error| search.sealed(error))?;
         local_replica::check_route(&record, &request).map_err(|error| search.sealed(error))?;
-        let here = local_replica::replica(shared, &record, &request);
+        let here = local_replica::replica(kv, &record, &request);
         let attempt = match (search.next(&record, here.as_ref()), &here) {
             (Next::Here, Some(handle)) => {
-                serve(shared, handle, &request, began).await.map(Answer::into_reply)
+                serve(kv, handle, &request, began).await.map(Answer::into_reply)
             }
             (Next::Here, None) => Err(elsewhere(&record)),
             (Next::PassTo(node), _) => {
@@ -206,7 +241,8 @@ async fn route_anywhere(
                     // In a later keyspace of the same name it would be another write.
                     command.keyspace_id = keyspace.id.0;
                 }
-                forward::forward(shared, node, &command, request.deadline, search.patience()).await
+                forward::forward(&kv.cluster, node, &command, request.deadline, search.patience())
+                    .await
             }
             (Next::Pause(pause), _) => {
                 sleep(pause).await;
@@ -239,13 +275,13 @@ async fn next_leader(here: &Replica, deadline: Instant) -> Option<ReplicaId> {
 }
 
 /// An id for a write that came without one, so that every node it is passed to recognises it.
-async fn own_id(shared: &Arc<Shared>, request: &Request) -> Result<OwnId, Error> {
-    if shared.peers().is_unsynced() {
+async fn own_id<'a>(kv: &'a Kv, request: &Request) -> Result<OwnId<'a>, Error> {
+    if kv.cluster.peers.is_unsynced() {
         let message = "the node's clock differs from those of most nodes, and the write has no id of its client's: \
                        give it one, or ask another node";
         return Err(Error::new(Reason::ClockUnsynced, message));
     }
-    OwnId::make(shared, request.id_kind()).await
+    OwnId::make(kv, request.id_kind()).await
 }
 
 /// The reply to a command; where this node gave it an id, its client knows of none and must not repeat it.

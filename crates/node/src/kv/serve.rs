@@ -8,7 +8,6 @@
 //!   Causal-, EventualRead ─▶ base and overlay ────┘
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_consistency::{Route, Token};
@@ -17,12 +16,12 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Outcome, Reason};
 use tokio::time::Instant;
 
+use super::Kv;
+use crate::cluster::Cluster;
 use crate::kv::request::Request;
 use crate::kv::{meters, quorum};
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
-use crate::replica::quarantine;
-use crate::shared::Shared;
 
 /// How long a replica waits for what may come soon, on top of round trips.
 const BRIEFLY: Duration = Duration::from_millis(400);
@@ -36,7 +35,7 @@ pub(crate) struct Answer {
 
 /// A request being served here.
 pub(super) struct Serving<'a> {
-    pub(super) shared: &'a Arc<Shared>,
+    pub(super) kv: &'a Kv,
     pub(super) handle: &'a Replica,
     pub(super) request: &'a Request,
     pub(super) started: Instant,
@@ -44,16 +43,16 @@ pub(super) struct Serving<'a> {
 
 /// Serves a request from this node's replica.
 pub(crate) async fn serve(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     handle: &Replica,
     request: &Request,
     started: Instant,
 ) -> Result<Answer, Error> {
     let is_write = request.operation.is_write();
     if is_write {
-        shared.maybe_unanswered(handle.id())?;
+        kv.host.maybe_unanswered(handle.id())?;
     }
-    let serving = Serving { shared, handle, request, started };
+    let serving = Serving { kv, handle, request, started };
     let served = match request.plan.route {
         Route::ThroughLog => serving.write().await,
         Route::ReadIndex => serving.strict_read().await,
@@ -65,15 +64,15 @@ pub(crate) async fn serve(
     if let Err(error) = &served
         && error.reason == Reason::ReplicaQuarantined
     {
-        quarantine::report_damage(shared, handle, &error.message);
+        kv.replicas.report_damage(handle, &error.message);
     }
-    let mut answer = served.map_err(|error| explained(shared, handle, error))?;
+    let mut answer = served.map_err(|error| explained(&kv.cluster, handle, error))?;
     if is_write {
-        shared.maybe_unanswered(handle.id())?;
+        kv.host.maybe_unanswered(handle.id())?;
     }
-    meters::count(shared, handle, request);
+    meters::count(kv, handle, request);
     if let Some(session) = &mut answer.session {
-        let here = shared.streams();
+        let here = &kv.streams;
         let replicas = here.applied_by_all();
         session.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
     }
@@ -85,7 +84,7 @@ impl Serving<'_> {
     pub(super) fn session(&self) -> Option<Token> {
         let has_one = self.request.session.is_some() && !self.request.session_is_ours;
         let wanted = has_one || self.request.receipt != v1::ReceiptDetail::None;
-        let cluster = self.shared.cluster().filter(|_| wanted)?;
+        let cluster = self.kv.cluster.id().filter(|_| wanted)?;
         Some(self.request.session.clone().unwrap_or_else(|| Token::new(cluster)))
     }
 
@@ -93,7 +92,7 @@ impl Serving<'_> {
     pub(super) fn past(&self) -> Dependencies {
         let Some(session) = &self.request.session else { return Dependencies::default() };
         let mut past = session.past().clone();
-        let here = self.shared.streams();
+        let here = &self.kv.streams;
         let replicas = here.applied_by_all();
         past.forget_stable(&here.all_stable(), |range, _, stamp| replicas.have(range, stamp));
         past
@@ -102,27 +101,27 @@ impl Serving<'_> {
     /// The instant at which waiting makes no more sense: a round trip before the deadline, so that the
     /// error that says why is there in time.
     pub(super) fn give_up_at(&self) -> Instant {
-        give_up_at(self.shared, self.request.deadline, self.started)
+        give_up_at(&self.kv.cluster, self.request.deadline, self.started)
     }
 
     /// The instant up to which a replica waits for what may come soon, before it says that it is not there: the client
     /// may ask again, here or elsewhere.
     pub(super) fn soon(&self) -> Instant {
-        let round_trips = 4 * self.shared.peers().round_trip_max();
+        let round_trips = 4 * self.kv.cluster.peers.round_trip_max();
         self.give_up_at().min(Instant::now() + round_trips + BRIEFLY)
     }
 
     /// The part of the receipt that every answer has.
     pub(super) fn receipt(&self) -> v1::Receipt {
-        let Self { shared, handle, request, .. } = self;
+        let Self { kv, handle, request, .. } = self;
         if request.receipt == v1::ReceiptDetail::None {
             return v1::Receipt::default();
         }
         let mut receipt = v1::Receipt {
             level_asked: request.level_asked.to_wire(),
             level_given: request.plan.level.to_wire(),
-            node: shared.node().map_or(0, |node| node.0),
-            region: shared.config.region.clone(),
+            node: kv.cluster.node().map_or(0, |node| node.0),
+            region: kv.host.config.region.clone(),
             range_id: handle.id().0,
             range_epoch: handle.group.epoch().0,
             keyspace_id: handle.record.keyspace.0,
@@ -135,7 +134,7 @@ impl Serving<'_> {
 
     /// The `NO_QUORUM` error, if the range is known to have no quorum.
     pub(super) fn missing_quorum(&self) -> Option<Error> {
-        quorum::missing(self.shared, self.handle)
+        quorum::missing(&self.kv.cluster, self.handle)
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -164,19 +163,19 @@ impl Serving<'_> {
 }
 
 /// The instant at which a request that came at `started` is given up: see [`Serving::give_up_at`].
-pub(crate) fn give_up_at(shared: &Shared, deadline: Instant, started: Instant) -> Instant {
+pub(crate) fn give_up_at(cluster: &Cluster, deadline: Instant, started: Instant) -> Instant {
     let whole = deadline.saturating_duration_since(started);
-    let round_trip = shared.peers().round_trip_max().max(Duration::from_millis(5));
+    let round_trip = cluster.peers.round_trip_max().max(Duration::from_millis(5));
     deadline - round_trip.min(whole / 4)
 }
 
 /// Replaces `NOT_LEADER` and `NO_LEADER` by `NO_QUORUM` if the range is known to have no quorum: no leader will serve
 /// the request.
-fn explained(shared: &Shared, handle: &Replica, error: Error) -> Error {
+fn explained(cluster: &Cluster, handle: &Replica, error: Error) -> Error {
     if !matches!(error.reason, Reason::NotLeader | Reason::NoLeader) {
         return error;
     }
-    match quorum::missing(shared, handle) {
+    match quorum::missing(cluster, handle) {
         Some(missing) => Error { outcome: error.outcome, ..missing },
         None => error,
     }

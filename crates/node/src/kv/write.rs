@@ -4,20 +4,18 @@ mod acks;
 mod local;
 mod log;
 
-use std::sync::Arc;
-
 use latitude_probe::Mark;
 use latitude_range::{Done, Op, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, RangeId, Reason};
 
-use crate::shared::Shared;
+use crate::cluster::Cluster;
 
 /// Whether the node takes this write now.
-fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result<(), Error> {
+fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
     // What makes room goes on, and so does the meta range: keyspaces are dropped there.
-    if *shared.disk_full.borrow() && range != RangeId::META && !removes(op) {
+    if cluster.host.is_disk_full() && range != RangeId::META && !removes(op) {
         Mark::DiskFull.hit();
         return Err(Error::new(
             Reason::DiskFull,
@@ -25,7 +23,7 @@ fn may_write(shared: &Arc<Shared>, range: RangeId, op: &Op) -> Result<(), Error>
         )
         .retry_after(std::time::Duration::from_secs(1)));
     }
-    if shared.peers().is_unsynced() {
+    if cluster.peers.is_unsynced() {
         Mark::FencedWriteRefused.hit();
         return Err(Error::new(
             Reason::ClockUnsynced,

@@ -1,14 +1,14 @@
 //! Operation ids for writes that arrive without one.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use latitude_types::{ClientId, Error, OperationId, OperationKind, Timestamp};
+use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use super::Kv;
 use crate::kv::request::WriteId;
-use crate::shared::Shared;
 
 /// Makes the ids of writes that came without one.
 pub(crate) struct OwnIds {
@@ -44,22 +44,22 @@ impl OwnIds {
 
 /// An id of this node's own, for one write. Dropped once nothing sends the write any more, for only then
 /// may its answer be forgotten.
-pub(crate) struct OwnId {
+pub(crate) struct OwnId<'a> {
     pub(crate) id: WriteId,
-    shared: Arc<Shared>,
+    ids: &'a Mutex<OwnIds>,
 }
 
-impl OwnId {
+impl<'a> OwnId<'a> {
     /// A new id, born now.
-    pub(crate) async fn make(shared: &Arc<Shared>, kind: OperationKind) -> Result<Self, Error> {
-        let now = shared.clock.now().await?;
-        let id = shared.own_ids.lock().next(now, kind);
-        Ok(Self { id, shared: Arc::clone(shared) })
+    pub(crate) async fn make(kv: &'a Kv, kind: OperationKind) -> Result<Self, Error> {
+        let now = kv.host.clock.now().await?;
+        let id = kv.own_ids.lock().next(now, kind);
+        Ok(Self { id, ids: &kv.own_ids })
     }
 }
 
-impl Drop for OwnId {
+impl Drop for OwnId<'_> {
     fn drop(&mut self) {
-        self.shared.own_ids.lock().outstanding.remove(&self.id.id.sequence);
+        self.ids.lock().outstanding.remove(&self.id.id.sequence);
     }
 }

@@ -1,7 +1,8 @@
 //! Keeps the catalog current.
 //!
 //! A node with a replica of the meta range reads the directory from that replica after each applied entry. Any other
-//! node polls all nodes that have one, because none of them knows whether it has the latest version. [`refresh`] is a
+//! node polls all nodes that have one, because none of them knows whether it has the latest version. [`Replicas::refresh_catalog`]
+//! is a
 //! linearizable read, for requests that name a record which the catalog lacks.
 
 use std::future::{pending, ready};
@@ -20,9 +21,10 @@ use latitude_types::{CommitTimestamp, Error, NodeId, RangeId, Reason};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Replicas;
+use crate::cluster::Cluster;
 use crate::cluster::catalog::{MetaRows, WireRows, assemble, from_wire, read_rows, to_wire};
-use crate::cluster::peers::Peers;
-use crate::shared::Shared;
+use crate::host::Host;
 
 /// How often a node without the meta range asks, unless it is told that it is behind.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -44,49 +46,52 @@ const TRANSFER_WITHIN: Duration = Duration::from_millis(400);
 /// After so long without an answer the next one is asked as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(150);
 
-/// Waits, for a moment, until the catalog is not older than this call. Whether it is not.
-///
-/// Only the leader of the meta range can tell. The replica that is thought to lead is asked first, and each other one a
-/// little after the one before, so that a silent one keeps from nothing.
-pub(crate) async fn refresh(shared: &Shared) -> bool {
-    let meta = shared.range(RangeId::META);
-    let own = meta.as_ref().map(|meta| meta.group.replica().node);
-    let leader = meta.and_then(|meta| meta.group.leadership().leader).map(|leader| leader.node);
-    let mut holders: Vec<_> = own.into_iter().chain(others_with_meta(shared)).collect();
-    holders.sort_by_key(|node| Some(*node) != leader);
-    let far =
-        REFRESH_ROUND_TRIPS * shared.peers.get().map(Peers::round_trip_max).unwrap_or_default();
-    let transferred = Instant::now() + TRANSFER_WITHIN + far;
-    let asked = holders.into_iter().zip(0..).map(|(node, place)| async move {
-        if place > 0 {
-            sleep(HEDGE_AFTER * place).await;
-        }
-        loop {
-            match proved_version(shared, node).await {
-                // The leadership may be on its way to this node.
-                Err(Reason::NotLeader | Reason::NoLeader) if Instant::now() < transferred => {
-                    sleep(HEDGE_AFTER).await
-                }
-                proved => return proved.ok(),
+impl Replicas {
+    /// Waits, for a moment, until the catalog is not older than this call. Whether it is not.
+    ///
+    /// Only the leader of the meta range can tell. The replica that is thought to lead is asked first, and each other one a
+    /// little after the one before, so that a silent one keeps from nothing.
+    pub(crate) async fn refresh_catalog(&self) -> bool {
+        let meta = self.get(RangeId::META);
+        let own = meta.as_ref().map(|meta| meta.group.replica().node);
+        let leader = meta.and_then(|meta| meta.group.leadership().leader).map(|leader| leader.node);
+        let mut holders: Vec<_> = own.into_iter().chain(others_with_meta(&self.cluster)).collect();
+        holders.sort_by_key(|node| Some(*node) != leader);
+        let far = REFRESH_ROUND_TRIPS * self.cluster.peers.round_trip_max();
+        let transferred = Instant::now() + TRANSFER_WITHIN + far;
+        let asked = holders.into_iter().zip(0..).map(|(node, place)| async move {
+            if place > 0 {
+                sleep(HEDGE_AFTER * place).await;
             }
-        }
-    });
-    let asked: FuturesUnordered<_> = asked.map(FutureExt::boxed).collect();
-    let newest = async { pin!(asked.filter_map(ready)).next().await };
-    let patience = REFRESH_PATIENCE + far;
-    let Ok(Some(version)) = timeout(patience, newest).await else { return false };
-    let reached =
-        shared.catalog.wait_for(|directory| (directory.version() >= version).then_some(()));
-    timeout(patience, reached).await.is_ok()
+            loop {
+                match proved_version(self, node).await {
+                    // The leadership may be on its way to this node.
+                    Err(Reason::NotLeader | Reason::NoLeader) if Instant::now() < transferred => {
+                        sleep(HEDGE_AFTER).await
+                    }
+                    proved => return proved.ok(),
+                }
+            }
+        });
+        let asked: FuturesUnordered<_> = asked.map(FutureExt::boxed).collect();
+        let newest = async { pin!(asked.filter_map(ready)).next().await };
+        let patience = REFRESH_PATIENCE + far;
+        let Ok(Some(version)) = timeout(patience, newest).await else { return false };
+        let reached = self
+            .cluster
+            .catalog
+            .wait_for(|directory| (directory.version() >= version).then_some(()));
+        timeout(patience, reached).await.is_ok()
+    }
 }
 
 /// The version of the directory after a strict read at a node.
-async fn proved_version(shared: &Shared, node: NodeId) -> Result<u64, Reason> {
+async fn proved_version(replicas: &Replicas, node: NodeId) -> Result<u64, Reason> {
     let request = pb::DirectoryRequest { version: u64::MAX, strict: true };
-    let reply = if shared.node().is_ok_and(|own| own == node) {
-        answer(shared, &request).await
+    let reply = if replicas.cluster.node().is_ok_and(|own| own == node) {
+        answer(replicas, &request).await
     } else {
-        let mut client = shared.peers().client(node).map_err(|_| Reason::Unreachable)?;
+        let mut client = replicas.cluster.peers.client(node).map_err(|_| Reason::Unreachable)?;
         let reply = client.directory(request).await;
         reply.map(tonic::Response::into_inner).map_err(|status| error_from_status(&status))
     };
@@ -95,26 +100,27 @@ async fn proved_version(shared: &Shared, node: NodeId) -> Result<u64, Reason> {
 
 /// Answers another node that asks for the directory.
 pub(crate) async fn answer(
-    shared: &Shared,
+    replicas: &Replicas,
     request: &pb::DirectoryRequest,
 ) -> Result<pb::DirectoryReply, Error> {
     let no_replica =
         || Error::new(Reason::RangeNotHere, "this node has no replica of the meta range");
     if request.strict {
-        let meta = shared.range(RangeId::META).ok_or_else(no_replica)?;
+        let meta = replicas.get(RangeId::META).ok_or_else(no_replica)?;
         meta.strict_read_barrier(CommitTimestamp::ZERO).await?;
     }
-    let Some(group) = shared.registry.get(RangeId::META) else {
-        return answer_by_hearsay(shared, request).ok_or_else(no_replica);
+    let Some(group) = replicas.registry.get(RangeId::META) else {
+        return answer_by_hearsay(&replicas.cluster, request).ok_or_else(no_replica);
     };
     let applied = group.applied_position().0.index;
     if applied <= request.version {
         return Ok(pb::DirectoryReply { version: applied, directory: None });
     }
-    let membership = shared
+    let membership = replicas
+        .cluster
         .membership()
         .ok_or_else(|| Error::new(Reason::NotInitialized, "in no cluster yet"))?;
-    let (version, rows) = read(shared, &group)?;
+    let (version, rows) = read(&replicas.host, &group)?;
     let rows = WireRows { meta: membership.meta.encode(), rows };
     let bytes = postcard::to_stdvec(&rows).expect("our records serialize");
     Ok(pb::DirectoryReply { version, directory: Some(bytes.into()) })
@@ -122,10 +128,10 @@ pub(crate) async fn answer(
 
 /// What this node has heard from others, for one that has not found any of those.
 fn answer_by_hearsay(
-    shared: &Shared,
+    cluster: &Cluster,
     request: &pb::DirectoryRequest,
 ) -> Option<pb::DirectoryReply> {
-    let directory = shared.catalog.current();
+    let directory = cluster.catalog.current();
     let version = directory.version();
     if request.strict || version == 0 {
         return None;
@@ -136,51 +142,42 @@ fn answer_by_hearsay(
 }
 
 /// The meta range's rows and the index they stand for, from one snapshot of this node's replica.
-pub(crate) fn read(shared: &Shared, group: &Group) -> Result<(u64, MetaRows), Error> {
-    let snapshot = shared.engine.snapshot();
+pub(crate) fn read(host: &Host, group: &Group) -> Result<(u64, MetaRows), Error> {
+    let snapshot = host.engine.snapshot();
     let version = group.applied_in(&*snapshot);
     let version = version.map_err(|error| Error::new(Reason::Internal, error.to_string()))?.index;
     Ok((version, read_rows(&*snapshot)?))
 }
 
 /// The other nodes that have a replica of the meta range, as far as is known.
-fn others_with_meta(shared: &Shared) -> Vec<NodeId> {
-    let (own, directory) = (shared.node().ok(), shared.catalog.current());
+fn others_with_meta(cluster: &Cluster) -> Vec<NodeId> {
+    let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
     let replicas = directory.range(RangeId::META).into_iter().flat_map(|meta| meta.replicas());
     replicas.map(|replica| replica.node).filter(|node| Some(*node) != own).collect()
 }
 
-/// Keeps the catalog current for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let stop = shared.stop.clone();
-    tokio::select! {
-        biased;
-        () = stop.cancelled() => {}
-        () = keep_current(shared) => {}
-    }
-}
-
-async fn keep_current(shared: Arc<Shared>) {
+/// Keeps the catalog current until the node stops.
+pub(super) async fn keep(replicas: Arc<Replicas>) {
     loop {
-        match shared.registry.get(RangeId::META) {
+        match replicas.registry.get(RangeId::META) {
             Some(group) => tokio::select! {
                 biased;
-                () = follow(&shared, &group) => {}
-                () = ask_if_left_out(&shared, &group) => {}
+                () = follow(&replicas.cluster, &group) => {}
+                () = ask_if_left_out(&replicas.cluster, &group) => {}
             },
             None => tokio::select! {
                 biased;
-                () = own_replica(&shared) => {}
-                () = ask_around(&shared) => {}
+                () = own_replica(&replicas) => {}
+                () = ask_around(&replicas.cluster) => {}
             },
         }
     }
 }
 
 /// Resolves when this node's own replica of the meta range has been opened.
-async fn own_replica(shared: &Shared) {
-    let mut behind = shared.catalog.behind.subscribe();
-    while shared.registry.get(RangeId::META).is_none() {
+async fn own_replica(replicas: &Replicas) {
+    let mut behind = replicas.cluster.catalog.watch_behind();
+    while replicas.registry.get(RangeId::META).is_none() {
         // The node that opens it says that it knows more.
         if behind.changed().await.is_err() {
             pending::<()>().await;
@@ -189,15 +186,15 @@ async fn own_replica(shared: &Shared) {
 }
 
 /// Follows this node's own replica of the meta range until it goes.
-async fn follow(shared: &Shared, group: &Group) {
+async fn follow(cluster: &Cluster, group: &Group) {
     let mut applied = pin!(group.watch_applied());
     loop {
-        let read = shared.membership().map(|membership| {
-            let (version, rows) = read(shared, group)?;
-            assemble(version, membership.meta, &membership.founders, rows)
+        let read = cluster.membership().map(|membership| {
+            let (version, rows) = read(&cluster.host, group)?;
+            assemble(version, membership.meta.clone(), &membership.founders, rows)
         });
         match read {
-            Some(Ok(directory)) => shared.catalog.offer(directory),
+            Some(Ok(directory)) => cluster.catalog.offer(directory),
             Some(Err(error)) => tracing::error!(%error, "the meta range cannot be read"),
             None => {}
         }
@@ -209,27 +206,27 @@ async fn follow(shared: &Shared, group: &Group) {
 
 /// Asks other nodes while this one's replica of the meta range may miss what they know: it hears no leader, or has been
 /// removed. A removed member is not told so by its log.
-async fn ask_if_left_out(shared: &Shared, group: &Group) {
+async fn ask_if_left_out(cluster: &Cluster, group: &Group) {
     loop {
         sleep(ASK_EVERY).await;
-        let (own, directory) = (group.replica(), shared.catalog.current());
+        let (own, directory) = (group.replica(), cluster.catalog.current());
         let rests = |meta: &Arc<RangeRecord>| {
             meta.voters.iter().chain(&meta.learners).any(|replica| *replica == own)
         };
         if group.leadership().leader.is_none() || !directory.range(RangeId::META).is_some_and(rests)
         {
-            ask_everyone(shared).await;
+            ask_everyone(cluster).await;
         }
     }
 }
 
 /// Asks every other node once what it knows.
-async fn ask_everyone(shared: &Shared) {
-    let (own, directory) = (shared.node().ok(), shared.catalog.current());
+async fn ask_everyone(cluster: &Cluster) {
+    let (own, directory) = (cluster.node().ok(), cluster.catalog.current());
     let others = directory.nodes().map(|node| node.id).filter(|node| Some(*node) != own);
     let asked = others.map(|node| async move {
-        if let Some(Some(directory)) = ask(shared, node).await {
-            shared.catalog.offer(directory);
+        if let Some(Some(directory)) = ask(cluster, node).await {
+            cluster.catalog.offer(directory);
         }
     });
     join_all(asked.collect::<Vec<_>>()).await;
@@ -237,11 +234,11 @@ async fn ask_everyone(shared: &Shared) {
 
 /// Asks the nodes that have the meta range, each by itself, for ever: one that is cut off or has not caught up hides
 /// nothing that another one knows. While none answers, the others are asked: the meta range may have moved.
-async fn ask_around(shared: &Shared) {
+async fn ask_around(cluster: &Cluster) {
     loop {
-        let holders = others_with_meta(shared);
+        let holders = others_with_meta(cluster);
         let answered = Mutex::new(Instant::now());
-        let asked = holders.iter().map(|node| keep_asking(shared, *node, &answered));
+        let asked = holders.iter().map(|node| keep_asking(cluster, *node, &answered));
         let asked = async {
             join_all(asked).await;
             // There is no other one.
@@ -250,12 +247,12 @@ async fn ask_around(shared: &Shared) {
         let moved = async {
             loop {
                 sleep(ASK_EVERY).await;
-                if others_with_meta(shared) != holders {
+                if others_with_meta(cluster) != holders {
                     return;
                 }
                 let silent = answered.lock().elapsed();
                 if silent > UNANSWERED {
-                    ask_everyone(shared).await;
+                    ask_everyone(cluster).await;
                 }
             }
         };
@@ -267,13 +264,13 @@ async fn ask_around(shared: &Shared) {
     }
 }
 
-async fn keep_asking(shared: &Shared, node: NodeId, answered: &Mutex<Instant>) {
-    let mut behind = shared.catalog.behind.subscribe();
+async fn keep_asking(cluster: &Cluster, node: NodeId, answered: &Mutex<Instant>) {
+    let mut behind = cluster.catalog.watch_behind();
     loop {
-        if let Some(news) = ask(shared, node).await {
+        if let Some(news) = ask(cluster, node).await {
             *answered.lock() = Instant::now();
             if let Some(directory) = news {
-                shared.catalog.offer(directory);
+                cluster.catalog.offer(directory);
             }
         }
         // Either the time is up or a request found out that the catalog is old, maybe while it was asked.
@@ -282,10 +279,10 @@ async fn keep_asking(shared: &Shared, node: NodeId, answered: &Mutex<Instant>) {
 }
 
 /// What a node knows that is newer than what is known here, if anything. `None`: it has not answered.
-async fn ask(shared: &Shared, node: NodeId) -> Option<Option<Directory>> {
-    let membership = shared.membership()?;
-    let mut client = shared.peers().client(node).ok()?;
-    let version = shared.catalog.current().version();
+async fn ask(cluster: &Cluster, node: NodeId) -> Option<Option<Directory>> {
+    let membership = cluster.membership()?;
+    let mut client = cluster.peers.client(node).ok()?;
+    let version = cluster.catalog.current().version();
     let request = pb::DirectoryRequest { version, strict: false };
     let reply = timeout(ASK_TIMEOUT, client.directory(request)).await.ok()?.ok()?;
     let pb::DirectoryReply { version, directory } = reply.into_inner();

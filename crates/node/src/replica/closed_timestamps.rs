@@ -18,14 +18,14 @@ use latitude_consensus::LogPosition;
 use latitude_consistency::{Closed, ClosedTimes, LogPlace};
 use latitude_types::{CommitTimestamp, Error, RangeId, Reason, Timestamp};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
+use super::Replicas;
 use crate::replica::proposer::not_leader;
 use crate::replica::single_flight::SingleFlight;
-use crate::shared::Shared;
 
 /// How often closed timestamps in use are refreshed.
-const REFRESH_EVERY: Duration = Duration::from_millis(150);
+pub(super) const REFRESH_EVERY: Duration = Duration::from_millis(150);
 /// A range is in use for so long after it was read or written.
 const IN_USE: Duration = Duration::from_secs(10);
 /// At most this many ranges that are read are refreshed at once. More take turns, and a read that needs a newer time
@@ -63,15 +63,15 @@ enum Usage {
 impl Closing {
     /// The closed timestamps of this node's replica of `range`, and the loop that the caller must run for them.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        replicas: Arc<Replicas>,
         range: RangeId,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let state: Arc<Mutex<State>> = Arc::default();
         let learn = Arc::clone(&state);
         let (questions, run) = SingleFlight::new(gone(), move || {
-            let (shared, learn) = (Arc::clone(&shared), Arc::clone(&learn));
+            let (replicas, learn) = (Arc::clone(&replicas), Arc::clone(&learn));
             async move {
-                let closed = ask(&shared, range).await?;
+                let closed = ask(&replicas, range).await?;
                 learn.lock().times.learn(closed);
                 Ok(closed)
             }
@@ -130,17 +130,12 @@ fn place(position: LogPosition) -> LogPlace {
     LogPlace { term: position.term, index: position.index }
 }
 
-/// Refreshes what is in use, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+/// The periodic job that refreshes the closed timestamps of the ranges in use.
+pub(super) fn refresher(replicas: Arc<Replicas>) -> impl FnMut() {
     let mut last = RangeId(0);
-    loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(REFRESH_EVERY) => {}
-        }
+    move || {
         let (now, mut read, mut unread) = (Instant::now(), Vec::new(), Vec::new());
-        for handle in shared.awake_ranges() {
+        for handle in replicas.awake() {
             let (_, last_stamp) = handle.group.applied_position();
             let usage = handle.closing.state().usage(last_stamp, now);
             match usage {
@@ -163,15 +158,16 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// Asks the range's leader for a closed timestamp.
-async fn ask(shared: &Shared, range: RangeId) -> Result<Closed, Error> {
-    let handle = shared.range(range).ok_or_else(gone)?;
+async fn ask(replicas: &Replicas, range: RangeId) -> Result<Closed, Error> {
+    let handle = replicas.get(range).ok_or_else(gone)?;
     // Before the question leaves: what is acknowledged by now is below what the answer closes.
-    let asked = shared.started.elapsed();
+    let asked = replicas.host.started.elapsed();
     let leadership = handle.group.leadership();
     let (at, time) = match leadership.leader {
-        _ if leadership.token.is_some() => close_here(shared, range).await?,
-        Some(leader) => shared
-            .peers()
+        _ if leadership.token.is_some() => close_here(replicas, range).await?,
+        Some(leader) => replicas
+            .cluster
+            .peers
             .close(leader.node, range)
             .await
             .map_err(|error| Error::new(Reason::Unreachable, error.0))?,
@@ -182,14 +178,14 @@ async fn ask(shared: &Shared, range: RangeId) -> Result<Closed, Error> {
 
 /// Closes a time of a range that is led here. All requests that want one share it.
 pub(crate) async fn close_here(
-    shared: &Shared,
+    replicas: &Replicas,
     range: RangeId,
 ) -> Result<(LogPosition, Timestamp), Error> {
-    let handle = shared.range(range).ok_or_else(|| {
+    let handle = replicas.get(range).ok_or_else(|| {
         Error::new(Reason::RangeNotHere, format!("no replica of range {range} here"))
     })?;
     // Entries of a leader that has lost its quorum settle when another one takes over, not before.
-    let patience = 2 * shared.config.settings.election_timeout_max;
+    let patience = 2 * replicas.host.config.settings.election_timeout_max;
     timeout(patience, handle.closes.ask()).await.unwrap_or_else(|_| {
         let message = format!("range {range} could not be closed within {patience:?}");
         Err(Error::new(Reason::NoQuorum, message))

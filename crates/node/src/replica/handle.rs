@@ -12,13 +12,11 @@ use latitude_rpc::pb::v1::{self, Proof};
 use latitude_types::{CommitTimestamp, Error, MissingQuorum, NodeId, RangeId, Reason, Timestamp};
 use tokio::task::AbortHandle;
 
+use crate::cluster::Cluster;
 use crate::cluster::leases::Leases;
-use crate::cluster::liveness::is_live;
 use crate::replica::closed_timestamps::Closing;
 use crate::replica::proposer::{Proposer, not_leader};
 use crate::replica::single_flight::SingleFlight;
-use crate::shared::Shared;
-use crate::streams::Streams;
 
 /// One replica of this node. Cheap to clone.
 #[derive(Clone)]
@@ -72,19 +70,14 @@ impl Replica {
         self.group.leadership().token.is_some()
     }
 
-    /// Has the range's members counted, as its log names them here.
-    pub(crate) fn know_members(&self, streams: &Streams) {
-        let configuration = Arc::clone(&self.group.configuration().borrow());
-        let members = configuration.members();
-        if !self.has_streams() {
-            streams.expect_no_streams(self.id());
-        } else if members.is_empty() {
-            // Not even the range's first entry is applied.
-            streams.expect_members(self.id());
-        } else {
-            let nodes = members.into_iter().map(|member| member.node);
-            streams.know_members(self.id(), configuration.at(), nodes);
+    /// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
+    pub(crate) fn is_led(&self, cluster: &Cluster) -> bool {
+        let leadership = self.group.leadership();
+        if leadership.token.is_some() {
+            let status = self.group.status();
+            return status.silent_voters().len() * 2 < status.voters.len();
         }
+        leadership.leader.is_some_and(|leader| cluster.is_live(leader.node))
     }
 
     /// How many replicas the range has.
@@ -234,14 +227,4 @@ pub(crate) fn no_quorum(range: RangeId, voters: usize, mut silent: Vec<NodeId>) 
     let missing = MissingQuorum { range, needed: voters as u32 / 2 + 1, silent };
     let message = missing.to_string();
     Error { missing_quorum: Some(missing), ..Error::new(Reason::NoQuorum, message) }
-}
-
-/// Whether a range has a leader that is heard here and, if it is this node, hears a quorum.
-pub(crate) fn is_led(shared: &Shared, handle: &Replica) -> bool {
-    let leadership = handle.group.leadership();
-    if leadership.token.is_some() {
-        let status = handle.group.status();
-        return status.silent_voters().len() * 2 < status.voters.len();
-    }
-    leadership.leader.is_some_and(|leader| is_live(shared, leader.node))
 }

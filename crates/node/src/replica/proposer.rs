@@ -28,9 +28,10 @@ use latitude_types::{
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::cluster::Cluster;
 use crate::cluster::peers::Peers;
+use crate::host::Host;
 use crate::host::clock::Clock;
-use crate::host::metrics::Metrics;
 
 /// One entry carries at most this many operations ...
 const OPERATIONS_MAX: usize = 1024;
@@ -117,16 +118,15 @@ impl Proposer {
     pub(crate) fn new(
         group: Group,
         keyspace: KeyspaceId,
-        clock: Clock,
-        node: NodeId,
-        peers: Peers,
-        metrics: Arc<Metrics>,
+        cluster: &Cluster,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let (queue, waiting) = mpsc::unbounded_channel();
         let (sections, asking) = mpsc::unbounded_channel();
         let (settle, settled) = watch::channel(Settled::default());
+        let (host, peers) = (Arc::clone(&cluster.host), cluster.peers.clone());
+        let (clock, node) = (host.clock.clone(), group.replica().node);
         let stamper = Stamper { group, keyspace, clock, node, stamped_under: None, given: 0 };
-        let run = run(stamper, peers, metrics, waiting, asking, settle);
+        let run = run(stamper, peers, host, waiting, asking, settle);
         (Self { queue, sections, settled }, run)
     }
 
@@ -239,7 +239,7 @@ struct Stamper {
 async fn run(
     mut stamper: Stamper,
     peers: Peers,
-    metrics: Arc<Metrics>,
+    host: Arc<Host>,
     mut waiting: mpsc::UnboundedReceiver<Proposal>,
     mut asking: mpsc::UnboundedReceiver<Asking>,
     settle: watch::Sender<Settled>,
@@ -299,7 +299,7 @@ async fn run(
         }
         let Batch { body, answers } = gather(first, &mut held, &mut waiting);
         match &body {
-            Body::Write(write) => metrics.observe_entry(write.operations.len()),
+            Body::Write(write) => host.metrics.observe_entry(write.operations.len()),
             Body::Sweep(_) => {}
             // Requests wait until followers apply these. The child of a split has no quorum before.
             _ => stamper.group.hurry(),

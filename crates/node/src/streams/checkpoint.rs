@@ -28,9 +28,9 @@ use tokio::time::sleep;
 
 use super::applied::{self, Logs};
 use super::{State, Streams};
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::Shared;
 
 /// How often it is looked whether there is something new to note.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
@@ -139,25 +139,21 @@ impl Standing {
 }
 
 /// Notes and tells how far this node stands, for as long as it runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
     let mut visits = Visits::default();
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(NOTE_EVERY) => {}
-        }
-        let directory = shared.catalog.current();
-        shared.streams().state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
+        sleep(NOTE_EVERY).await;
+        let directory = replicas.cluster.catalog.current();
+        streams.state().standing.gone.extend(directory.gone_nodes().map(|node| node.id));
         let shares = |handle: &Replica| handle.has_streams() && handle.replica_count() > 1;
-        let here = visits.next(&shared).into_iter().filter(shares);
+        let here = visits.next(&replicas).into_iter().filter(shares);
         let logs = here.map(|handle| (handle.id(), handle.group.applied_position().1)).collect();
         // What cannot be noted now is not told yet.
-        if let Err(error) = shared.streams().note(logs).await {
+        if let Err(error) = streams.note(logs).await {
             tracing::warn!(%error, "how far local writes of other nodes are held cannot be noted");
             visits = Visits::default();
         }
-        shared.streams().conclude_applied(&directory);
+        streams.conclude_applied(&directory);
     }
 }
 

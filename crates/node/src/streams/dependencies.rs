@@ -8,20 +8,21 @@ use latitude_consistency::{Demand, closed_up_to, demand};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_types::{CommitTimestamp, Dependencies, Epoch, KeySpan, RangeId};
 
+use super::Streams;
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
 
 /// The replicas here that do not have yet what `past` follows of the logs.
-pub(crate) fn unmet_logs(shared: &Shared, past: &Dependencies) -> Vec<Replica> {
+pub(crate) fn unmet_logs(replicas: &Replicas, past: &Dependencies) -> Vec<Replica> {
     if past.log.is_empty() && past.log_floor == CommitTimestamp::ZERO {
         return Vec::new();
     }
-    Logs::here(shared).unmet(past).collect()
+    Logs::here(replicas).unmet(past).collect()
 }
 
 /// What `past` requires of a replica's log.
-pub(crate) fn demand_of(shared: &Shared, handle: &Replica, past: &Dependencies) -> Demand {
-    Logs::here(shared).demand(handle, past)
+pub(crate) fn demand_of(replicas: &Replicas, handle: &Replica, past: &Dependencies) -> Demand {
+    Logs::here(replicas).demand(handle, past)
 }
 
 /// Whether a replica has the first key of a range. That key never changes.
@@ -31,15 +32,19 @@ fn has_start(handle: &Replica, record: &RangeRecord) -> bool {
 
 /// The logs of the replicas here, for questions about many dependencies.
 struct Logs<'a> {
-    shared: &'a Shared,
+    replicas: &'a Replicas,
     directory: Arc<Directory>,
     /// Looked up once the first dependency set asks for all of them.
     all: OnceCell<Vec<Replica>>,
 }
 
 impl<'a> Logs<'a> {
-    fn here(shared: &'a Shared) -> Self {
-        Self { shared, directory: shared.catalog.current(), all: OnceCell::new() }
+    fn here(replicas: &'a Replicas) -> Self {
+        Self {
+            replicas: replicas,
+            directory: replicas.cluster.catalog.current(),
+            all: OnceCell::new(),
+        }
     }
 
     fn are_met(&self, past: &Dependencies) -> bool {
@@ -47,11 +52,11 @@ impl<'a> Logs<'a> {
     }
 
     fn unmet<'b>(&'b self, past: &'b Dependencies) -> Box<dyn Iterator<Item = Replica> + 'b> {
-        let shared = self.shared;
+        let replicas = self.replicas;
         let is_placed = |range: RangeId| match self.directory.range(range) {
             // No other replica here has the keys of a range that was never a child, or of one that is here.
             Some(record) if record.epoch == Epoch(1) => true,
-            _ if shared.range(range).is_some() => true,
+            _ if replicas.get(range).is_some() => true,
             Some(record) => !self.is_in_parent(record),
             None => false,
         };
@@ -61,13 +66,13 @@ impl<'a> Logs<'a> {
             let here = past
                 .log
                 .iter()
-                .filter_map(move |(range, _, stamp)| Some((shared.range(*range)?, *stamp)));
+                .filter_map(move |(range, _, stamp)| Some((replicas.get(*range)?, *stamp)));
             let unmet = here.filter(|(handle, stamp)| {
                 !has_logs(handle, Demand { own: *stamp, floor: CommitTimestamp::ZERO })
             });
             return Box::new(unmet.map(|(handle, _)| handle));
         }
-        let all = self.all.get_or_init(|| shared.all_ranges()).iter();
+        let all = self.all.get_or_init(|| replicas.all()).iter();
         Box::new(all.filter(move |handle| !has_logs(handle, self.demand(handle, past))).cloned())
     }
 
@@ -76,23 +81,23 @@ impl<'a> Logs<'a> {
         let Some(below) = KeySpan::new(&[], Some(record.span.start())) else { return false };
         let mut below = self.directory.ranges_in(record.keyspace, &below).rev();
         below
-            .find_map(|other| self.shared.range(other.id))
+            .find_map(|other| self.replicas.get(other.id))
             .is_some_and(|handle| has_start(&handle, record))
     }
 
     fn demand(&self, handle: &Replica, past: &Dependencies) -> Demand {
         demand(past, handle.id(), |range| match self.directory.range(range) {
             Some(record) => Some(has_start(handle, record)),
-            None => self.shared.range(range).map(|_| false),
+            None => self.replicas.get(range).map(|_| false),
         })
     }
 }
 
 /// The replicas here that do not have yet what an earlier incarnation of this node has told of their logs, so that no
 /// dependency set need say it.
-pub(crate) fn behind_told(shared: &Shared) -> Vec<Replica> {
-    let told = shared.streams().logs_told().into_iter();
-    let told = told.filter_map(|(range, told)| Some((shared.range(range)?, told)));
+pub(crate) fn behind_told(streams: &Streams, replicas: &Replicas) -> Vec<Replica> {
+    let told = streams.logs_told().into_iter();
+    let told = told.filter_map(|(range, told)| Some((replicas.get(range)?, told)));
     told.filter(|(handle, told)| {
         !has_logs(handle, Demand { own: *told, floor: CommitTimestamp::ZERO })
     })
@@ -115,25 +120,25 @@ pub(crate) fn has_logs(handle: &Replica, Demand { own, floor }: Demand) -> bool 
     met
 }
 
-impl Shared {
-    /// Shows the deltas of others whose causes are met by now.
-    pub(crate) fn show_what_may_be(&self) {
-        if !behind_told(self).is_empty() {
+impl Streams {
+    /// Makes the remote deltas visible whose dependencies are met.
+    pub(crate) fn show_what_may_be(&self, replicas: &Replicas) {
+        if !behind_told(self, replicas).is_empty() {
             return;
         }
-        let logs = Logs::here(self);
-        self.streams().advance(|past| logs.are_met(past));
+        let logs = Logs::here(replicas);
+        self.advance(|past| logs.are_met(past));
     }
 }
 
 /// Follows what happens to a replica's base: what is folded leaves the overlay, and may let others be shown.
 /// [`Streams::open_range`](super::Streams::open_range) was called before a request could reach the replica.
-pub(crate) async fn follow_base(shared: Arc<Shared>, handle: Replica) {
+pub(crate) async fn follow_base(streams: Streams, replicas: Arc<Replicas>, handle: Replica) {
     let mut origins = handle.group.origins();
     let mut configuration = handle.group.configuration();
     let mut epoch = handle.record.epoch;
     // What an earlier incarnation held, which nothing else may announce: the others may be out of reach.
-    shared.show_what_may_be();
+    streams.show_what_may_be(&replicas);
     loop {
         let next = handle.group.applied_position().0.index + 1;
         tokio::select! {
@@ -141,54 +146,49 @@ pub(crate) async fn follow_base(shared: Arc<Shared>, handle: Replica) {
                 if changed.is_err() {
                     return;
                 }
-                handle.know_members(shared.streams());
+                streams.track_members(&handle);
             }
             changed = origins.changed() => {
                 if changed.is_err() {
                     return;
                 }
                 let now = Arc::clone(&origins.borrow_and_update());
-                shared.streams().folded(handle.id(), &now);
+                streams.folded(handle.id(), &now);
                 if std::mem::replace(&mut epoch, now.epoch) != now.epoch {
                     // The keys that it gave away may belong elsewhere by now.
-                    shared.reconcile.notify_one();
+                    replicas.reconcile.notify_one();
                 }
-                shared.show_what_may_be();
+                streams.show_what_may_be(&replicas);
             }
             applied = handle.group.applied(next) => {
                 if applied.is_err() {
                     return;
                 }
-                if shared.streams().is_apart(handle.id()) && handle.leads() {
+                if streams.is_apart(handle.id()) && handle.leads() {
                     let now = Arc::clone(&origins.borrow());
-                    shared.streams().lead(handle.id(), &now);
+                    streams.lead(handle.id(), &now);
                 }
-                if shared.streams().is_blocked() {
-                    shared.show_what_may_be();
+                if streams.is_blocked() {
+                    streams.show_what_may_be(&replicas);
                 }
             }
         }
     }
 }
 
-/// Asks for what keeps deltas from being shown, for as long as the node runs: closed timestamps that no entry brings.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-        }
-        let blocked = shared.streams().blocked();
+/// The periodic job that requests the closed timestamps which hidden deltas depend on. No log entry may bring them.
+pub(super) fn unblocker(streams: Streams, replicas: Arc<Replicas>) -> impl FnMut() {
+    move || {
+        let blocked = streams.blocked();
         if blocked.is_empty() {
-            continue;
+            return;
         }
-        let logs = Logs::here(&shared);
+        let logs = Logs::here(&replicas);
         let unmet = blocked.iter().flat_map(|past| logs.unmet(past));
-        unmet.chain(behind_told(&shared)).for_each(|handle| handle.closing.nudge());
-        shared.show_what_may_be();
+        unmet.chain(behind_told(&streams, &replicas)).for_each(|handle| handle.closing.nudge());
+        streams.show_what_may_be(&replicas);
     }
 }
 
 /// How often a node looks whether a delta that waits for a closed timestamp may be shown.
-const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);
+pub(super) const LOOK_EVERY: std::time::Duration = std::time::Duration::from_millis(50);

@@ -24,10 +24,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::batching::FOLDS;
 use super::thin::STREAMED_WITHIN;
 use super::{State, Streams};
+use crate::cluster::Cluster;
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::not_leader;
 use crate::replica::quiescence::Visits;
-use crate::shared::Shared;
 
 /// How long deltas gather before they are folded, and a new fold is looked for.
 const GATHER: Duration = Duration::from_millis(5);
@@ -106,16 +107,15 @@ impl Folder {
     }
 
     /// Folds for as long as the node runs.
-    pub(crate) async fn run(mut self, shared: Arc<Shared>) {
+    pub(crate) async fn run(mut self, streams: Streams, replicas: Arc<Replicas>) {
         let mut ranges: BTreeMap<RangeId, Folds> = BTreeMap::new();
         let mut settling = FuturesUnordered::new();
-        let mut changes = shared.streams().changes();
+        let mut changes = streams.changes();
         let mut visits = Visits::default();
         let mut looked = Instant::now();
         loop {
             tokio::select! {
                 biased;
-                () = shared.stop.cancelled() => return,
                 Some(settled) = settling.next(), if !settling.is_empty() => settle(&mut ranges, settled),
                 Some(need) = self.needs.recv() => ranges.entry(need.range).or_default().needs.push(need),
                 _ = changes.changed() => sleep(GATHER).await,
@@ -129,17 +129,20 @@ impl Folder {
             }
             changes.mark_unchanged();
             let look_at_all = looked.elapsed() >= LOOK_EVERY;
-            let mut due =
-                shared.streams().unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
+            let mut due = streams.unfolded(if look_at_all { usize::MAX } else { PROMPT_MAX });
             due.extend(
                 ranges.iter().filter(|(_, folds)| folds.is_urgent()).map(|(range, _)| *range),
             );
             if look_at_all {
                 looked = Instant::now();
-                due.extend(visits.next(&shared).iter().map(Replica::id));
+                due.extend(visits.next(&replicas).iter().map(Replica::id));
             }
-            for handle in due.iter().filter_map(|range| shared.range(*range)) {
-                settling.extend(ranges.entry(handle.id()).or_default().step(&shared, &handle));
+            for handle in due.iter().filter_map(|range| replicas.get(*range)) {
+                settling.extend(ranges.entry(handle.id()).or_default().step(
+                    &streams,
+                    &replicas.cluster,
+                    &handle,
+                ));
             }
             let is_quiet = |range: &RangeId| look_at_all && !due.contains(range);
             ranges.retain(|range, folds| {
@@ -183,7 +186,7 @@ impl Folds {
     }
 
     /// Proposes what there is to propose.
-    fn step(&mut self, shared: &Arc<Shared>, handle: &Replica) -> Vec<Settling> {
+    fn step(&mut self, streams: &Streams, cluster: &Cluster, handle: &Replica) -> Vec<Settling> {
         let range = handle.id();
         let leadership = handle.group.leadership();
         if leadership.token != self.token {
@@ -213,7 +216,7 @@ impl Folds {
             // An origin that is to stop reports by its stream when it has.
             let of = origin.admission();
             handle.group.wake();
-            match shared.streams().stopped_at(range, of) {
+            match streams.stopped_at(range, of) {
                 Some(at) if at <= origin.folded => change = Some(Body::Sealed(of, at)),
                 Some(at) => need.raise(origin.node, at),
                 None => {}
@@ -229,11 +232,10 @@ impl Folds {
         self.gathers_until.take_if(|until| *until <= Instant::now());
         let is_due = self.gathers_until.is_none() || self.is_urgent();
         if may_propose && is_due && self.under_way < UNDER_WAY {
-            let streams = shared.streams();
             let may_wait = need == OriginTimestamps::default()
                 && self.was_busy.is_some_and(|at| at.elapsed() < BUSY_FOR);
             let up_to = |origin| match may_wait {
-                true => streams.delivered(shared.peers(), origin),
+                true => streams.delivered(&cluster.peers, origin),
                 false => Timestamp(u64::MAX),
             };
             let segments = streams.next_segments(&mut self.cursor, handle, &origins, &need, up_to);
@@ -263,7 +265,7 @@ impl Folds {
             match cursor.behind(&origins, &need.positions) {
                 None => drop(need.queued.send(Ok(()))),
                 Some(origin) => {
-                    shared.nudge(origin);
+                    streams.nudge(cluster, origin);
                     waiting.push(need);
                 }
             }

@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use latitude_types::{NodeId, RangeId, Timestamp};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::Streams;
+use crate::cluster::Cluster;
+use crate::host::tasks::spawn_detached;
 
 /// Nudges on their way, and what the last answer said.
 pub(super) struct Fresh {
@@ -88,19 +90,28 @@ impl Fresh {
 }
 
 impl Streams {
-    /// When to nudge an origin for a request that comes now. `None`: that is about to happen anyway.
-    pub(crate) fn next_nudge(&self, origin: NodeId) -> Option<Instant> {
-        self.state().fresh.next(origin, Instant::now())
+    /// Requests an origin's frontier, at once or together with other requests in a moment.
+    pub(crate) fn nudge(&self, cluster: &Cluster, origin: NodeId) {
+        if origin == self.inner.node {
+            return;
+        }
+        let Some(at) = self.state().fresh.next(origin, Instant::now()) else { return };
+        let (streams, peers) = (self.clone(), cluster.peers.clone());
+        spawn_detached("nudge", async move {
+            // A timer would cost a tick even for an instant that has passed.
+            if at > Instant::now() {
+                sleep_until(at).await;
+            }
+            let number = streams.begin_nudge(origin);
+            if peers.nudge(origin, number).await.is_err() {
+                streams.state().fresh.forget(origin, number);
+            }
+        });
     }
 
     /// Numbers a nudge that is about to be sent.
-    pub(crate) fn begin_nudge(&self, origin: NodeId) -> u64 {
+    pub(super) fn begin_nudge(&self, origin: NodeId) -> u64 {
         self.state().fresh.begin(origin, Instant::now())
-    }
-
-    /// A nudge did not arrive, as far as is known: it need not be remembered.
-    pub(crate) fn forget_nudge(&self, origin: NodeId, number: u64) {
-        self.state().fresh.forget(origin, number);
     }
 
     /// A stretch that was taken in without a gap answers every nudge up to this number.

@@ -7,19 +7,35 @@ use latitude_range::{Origin, OriginState, Overlay, Reader};
 use latitude_types::{NodeId, OriginTimestamps, RangeId, Timestamp};
 
 use super::{Inner, State, Streams, folded_of, receiving};
+use crate::replica::handle::Replica;
 
 impl Streams {
     /// A replica of the range is open here, with such a base. It takes part in the streams of local writes if this node
     /// is an origin of the range, or if the range is new (`is_new`); else from when it is one, or
     /// [leads](Streams::lead). Before that its old base would hold up what this node shows of all ranges.
     ///
-    /// [`Streams::know_members`] was called for it, and no client can write to it yet.
+    /// [`Streams::track_members`] was called for it, and no client can write to it yet.
     pub(crate) fn open_range(&self, range: RangeId, origins: &Arc<Origins>, is_new: bool) {
         let mut state = self.state();
         state.claim(range, origins.keyspace, &origins.span);
         state.apart.insert(range);
         if is_new || self.is_among(origins) {
             self.take_part(&mut state, range, origins);
+        }
+    }
+
+    /// Records the range's members, as the replica's log has them.
+    pub(crate) fn track_members(&self, handle: &Replica) {
+        let configuration = Arc::clone(&handle.group.configuration().borrow());
+        let members = configuration.members();
+        if !handle.has_streams() {
+            self.expect_no_streams(handle.id());
+        } else if members.is_empty() {
+            // Not even the range's first entry is applied.
+            self.expect_members(handle.id());
+        } else {
+            let nodes = members.into_iter().map(|member| member.node);
+            self.know_members(handle.id(), configuration.at(), nodes);
         }
     }
 

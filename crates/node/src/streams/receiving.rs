@@ -27,8 +27,8 @@ use tokio::time::{Instant, sleep};
 
 use super::retention::RELAYED_MS;
 use super::{State, Streams};
-use crate::cluster::liveness::is_live;
-use crate::shared::Shared;
+use crate::cluster::Cluster;
+use crate::replica::Replicas;
 
 /// Pulls under way to one origin.
 const PULLS: u32 = 8;
@@ -45,41 +45,35 @@ const RELAY_SILENT_MAX: Duration = Duration::from_secs(1);
 const RELAY_OF_SOME_FOR: Duration = Duration::from_secs(3);
 
 /// Follows the streams of all other nodes, for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let mut changes = shared.catalog.watch();
-    let mut followed = BTreeMap::new();
+pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
+    let mut changes = replicas.cluster.catalog.watch();
+    let mut followed = BTreeSet::new();
     loop {
-        let here = shared.node().ok();
-        let directory = shared.catalog.current();
+        let here = replicas.cluster.node().ok();
+        let directory = replicas.cluster.catalog.current();
         // What those that have left took may still be on its way, from others.
         for node in directory.nodes().chain(directory.gone_nodes()).map(|node| node.id) {
-            if Some(node) != here {
-                followed.entry(node).or_insert_with(|| {
-                    tokio::spawn(follow(Arc::clone(&shared), node)).abort_handle()
-                });
+            if Some(node) != here && followed.insert(node) {
+                let follow = follow(streams.clone(), Arc::clone(&replicas), node);
+                replicas.host.tasks.spawn("stream subscription", follow);
             }
         }
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => {
-                followed.values().for_each(tokio::task::AbortHandle::abort);
-                return;
-            }
-            changed = changes.changed() => if changed.is_err() { return },
+        if changes.changed().await.is_err() {
+            return;
         }
     }
 }
 
 /// Follows the stream of one node: as it sends it itself or, while it is not heard, as others hold it.
-async fn follow(shared: Arc<Shared>, origin: NodeId) {
+async fn follow(streams: Streams, replicas: Arc<Replicas>, origin: NodeId) {
     let mut turn = 0;
     // What each node has refused the last time: it is not asked for that the next time.
     let mut refusals: BTreeMap<NodeId, BTreeSet<RangeId>> = BTreeMap::new();
     loop {
-        let ranges = wanted(&shared, origin);
-        let relays = match is_live(&shared, origin) {
+        let ranges = wanted(&streams, origin);
+        let relays = match replicas.cluster.is_live(origin) {
             true => Vec::new(),
-            false => relays(&shared, origin, &ranges),
+            false => relays(&replicas, origin, &ranges),
         };
         // The origin has its turn too: whether it lives is known late.
         let (via, mut ranges) = match turn % (relays.len() + 1) {
@@ -90,9 +84,10 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
         ranges.retain(|range| !skipped.contains(range));
         turn += 1;
         if !ranges.is_empty() {
-            let (left_out, splits) = (skipped.clone(), shared.streams().state().splits);
-            let ended = subscribe(&shared, Stream { origin, via, ranges, skipped }).await;
-            let mut state = shared.streams().state();
+            let (left_out, splits) = (skipped.clone(), streams.state().splits);
+            let ended =
+                subscribe(&streams, &replicas, Stream { origin, via, ranges, skipped }).await;
+            let mut state = streams.state();
             if state.splits != splits {
                 // Readers of the child wait for its stream, and a refusal may have been about other keys.
                 state.refused_below.retain(|(of, _), _| *of != origin);
@@ -116,36 +111,36 @@ async fn follow(shared: Arc<Shared>, origin: NodeId) {
 
 /// The ranges here of which the node is an origin, as far as their bases say, and whose stream it can send from
 /// where they are: below what it still has the base must come first, by the log.
-fn wanted(shared: &Shared, origin: NodeId) -> BTreeSet<RangeId> {
-    shared.streams().state().followable(origin).collect()
+fn wanted(streams: &Streams, origin: NodeId) -> BTreeSet<RangeId> {
+    streams.state().followable(origin).collect()
 }
 
 /// The other nodes that are heard and have some of these ranges, with those ranges; the nearest first.
 fn relays(
-    shared: &Shared,
+    replicas: &Replicas,
     origin: NodeId,
     ranges: &BTreeSet<RangeId>,
 ) -> Vec<(NodeId, BTreeSet<RangeId>)> {
-    let here = shared.node().ok();
-    let directory = shared.catalog.current();
+    let here = replicas.cluster.node().ok();
+    let directory = replicas.cluster.catalog.current();
     let mut relays: Vec<_> = directory
         .nodes()
         .map(|node| node.id)
-        .filter(|node| *node != origin && Some(*node) != here && is_live(shared, *node))
+        .filter(|node| *node != origin && Some(*node) != here && replicas.cluster.is_live(*node))
         .map(|node| {
             let has = |range: &RangeId| {
                 // A child without a record has the members that it was opened with.
                 let record = directory
                     .range(*range)
                     .cloned()
-                    .or_else(|| Some(Arc::clone(&shared.range(*range)?.record)));
+                    .or_else(|| Some(Arc::clone(&replicas.get(*range)?.record)));
                 record.is_some_and(|record| record.replica_on(node).is_some())
             };
             (node, ranges.iter().copied().filter(has).collect::<BTreeSet<_>>())
         })
         .filter(|(_, ranges)| !ranges.is_empty())
         .collect();
-    relays.sort_by_key(|(node, _)| shared.peers().state(*node).round_trip);
+    relays.sort_by_key(|(node, _)| replicas.cluster.peers.state(*node).round_trip);
     relays
 }
 
@@ -163,20 +158,26 @@ impl Stream {
     ///
     /// - `since`: the subscription began.
     /// - `risen`: the stream last came further.
-    fn is_wanted(&self, shared: &Shared, since: Instant, risen: Instant) -> bool {
+    fn is_wanted(
+        &self,
+        streams: &Streams,
+        cluster: &Cluster,
+        since: Instant,
+        risen: Instant,
+    ) -> bool {
         let Self { origin, via, ranges, skipped } = self;
         if via != origin {
-            let wanted = wanted(shared, *origin);
+            let wanted = wanted(streams, *origin);
             // Others have their turns too: a relay may be in need of one itself, or lack some of the ranges.
             return ranges.is_subset(&wanted)
-                && !is_live(shared, *origin)
+                && !cluster.is_live(*origin)
                 && risen.elapsed() < RELAY_SILENT_MAX
                 && (*ranges == wanted || since.elapsed() < RELAY_OF_SOME_FOR);
         }
         if !skipped.is_empty() && since.elapsed() > SKIPPED_FOR {
             return false;
         }
-        let state = shared.streams().state();
+        let state = streams.state();
         state
             .followable(*origin)
             .filter(|range| !skipped.contains(range))
@@ -187,10 +188,10 @@ impl Stream {
 /// One subscription to a stream, until it breaks, or something else is wanted, or some of it is refused: then the
 /// ranges that are not to be asked for again.
 async fn subscribe(
-    shared: &Arc<Shared>,
+    streams: &Streams,
+    replicas: &Replicas,
     stream: Stream,
 ) -> Result<Option<BTreeSet<RangeId>>, Error> {
-    let streams = shared.streams();
     let began = Instant::now();
     let mut risen = began;
     let Stream { origin, via, ref ranges, .. } = stream;
@@ -200,13 +201,13 @@ async fn subscribe(
         // A replica has just left.
         return Ok(None);
     }
-    let subscription = shared.random.lock().next_u64();
+    let subscription = replicas.host.random.lock().next_u64();
     let mut pulls = FuturesOrdered::new();
     let mut told = 0;
     loop {
         let (held, shown) = streams.to_tell(origin, ranges);
         while pulls.len() < PULLS as usize {
-            let round_trip = shared.peers().state(via).round_trip.unwrap_or_default();
+            let round_trip = replicas.cluster.peers.state(via).round_trip.unwrap_or_default();
             let gather = (round_trip / PULLS).as_millis() as u32;
             let (noted, applied) = match via == origin {
                 true => streams.logs_to_tell(ranges, told),
@@ -222,7 +223,7 @@ async fn subscribe(
                 shown: shown.0,
                 applied,
             };
-            pulls.push_back(shared.peers().pull(via, &pull));
+            pulls.push_back(replicas.cluster.peers.pull(via, &pull));
         }
         let Some(answer) = pulls.next().await else { return Ok(None) };
         let stretch = answer.map_err(|error| Error::new(Reason::Unreachable, error.0))?;
@@ -234,16 +235,16 @@ async fn subscribe(
         }
         if stretch.to > stretch.from {
             risen = Instant::now();
-            shared.withhold().await;
+            replicas.host.withhold().await;
         }
         let whole = streams.take_in(origin, via, ranges, &stretch).await?;
-        shared.show_what_may_be();
+        streams.show_what_may_be(replicas);
         streams.learn_stable(origin, Timestamp(stretch.stable));
         streams.hear_stopped(origin, &stretch.stopped);
         if whole && via == origin {
             streams.answered(origin, stretch.nudge, Timestamp(stretch.to));
         }
-        if !whole || !stream.is_wanted(shared, began, risen) {
+        if !whole || !stream.is_wanted(streams, &replicas.cluster, began, risen) {
             return Ok(None);
         }
     }

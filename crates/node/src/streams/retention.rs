@@ -34,7 +34,6 @@ use tokio::time::sleep;
 use super::ownership::NOWHERE;
 use super::runs::Runs;
 use super::{State, Streams};
-use crate::shared::Shared;
 
 /// How often the keeper looks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -45,14 +44,9 @@ const ROWS_MAX: usize = 1_000;
 
 /// Drops what need not be kept, for as long as the node runs. What cannot be dropped now, because the disk is full
 /// say, is tried again: nothing rests on it.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn keep(streams: Streams) {
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(LOOK_EVERY) => {}
-        }
-        let streams = shared.streams();
+        sleep(LOOK_EVERY).await;
         let origins = streams.state().kept.origins();
         for origin in origins {
             if let Err(error) = streams.drop_folded(origin).await {

@@ -13,7 +13,6 @@
 //! that goes on, even if it has to find the seal in the log again.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_range::{Admission, Origin, OriginState};
@@ -22,7 +21,6 @@ use latitude_types::{CommitTimestamp, Error, NodeId, RangeId, Reason, Timestamp}
 use tokio::time::sleep;
 
 use super::Streams;
-use crate::shared::Shared;
 
 /// Pause after a failure.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -63,20 +61,13 @@ impl Stopped {
 }
 
 /// Stops where this node is sealed, for as long as it runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
-    let streams = shared.streams();
+pub(crate) async fn keep(streams: Streams) {
     loop {
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = streams.inner.sealing.notified() => {}
-        }
+        streams.inner.sealing.notified().await;
         while let Some((range, of)) = streams.to_stop() {
             if let Err(error) = streams.stop(range, of).await {
                 tracing::warn!(%range, %error, "it cannot be said up to where local writes were taken");
-                if shared.stop.is_cancelled() {
-                    return;
-                }
+
                 sleep(PAUSE).await;
             }
         }

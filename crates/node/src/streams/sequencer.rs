@@ -15,7 +15,6 @@ use latitude_types::{
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
 use super::{State, Streams};
 
@@ -185,12 +184,11 @@ impl Streams {
     }
 
     /// Writes what is queued, in order, for as long as the node runs. An error is the disk's.
-    pub(crate) async fn run_writer(&self, stop: CancellationToken) -> Result<(), String> {
+    pub(crate) async fn run_writer(&self) -> Result<(), String> {
         let mut under_way = FuturesOrdered::new();
         loop {
             tokio::select! {
                 biased;
-                () = stop.cancelled() => return Ok(()),
                 Some((up_to, answers, result)) = under_way.next(), if !under_way.is_empty() => {
                     self.written(up_to, answers, result)?;
                 }

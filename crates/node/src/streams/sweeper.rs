@@ -19,9 +19,11 @@ use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
+use super::Streams;
+use crate::host::Host;
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::Shared;
 
 /// How often to see whether there is something to sweep.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -45,9 +47,8 @@ enum Settled {
     Lifted,
 }
 
-/// Sweeps what this node's ranges have to sweep, for as long as it runs. `stable` says what every node shows of each
-/// origin's stream.
-pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimestamps + Send) {
+/// Sweeps the ranges that this node leads, until the node stops.
+pub(crate) async fn keep(streams: Streams, replicas: Arc<Replicas>) {
     let mut ranges: BTreeMap<RangeId, Sweeps> = BTreeMap::new();
     let mut visits = Visits::default();
     let mut settling = FuturesUnordered::new();
@@ -56,18 +57,17 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimesta
         let pause = if ranges.values().any(in_pass) { PACE } else { LOOK_EVERY };
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             Some((range, token, settled)) = settling.next(), if !settling.is_empty() => {
                 settle(&mut ranges, range, token, settled);
                 continue;
             }
             () = sleep(pause) => {}
         }
-        let stable = stable();
-        let mut handles = visits.next(&shared);
+        let stable = streams.all_stable();
+        let mut handles = visits.next(&replicas);
         // A pass only reads until it finds something, so its range may stay quiet.
         let passing = ranges.iter().filter(|(_, sweeps)| in_pass(sweeps)).map(|(range, _)| *range);
-        handles.extend(passing.filter_map(|range| shared.range(range)));
+        handles.extend(passing.filter_map(|range| replicas.get(range)));
         handles.sort_by_key(Replica::id);
         handles.dedup_by_key(|handle| handle.id());
         for handle in handles {
@@ -83,13 +83,12 @@ pub(crate) async fn keep(shared: Arc<Shared>, stable: impl Fn() -> OriginTimesta
             if sweeps.waiting {
                 continue;
             }
-            if let Some(step) = sweeps.step(&shared, &handle, &stable) {
+            if let Some(step) = sweeps.step(&streams, &replicas.host, &handle, &stable) {
                 sweeps.waiting = true;
                 settling.push(async move { (range, token, step.await) });
             }
         }
-        let here = shared.ranges.read();
-        ranges.retain(|range, _| here.contains_key(range));
+        ranges.retain(|range, _| replicas.get(*range).is_some());
     }
 }
 
@@ -114,25 +113,26 @@ impl Sweeps {
     /// Does what there is to do, or begins it.
     fn step(
         &mut self,
-        shared: &Arc<Shared>,
+        streams: &Streams,
+        host: &Host,
         handle: &Replica,
         stable: &OriginTimestamps,
     ) -> Option<futures::future::BoxFuture<'static, Settled>> {
-        let now = now(shared);
+        let now = now(host);
         let (_, last_stamp) = handle.group.applied_position();
         let origins = Arc::clone(&handle.group.origins().borrow());
         match self.cursor.next(now, last_stamp, &origins, stable) {
             Sweeping::Rest => None,
             Sweeping::Lift(need) => {
-                let (shared, range) = (Arc::clone(shared), handle.id());
+                let (streams, range) = (streams.clone(), handle.id());
                 Some(Box::pin(async move {
                     // Whom it cannot reach it gives up on, for now.
-                    drop(timeout(PATIENCE, shared.streams().propose_fold(range, need)).await);
+                    drop(timeout(PATIENCE, streams.propose_fold(range, need)).await);
                     Settled::Lifted
                 }))
             }
             Sweeping::Look(sweep) => {
-                let looked = match look(shared, handle, now, &sweep) {
+                let looked = match look(host, handle, now, &sweep) {
                     Ok(looked) => looked,
                     Err(error) => {
                         tracing::error!(range = %handle.id(), %error, "a base cannot be swept");
@@ -163,17 +163,17 @@ impl Sweeps {
 
 /// What an entry proposed now would find at least.
 fn look(
-    shared: &Arc<Shared>,
+    host: &Host,
     handle: &Replica,
     now: Timestamp,
     sweep: &Sweep,
 ) -> Result<Looked, latitude_range::ApplyError> {
-    let snapshot = shared.engine.snapshot();
+    let snapshot = host.engine.snapshot();
     Reader::new(handle.id(), &*snapshot)?.look(now, sweep)
 }
 
 /// A time that is below every later commit timestamp. A node at rest gives none, so its clock alone would stand still.
-fn now(shared: &Shared) -> Timestamp {
-    let clock = shared.clock.hybrid();
+fn now(host: &Host) -> Timestamp {
+    let clock = host.clock.hybrid();
     clock.peek().max(Timestamp::from_unix_ms(clock.physical_us() / 1000))
 }

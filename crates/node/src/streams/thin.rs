@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use latitude_consensus::{Class, Transport, TransportError};
+use latitude_consensus::{Class, GroupContext, Transport, TransportError};
 use latitude_probe::Mark;
 use latitude_range::NamedEntry;
 use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
@@ -15,14 +15,33 @@ use latitude_types::{NodeId, RangeId, ReplicaId, Timestamp};
 use super::Streams;
 use super::batching::STRETCHES;
 use crate::cluster::peers::Peers;
-use crate::host::metrics::Metrics;
-use crate::shared::Shared;
+use crate::host::Host;
+use crate::replica::Replicas;
 
 /// The time that a stream takes beside the distance: the sender's gathering, and two syncs.
 pub(super) const STREAMED_WITHIN: Duration =
     STRETCHES.most().saturating_add(Duration::from_millis(40));
 
 impl Streams {
+    /// The context for a Raft group on this node. Its transport sends thin entries to followers that have the deltas.
+    pub(crate) fn group_context(&self, replicas: &Replicas) -> GroupContext {
+        let Replicas { host, cluster, snapshots, .. } = replicas;
+        let transport = WithStreams {
+            peers: cluster.peers.clone(),
+            streams: self.clone(),
+            host: Arc::clone(host),
+            promises_lease: cluster.leases.any_promised([]),
+        };
+        GroupContext {
+            engine: Arc::clone(&host.engine),
+            committer: host.committer.clone(),
+            transport: Arc::new(transport),
+            settings: host.config.settings,
+            snapshots: snapshots.clone(),
+            silent_until: cluster.leases.silent_until(),
+        }
+    }
+
     /// Up to where an origin's stream is expected to reach any node before a message that leaves here now. The direct
     /// way is no longer than the way through this node.
     pub(super) fn delivered(&self, peers: &Peers, origin: NodeId) -> Timestamp {
@@ -34,22 +53,11 @@ impl Streams {
 }
 
 /// The transport of this node's replicas.
-pub(crate) struct WithStreams {
+struct WithStreams {
     peers: Peers,
     streams: Streams,
-    metrics: Arc<Metrics>,
+    host: Arc<Host>,
     promises_lease: bool,
-}
-
-impl WithStreams {
-    pub(crate) fn new(shared: &Shared) -> Self {
-        Self {
-            peers: shared.peers().clone(),
-            streams: shared.streams().clone(),
-            metrics: Arc::clone(&shared.metrics),
-            promises_lease: shared.leases.any_promised([]),
-        }
-    }
 }
 
 impl Transport for WithStreams {
@@ -93,10 +101,10 @@ impl latitude_consensus::Streams for WithStreams {
         });
         if restored.is_some() {
             Mark::FoldRestored.hit();
-            self.metrics.observe_fold_restored(entry.saved());
+            self.host.metrics.observe_fold_restored(entry.saved());
         } else {
             Mark::FoldRefused.hit();
-            self.metrics.observe_fold_refused();
+            self.host.metrics.observe_fold_refused();
         }
         restored
     }

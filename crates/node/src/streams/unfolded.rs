@@ -4,7 +4,6 @@ use latitude_range::Overlay;
 use latitude_types::{NodeId, RangeId, Timestamp};
 
 use super::Streams;
-use crate::shared::Shared;
 
 /// All that is held here.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,25 +12,6 @@ pub(crate) struct Unfolded {
     pub(crate) bytes: usize,
     /// How long ago the oldest was taken; 0: there is none.
     pub(crate) oldest_ms: u64,
-}
-
-/// The unfolded local writes at this node, counted.
-pub(crate) fn unfolded_in_all(shared: &Shared) -> Unfolded {
-    let Some(streams) = shared.streams.get() else { return Unfolded::default() };
-    let now_ms = now_ms(shared);
-    let state = streams.state();
-    let overlays = || state.overlays.values();
-    let first = overlays().flat_map(Overlay::origins).map(|(_, _, first)| first.ms()).min();
-    Unfolded {
-        count: overlays().map(Overlay::len).sum(),
-        bytes: overlays().map(Overlay::bytes).sum(),
-        oldest_ms: first.map_or(0, |first| now_ms.saturating_sub(first)),
-    }
-}
-
-/// The hybrid clock of a node at rest stands still; its physical clock does not.
-pub(crate) fn now_ms(shared: &Shared) -> u64 {
-    Timestamp::from_unix_ms(shared.clock.hybrid().physical_us() / 1000).ms()
 }
 
 /// Of one origin in one range, here.
@@ -43,6 +23,24 @@ pub(crate) struct OfOrigin {
 }
 
 impl Streams {
+    /// The unfolded local writes at this node, counted.
+    pub(crate) fn unfolded_in_all(&self) -> Unfolded {
+        let now_ms = self.now_ms();
+        let state = self.state();
+        let overlays = || state.overlays.values();
+        let first = overlays().flat_map(Overlay::origins).map(|(_, _, first)| first.ms()).min();
+        Unfolded {
+            count: overlays().map(Overlay::len).sum(),
+            bytes: overlays().map(Overlay::bytes).sum(),
+            oldest_ms: first.map_or(0, |first| now_ms.saturating_sub(first)),
+        }
+    }
+
+    /// The hybrid clock of a node at rest stands still; its physical clock does not.
+    pub(crate) fn now_ms(&self) -> u64 {
+        Timestamp::from_unix_ms(self.inner.clock.hybrid().physical_us() / 1000).ms()
+    }
+
     pub(crate) fn unfolded_of(&self, range: RangeId) -> Vec<OfOrigin> {
         let state = self.state();
         let Some(overlay) = state.overlays.get(&range) else { return Vec::new() };

@@ -8,23 +8,22 @@ use latitude_placement::{NodeInfo, PerRegion, Policy, ReplicaSet, place};
 use latitude_types::{Error, NodeId};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::liveness::{self, is_live};
+use crate::cluster::Cluster;
 use crate::control::records::node_info;
-use crate::shared::Shared;
 
 /// Between two looks at which nodes are live.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Places replicas on live nodes. If the policy needs other nodes too, they get a minority of each range's voters.
 pub(super) async fn place_on_live(
-    shared: &Shared,
+    cluster: &Cluster,
     policy: &Policy,
     learners: &PerRegion,
     ranges: usize,
 ) -> Result<Vec<ReplicaSet>, Error> {
-    let heard_by = Instant::now() + liveness::patience(shared);
+    let heard_by = Instant::now() + cluster.liveness_timeout();
     loop {
-        let nodes = nodes_with_load(shared);
+        let nodes = nodes_with_load(cluster);
         let refusal = match place(&nodes, policy, learners, ranges) {
             Ok(placed) => return Ok(placed),
             Err(refusal) => refusal,
@@ -36,7 +35,7 @@ pub(super) async fn place_on_live(
         let Ok(placed) = place(&all, policy, learners, ranges) else { return Err(refusal.into()) };
         // A node that has just joined may be live, and not heard yet.
         let may_be_live = |node: &NodeInfo| {
-            !node.live && shared.peers().state(node.id).heard.is_none() && Instant::now() < heard_by
+            !node.live && cluster.peers.state(node.id).heard.is_none() && Instant::now() < heard_by
         };
         if !nodes.iter().any(may_be_live) {
             return if placed.iter().all(has_quorum) { Ok(placed) } else { Err(refusal.into()) };
@@ -52,8 +51,8 @@ fn as_last_resort(node: NodeInfo) -> NodeInfo {
 }
 
 /// The nodes that may get replicas, with what the directory puts on them.
-pub(super) fn nodes_with_load(shared: &Shared) -> Vec<NodeInfo> {
-    let directory = shared.catalog.current();
+pub(super) fn nodes_with_load(cluster: &Cluster) -> Vec<NodeInfo> {
+    let directory = cluster.catalog.current();
     let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
     for range in directory.ranges() {
@@ -68,7 +67,7 @@ pub(super) fn nodes_with_load(shared: &Shared) -> Vec<NodeInfo> {
         .nodes()
         .filter(|record| record.state == NodeState::Up)
         .map(|record| NodeInfo {
-            live: is_live(shared, record.id),
+            live: cluster.is_live(record.id),
             replicas: replicas.get(&record.id).copied().unwrap_or(0),
             leaders: leaders.get(&record.id).copied().unwrap_or(0),
             ..node_info(record)

@@ -1,16 +1,13 @@
 //! How a keyspace's leaders and learners follow load. These are rows beside its record, which older nodes read past.
 
-use std::sync::Arc;
-
 use latitude_directory::{Directory, KeyspaceRecord, key};
 use latitude_placement::Policy;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, KeyspaceId, Reason};
 
-use crate::admin::keyspaces::keyspace_status;
+use super::keyspace_status;
 use crate::control::planner::view::FOLLOW_LOAD;
-use crate::kv::meta;
-use crate::shared::Shared;
+use crate::kv::{Kv, meta};
 
 const NONE: &str = "none";
 
@@ -34,30 +31,30 @@ pub(crate) fn check(prefer: &str, voters: &Policy, directory: &Directory) -> Res
 
 /// Writes what a request names, and returns the keyspace's status with that.
 pub(crate) async fn set(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     record: &KeyspaceRecord,
     prefer: String,
     follow_readers: Option<bool>,
 ) -> Result<v1::KeyspaceStatus, Error> {
-    let mut status = keyspace_status(shared, record);
+    let mut status = keyspace_status(&kv.cluster, record);
     if prefer == NONE {
-        meta::delete(shared, &key::prefer(record.id)).await?;
+        meta::delete(kv, &key::prefer(record.id)).await?;
         status.prefer.clear();
     } else if !prefer.is_empty() {
-        meta::put(shared, &key::prefer(record.id), prefer.clone().into()).await?;
+        meta::put(kv, &key::prefer(record.id), prefer.clone().into()).await?;
         status.prefer = prefer;
     }
     if let Some(follows) = follow_readers {
-        meta::put(shared, &key::readers(record.id), follows.to_string().into()).await?;
+        meta::put(kv, &key::readers(record.id), follows.to_string().into()).await?;
         status.follow_readers = follows;
     }
     Ok(status)
 }
 
 /// Removes the rows of a dropped keyspace. Rows that stay do no harm, because its number is never used again.
-pub(crate) async fn forget(shared: &Arc<Shared>, keyspace: KeyspaceId) {
+pub(crate) async fn forget(kv: &Kv, keyspace: KeyspaceId) {
     for row in [key::prefer(keyspace), key::readers(keyspace)] {
-        if let Err(error) = meta::delete(shared, &row).await {
+        if let Err(error) = meta::delete(kv, &row).await {
             tracing::debug!(?row, %error, "a row of a dropped keyspace stays");
         }
     }

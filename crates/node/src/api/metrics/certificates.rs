@@ -5,8 +5,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use crate::host::metrics::label;
-use crate::shared::Shared;
+use super::label;
+use crate::host::Host;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct Labels {
@@ -28,9 +28,9 @@ impl Certificates {
         Self(expiry)
     }
 
-    pub(crate) fn refresh(&self, shared: &Shared) {
+    pub(crate) fn refresh(&self, host: &Host) {
         self.0.clear();
-        for certificate in shared.net.certificates() {
+        for certificate in host.net.certificates() {
             let (role, subject) = (certificate.role, label(certificate.subject.as_bytes()));
             let labels = Labels { role, subject, serial: certificate.serial };
             self.0.get_or_create(&labels).set(certificate.expires_unix_seconds as i64);

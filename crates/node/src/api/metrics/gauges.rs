@@ -14,16 +14,16 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::api::readiness;
-use crate::cluster::liveness::is_live;
-use crate::replica::handle::{self, Replica};
-use crate::shared::Shared;
-use crate::streams::unfolded::{Unfolded, unfolded_in_all};
+use crate::api::service::Services;
+use crate::kv::Kv;
+use crate::replica::handle::Replica;
+use crate::streams::unfolded::Unfolded;
 
 type Seconds = Gauge<f64, AtomicU64>;
 
 /// The node at one moment.
 struct Sight<'a> {
-    shared: &'a Shared,
+    services: &'a Services,
     directory: Arc<Directory>,
     ranges: Vec<Replica>,
     unfolded: Unfolded,
@@ -48,7 +48,7 @@ const LEVELS: &[Reading] = &[
     (
         "leaderless_replicas",
         "Replicas on this node without a live leader that has a quorum",
-        |at| at.ranges_that(|handle| !handle::is_led(at.shared, handle)),
+        |at| at.ranges_that(|handle| !handle.is_led(&at.services.cluster)),
     ),
     ("healthy", "1: the cluster is healthy, as `admin status` at this node says", |at| {
         u64::from(at.health.is_some_and(ClusterHealth::healthy))
@@ -61,42 +61,41 @@ const LEVELS: &[Reading] = &[
         at.health.map_or(0, |health| health.under_replicated.len() as u64)
     }),
     ("quarantined_replicas", "Replicas on this node that neither vote nor serve", |at| {
-        let of_store = at.shared.quarantine().is_some();
-        let own = at.shared.node().unwrap_or_default();
+        let of_store = at.services.cluster.quarantine().is_some();
+        let own = at.services.cluster.node().unwrap_or_default();
         match of_store {
             true => at.directory.replicas_on(own).count() as u64,
-            false => at.shared.quarantined.lock().len() as u64,
+            false => at.services.replicas.quarantined.lock().len() as u64,
         }
     }),
     ("store_free_bytes", "Bytes free where the store lives", |at| {
-        at.shared.engine.free_space().unwrap_or(0)
+        at.services.host.engine.free_space().unwrap_or(0)
     }),
     ("store_bytes", "Bytes of the store's tables and journal", |at| at.usage.data_bytes),
     ("compaction_pending_bytes", "Bytes that the store has yet to compact", |at| {
         at.usage.compaction_pending_bytes
     }),
     ("memory_budget_bytes", "The memory that the node is sized for, by --memory", |at| {
-        at.shared.config.limits.memory_bytes
+        at.services.host.config.limits.memory_bytes
     }),
     ("writes_refused", "1: the disk has too little free space, and writes are refused", |at| {
-        u64::from(*at.shared.disk_full.borrow())
+        u64::from(at.services.host.is_disk_full())
     }),
-    ("requests_in_flight", "Requests in hand", |at| {
-        let most = at.shared.config.limits.requests_in_flight_max;
-        most.saturating_sub(at.shared.admission.available_permits()) as u64
-    }),
+    ("requests_in_flight", "Requests in hand", |at| at.services.gateway.in_flight() as u64),
     ("unsent_bytes", "Bytes of answers that clients have not taken yet", |at| {
-        at.shared.connections.unsent_bytes() as u64
+        at.services.connections.unsent_bytes() as u64
     }),
     ("nodes", "Nodes of the cluster", |at| at.directory.nodes().count() as u64),
     ("live_nodes", "Nodes this one hears from, itself among them", |at| {
-        at.directory.nodes().filter(|node| is_live(at.shared, node.id)).count() as u64
+        at.directory.nodes().filter(|node| at.services.cluster.is_live(node.id)).count() as u64
     }),
     ("ready", "1: the node is ready, as /readyz says", |at| {
-        u64::from(readiness::obstacles(at.shared, Level::Strict).is_empty())
+        u64::from(readiness::obstacles(&at.services.replicas, Level::Strict).is_empty())
     }),
     ("clock_unsynced", "1: the node's clock differs from those of most nodes", |at| {
-        u64::from(at.shared.joined.borrow().is_some() && at.shared.peers().is_unsynced())
+        u64::from(
+            at.services.cluster.membership().is_some() && at.services.cluster.peers.is_unsynced(),
+        )
     }),
     ("log_bytes", "Bytes in the logs of this node's replicas", |at| {
         at.ranges.iter().map(|handle| handle.group.log_bytes()).sum()
@@ -109,24 +108,30 @@ const LEVELS: &[Reading] = &[
 
 /// What only rises, since the start.
 const TOTALS: &[Reading] = &[
-    ("syncs", "Syncs of the store", |at| at.shared.committer.stats().syncs()),
+    ("syncs", "Syncs of the store", |at| at.services.host.committer.stats().syncs()),
     ("synced_writes", "Writes that syncs of the store made durable", |at| {
-        at.shared.committer.stats().completions()
+        at.services.host.committer.stats().completions()
     }),
-    ("shortened_logs", "Times that a log was shortened", |at| at.shared.snapshots.stats().purges()),
+    ("shortened_logs", "Times that a log was shortened", |at| {
+        at.services.replicas.snapshots.stats().purges()
+    }),
     ("sent_snapshots", "Snapshots that others have taken whole", |at| {
-        at.shared.snapshots.stats().sent()
+        at.services.replicas.snapshots.stats().sent()
     }),
-    ("received_snapshots", "Snapshots received whole", |at| at.shared.snapshots.stats().received()),
-    ("installed_snapshots", "Snapshots installed", |at| at.shared.snapshots.stats().installed()),
+    ("received_snapshots", "Snapshots received whole", |at| {
+        at.services.replicas.snapshots.stats().received()
+    }),
+    ("installed_snapshots", "Snapshots installed", |at| {
+        at.services.replicas.snapshots.stats().installed()
+    }),
     ("broken_snapshots", "Transfers of snapshots, to or from here, that broke", |at| {
-        at.shared.snapshots.stats().broken()
+        at.services.replicas.snapshots.stats().broken()
     }),
     ("sent_snapshot_bytes", "Bytes of snapshots sent", |at| {
-        at.shared.snapshots.stats().bytes_sent()
+        at.services.replicas.snapshots.stats().bytes_sent()
     }),
     ("received_snapshot_bytes", "Bytes of snapshots received", |at| {
-        at.shared.snapshots.stats().bytes_received()
+        at.services.replicas.snapshots.stats().bytes_received()
     }),
 ];
 
@@ -200,13 +205,18 @@ impl Readings {
     }
 
     /// Reads everything again.
-    pub(crate) fn refresh(&self, shared: &Shared, health: Option<&ClusterHealth>) {
+    pub(crate) fn refresh(
+        &self,
+        services: &Services,
+        kv: Option<&Kv>,
+        health: Option<&ClusterHealth>,
+    ) {
         let at = Sight {
-            shared,
-            directory: shared.catalog.current(),
-            ranges: shared.all_ranges(),
-            unfolded: unfolded_in_all(shared),
-            usage: shared.engine.usage(),
+            services,
+            directory: services.cluster.catalog.current(),
+            ranges: services.replicas.all(),
+            unfolded: kv.map(|kv| kv.streams.unfolded_in_all()).unwrap_or_default(),
+            usage: services.host.engine.usage(),
             health,
         };
         for (gauge, (_, _, read)) in self.levels.iter().zip(LEVELS) {
@@ -222,12 +232,14 @@ impl Readings {
         self.unfolded_age.set(at.unfolded.oldest_ms as f64 / 1e3);
         self.clock_offset.clear();
         self.round_trip.clear();
-        let Ok(own) = shared.node() else { return };
+        let Ok(own) = services.cluster.node() else { return };
         for NodeId(peer) in at.directory.nodes().map(|node| node.id).filter(|node| *node != own) {
-            let Some(round_trip) = shared.peers().state(NodeId(peer)).round_trip else { continue };
+            let Some(round_trip) = services.cluster.peers.state(NodeId(peer)).round_trip else {
+                continue;
+            };
             let labels = PeerLabels { peer };
             self.round_trip.get_or_create(&labels).set(round_trip.as_secs_f64());
-            let offset_ms = shared.peers().clock_offset_ms(NodeId(peer));
+            let offset_ms = services.cluster.peers.clock_offset_ms(NodeId(peer));
             self.clock_offset.get_or_create(&labels).set(offset_ms as f64 / 1e3);
         }
     }

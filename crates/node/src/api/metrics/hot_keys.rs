@@ -1,15 +1,14 @@
-//! Hot keys and automatic splits.
+//! The hottest keys of this node.
 
 use prometheus_client::encoding::EncodeLabelSet;
-use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::label;
 use crate::admin::name_of_keyspace;
 use crate::auth::access::{Principal, may_see};
-use crate::host::metrics::label;
-use crate::shared::Shared;
+use crate::kv::Kv;
 
 /// Each key is a series of its own, so only a few are named, by their first bytes.
 const KEYS_MAX: usize = 3;
@@ -21,42 +20,29 @@ struct KeyLabels {
     key: String,
 }
 
-#[derive(Default)]
-pub(crate) struct Heat {
-    pub(crate) size_splits: Counter,
-    pub(crate) load_splits: Counter,
-    keys: Family<KeyLabels, Gauge>,
-}
+pub(super) struct HotKeys(Family<KeyLabels, Gauge>);
 
-impl Heat {
-    pub(crate) fn register(registry: &mut Registry) -> Self {
-        let heat = Self::default();
-        registry.register(
-            "size_splits",
-            "Large ranges that this node has split",
-            heat.size_splits.clone(),
-        );
-        registry.register(
-            "load_splits",
-            "Hot ranges that this node has split",
-            heat.load_splits.clone(),
-        );
+impl HotKeys {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let keys = Family::default();
         registry.register(
             "hot_key_rate",
             "Operations a second on the hottest keys here",
-            heat.keys.clone(),
+            keys.clone(),
         );
-        heat
+        Self(keys)
     }
 
-    pub(crate) fn refresh(&self, shared: &Shared, principal: Option<&Principal>) {
-        let directory = shared.catalog.current();
-        let hot = shared.meters.hot_keys(&shared.config.thresholds, KEYS_MAX);
-        self.keys.clear();
-        if hot.is_empty() {
-            self.keys.get_or_create(&KeyLabels::default()).set(0);
-        }
-        // Of keys with equal labels the hottest is set last.
+    /// `kv` is `None` until the node has joined.
+    pub(super) fn refresh(&self, kv: Option<&Kv>, principal: Option<&Principal>) {
+        self.0.clear();
+        let hot = kv.map(|kv| kv.meters.hot_keys(&kv.host.config.thresholds, KEYS_MAX));
+        let Some((kv, hot)) = kv.zip(hot).filter(|(_, hot)| !hot.is_empty()) else {
+            self.0.get_or_create(&KeyLabels::default()).set(0);
+            return;
+        };
+        let directory = kv.cluster.catalog.current();
+        // Among keys with equal labels, the hottest is set last.
         for (range, key, rate) in hot.iter().rev() {
             let (keyspace, key) = (name_of_keyspace(&directory, *range), key.as_bytes());
             let key = match principal
@@ -66,7 +52,7 @@ impl Heat {
                 false => "(hidden)".into(),
             };
             let labels = KeyLabels { keyspace, range: range.to_string(), key };
-            self.keys.get_or_create(&labels).set(*rate as i64);
+            self.0.get_or_create(&labels).set(*rate as i64);
         }
     }
 }

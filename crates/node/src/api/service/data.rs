@@ -15,13 +15,13 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Services, holding, principal, status, stream, unsent};
-use crate::admin;
+use crate::admin::locate;
 use crate::api::backpressure::{Held, Unsent};
-use crate::api::gateway;
+use crate::api::gateway::Gateway;
 use crate::api::http::parse_timeout;
 use crate::auth::access::Principal;
+use crate::host::Host;
 use crate::host::frames::{fitting, fitting_batch, refused};
-use crate::shared::Shared;
 
 /// The most bytes of a batch.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -34,8 +34,8 @@ impl Latitude for Services {
         let mut command = request.into_inner();
         command.tag = 0;
         limit_timeout(&mut command, deadline).map_err(status)?;
-        let held = room(&self.shared, &unsent, &mut command).await.map_err(status)?;
-        unary(execute(&self.shared, &principal, command, held).await)
+        let held = room(&self.host, &unsent, &mut command).await.map_err(status)?;
+        unary(execute(&self.gateway, &principal, command, held).await)
     }
 
     async fn batch(
@@ -62,7 +62,7 @@ impl Latitude for Services {
         let answers = batch
             .commands
             .into_iter()
-            .map(|command| execute(&self.shared, &principal, command, unsent.hold(0)));
+            .map(|command| execute(&self.gateway, &principal, command, unsent.hold(0)));
         let (replies, held): (Vec<_>, Vec<_>) =
             futures::future::join_all(answers).await.into_iter().unzip();
         let reply = v1::BatchReply { replies: fitting_batch(replies) };
@@ -79,7 +79,7 @@ impl Latitude for Services {
     ) -> Result<Response<Self::StreamStream>, Status> {
         let (unsent, principal) = (unsent(&request)?, principal(&request)?);
         let replies =
-            stream::open(Arc::clone(&self.shared), principal, unsent, request.into_inner());
+            stream::open(Arc::clone(&self.gateway), principal, unsent, request.into_inner());
         Ok(Response::new(replies.boxed()))
     }
 
@@ -87,12 +87,11 @@ impl Latitude for Services {
         &self,
         _request: Request<v1::HelloRequest>,
     ) -> Result<Response<v1::HelloReply>, Status> {
-        let shared = &self.shared;
-        let membership = shared.membership();
-        let not_serving = shared.not_serving();
+        let membership = self.cluster.membership();
+        let not_serving = self.cluster.not_serving();
         // A client names its writes by this clock: none is better than one that may be wrong.
         let clock = match not_serving {
-            None => shared.clock.now().await.map_err(status)?,
+            None => self.host.clock.now().await.map_err(status)?,
             Some(_) => Timestamp::ZERO,
         };
         Ok(Response::new(v1::HelloReply {
@@ -101,8 +100,8 @@ impl Latitude for Services {
                 .map_or_else(Bytes::new, |m| Bytes::copy_from_slice(&m.cluster.id.0)),
             cluster_incarnation: membership.as_ref().map_or(0, |m| m.cluster.incarnation),
             node: membership.map_or(0, |m| m.node.0),
-            region: shared.config.region.clone(),
-            zone: shared.config.zone.clone(),
+            region: self.host.config.region.clone(),
+            zone: self.host.config.zone.clone(),
             clock: clock.0,
             version: env!("CARGO_PKG_VERSION").to_string(),
             not_serving: not_serving.unwrap_or_default(),
@@ -114,8 +113,8 @@ impl Latitude for Services {
         request: Request<v1::LocateRequest>,
     ) -> Result<Response<v1::LocateReply>, Status> {
         let principal = principal(&request)?;
-        self.shared.begun().await;
-        admin::locate::locate(&self.shared, &principal, request.into_inner())
+        let control = self.joined().await?;
+        locate::locate(&control.replicas, &principal, request.into_inner())
             .await
             .map(Response::new)
             .map_err(status)
@@ -127,13 +126,12 @@ pub(super) type Answered = (v1::Reply, Held);
 
 /// Does what a command says; its reply is one that a message can carry, and the node can hold.
 pub(super) async fn execute(
-    shared: &Arc<Shared>,
+    gateway: &Gateway,
     principal: &Principal,
     mut command: v1::Command,
     held: Held,
 ) -> Answered {
-    shared.begun().await;
-    let reply = fitting(gateway::execute(shared, principal, &mut command).await);
+    let reply = fitting(gateway.execute(principal, &mut command).await);
     match held.settled(&reply) {
         Ok(held) => (reply, held),
         Err(held) => (refused(&reply, &no_room()), held),
@@ -173,16 +171,12 @@ fn unary((reply, held): Answered) -> Result<Response<v1::Reply>, Status> {
 }
 
 /// Waits for room for the answer to a command, for half of its time at most: with the rest it is served.
-async fn room(
-    shared: &Shared,
-    unsent: &Arc<Unsent>,
-    command: &mut v1::Command,
-) -> Result<Held, Error> {
+async fn room(host: &Host, unsent: &Arc<Unsent>, command: &mut v1::Command) -> Result<Held, Error> {
     if let Some(held) = unsent.reserve(command) {
         return Ok(held);
     }
     let patience = match command.timeout_ms {
-        0 => shared.config.limits.default_timeout,
+        0 => host.config.limits.default_timeout,
         ms => Duration::from_millis(u64::from(ms)),
     } / 2;
     let reserved = async {

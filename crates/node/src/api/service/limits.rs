@@ -8,11 +8,12 @@ use latitude_types::{Allowance, Error, Key, KeySpan, Rate, Reason};
 use tonic::{Request, Response, Status};
 
 use super::{Services, principal, status};
+use crate::auth::Auth;
 use crate::auth::access::{self, Principal};
 use crate::auth::limiter::{self, Limit, Of};
 use crate::auth::quota::Quota;
 use crate::kv::lookup::{self, DEFAULT};
-use crate::shared::Shared;
+use crate::replica::Replicas;
 
 /// Keys of limits are kept in memory.
 const KEY_LEN_MAX: usize = 256;
@@ -23,20 +24,21 @@ impl Limiter for Services {
         &self,
         request: Request<v1::TakeRequest>,
     ) -> Result<Response<v1::TakeReply>, Status> {
-        let allowance = take(&self.shared, &principal(&request)?, request.get_ref()).await;
+        let control = self.joined().await?;
+        let allowance =
+            take(&self.auth, &control.replicas, &principal(&request)?, request.get_ref()).await;
         Ok(Response::new(allowance.map_err(status)?.into()))
     }
 }
 
 async fn take(
-    shared: &Arc<Shared>,
+    auth: &Arc<Auth>,
+    replicas: &Replicas,
     principal: &Principal,
     request: &v1::TakeRequest,
 ) -> Result<Allowance, Error> {
-    shared.begun().await;
-    shared.node()?;
-    if let Some(quota) = Quota::of(shared, principal) {
-        quota.admit(shared, request.key.len()).await?;
+    if let Some(quota) = Quota::of(&replicas.cluster, principal) {
+        quota.admit(auth, request.key.len()).await?;
     }
     if request.key.len() > KEY_LEN_MAX {
         let message = format!("the key of a limit has at most {KEY_LEN_MAX} bytes");
@@ -50,8 +52,13 @@ async fn take(
         return Err(Error::new(Reason::ArgumentInvalid, message));
     }
     let keyspace = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
-    access::check_limit(principal, keyspace, &KeySpan::of_key(&key), &shared.catalog.current())?;
-    let keyspace = lookup::keyspace(shared, keyspace).await?;
+    access::check_limit(
+        principal,
+        keyspace,
+        &KeySpan::of_key(&key),
+        &replicas.cluster.catalog.current(),
+    )?;
+    let keyspace = lookup::keyspace(replicas, keyspace).await?;
     let name = [&keyspace.id.0.to_be_bytes(), key.as_bytes()].concat();
-    limiter::take(shared, &Limit::new(Of::Application, &name, rate), tokens).await
+    limiter::take(auth, &Limit::new(Of::Application, &name, rate), tokens).await
 }

@@ -1,10 +1,13 @@
 //! Runs before every gRPC or HTTP handler: access check, connection slot, access log and accounting of the reply's bytes.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
+use axum::extract::{Request, State};
 use axum::http::HeaderValue;
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, DATE};
 use axum::middleware::Next;
+use axum::response::Response;
 use latitude_rpc::pb::peer::peer_server::PeerServer;
 use latitude_rpc::pb::v1::latitude_server::LatitudeServer;
 use latitude_rpc::pb::v1::limiter_server::LimiterServer;
@@ -19,14 +22,37 @@ use crate::api::connections::{Caller, Connection};
 use crate::api::http;
 use crate::auth::quota::Quota;
 use crate::auth::{access, access_log};
-use crate::shared::Shared;
+use crate::cluster::Cluster;
+use crate::host::clock::Clock;
+
+/// The outermost layer of every request.
+pub(super) async fn guard(
+    State(services): State<Arc<Services>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match has_left(&services.cluster, request.uri().path()) {
+        Some(error) => status(error).into_http(),
+        None => on_its_connection(&services, request, next).await,
+    }
+}
+
+/// Sets the `Date` header from the node's clock. The HTTP library would use the system's, which a simulation cannot
+/// replay.
+pub(super) async fn add_date(State(clock): State<Clock>, mut response: Response) -> Response {
+    let now = UNIX_EPOCH + Duration::from_micros(clock.hybrid().physical_us());
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(now)) {
+        response.headers_mut().insert(DATE, date);
+    }
+    response
+}
 
 /// Answers a request if it is allowed and its connection has a seat, and counts what waits to be sent on it.
 pub(super) async fn on_its_connection(
-    shared: &Arc<Shared>,
-    mut request: axum::extract::Request,
+    services: &Services,
+    mut request: Request,
     next: Next,
-) -> axum::response::Response {
+) -> Response {
     let Some(connection) = request.extensions().get::<Connection>().cloned() else {
         return status(Error::new(Reason::Internal, "the request has no connection")).into_http();
     };
@@ -34,33 +60,34 @@ pub(super) async fn on_its_connection(
     let credentials = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let format = request.headers().get(CONTENT_TYPE);
     let is_grpc = format.is_some_and(|format| format.as_bytes().starts_with(b"application/grpc"));
-    let principal = match access::check(shared, &connection, path, credentials).await {
-        Ok(principal) => principal,
-        // A newer client detects an older node by this code, whatever its rights are.
-        Err(_) if is_grpc && !access::is_known_call(path) => {
-            return Status::unimplemented("this node has no such method").into_http();
-        }
-        Err(error) => return http::refusal(&request, error),
-    };
+    let principal =
+        match access::check(&services.auth, connection.remote(), path, credentials).await {
+            Ok(principal) => principal,
+            // A newer client detects an older node by this code, whatever its rights are.
+            Err(_) if is_grpc && !access::is_known_call(path) => {
+                return Status::unimplemented("this node has no such method").into_http();
+            }
+            Err(error) => return http::refusal(&request, error),
+        };
     // Without a seat an anonymous client gives way when the node is full.
     let caller = if principal.is_anonymous() { Caller::Other } else { caller(path) };
-    if let Err(error) = shared.connections.seat(&connection, caller) {
+    if let Err(error) = services.connections.seat(&connection, caller) {
         return status(error).into_http();
     }
-    let quota = Quota::of(shared, &principal);
+    let quota = Quota::of(&services.cluster, &principal);
     request.extensions_mut().insert(principal.clone());
     let uri = request.uri().clone();
     let mut response = next.run(request).await;
     let failed = Status::from_header_map(response.headers())
         .filter(|status| status.code() != tonic::Code::Ok);
     access_log::call(
-        shared,
+        &services.auth,
         &principal,
         uri.path(),
         failed.as_ref().map(error_from_status).as_ref(),
     );
     if let Some(quota) = quota {
-        quota.tell(shared, response.headers_mut());
+        quota.tell(&services.auth, response.headers_mut());
     }
     let held = response.extensions_mut().remove::<Arc<Held>>();
     let unsent = Arc::clone(connection.unsent());
@@ -68,11 +95,11 @@ pub(super) async fn on_its_connection(
 }
 
 /// The error of a request to a node that has left the cluster: what it knows is old. It still says how it is itself.
-pub(super) fn has_left(shared: &Shared, path: &str) -> Option<Error> {
+pub(super) fn has_left(cluster: &Cluster, path: &str) -> Option<Error> {
     let is_for_cluster = path.starts_with("/latitude.v1.") && !path.ends_with("/Status");
-    let own = shared.node().ok().filter(|_| is_for_cluster)?;
+    let own = cluster.node().ok().filter(|_| is_for_cluster)?;
     let message = format!("{own} has left the cluster: ask another node");
-    let has_left = shared.catalog.current().is_gone(own);
+    let has_left = cluster.catalog.current().is_gone(own);
     has_left.then(|| Error::new(Reason::ShuttingDown, message))
 }
 
@@ -103,7 +130,7 @@ pub(super) fn malformed(status: &Status) -> Option<Status> {
 }
 
 /// The library answers such bytes before any of ours sees them, as a fault of the server's.
-pub(super) async fn tell_malformed(response: axum::response::Response) -> axum::response::Response {
+pub(super) async fn tell_malformed(response: Response) -> Response {
     match Status::from_header_map(response.headers()).as_ref().and_then(malformed) {
         Some(status) => status.into_http(),
         None => response,

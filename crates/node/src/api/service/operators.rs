@@ -13,7 +13,8 @@ use crate::admin::{
     self, audit, deltas, explain, forward, keyspaces, moves, nodes, origins, ranges, rebalancer,
 };
 use crate::auth::access_log;
-use crate::cluster::status;
+use crate::cluster::Cluster;
+use crate::cluster::status::node_statuses;
 use crate::control::bootstrap;
 use crate::kv::quorum;
 
@@ -23,14 +24,12 @@ fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
     Ok(request.into_inner())
 }
 
-impl Services {
-    /// Refuses a change of the directory at once if the meta range is known to have no quorum.
-    fn check_meta_quorum(&self) -> Result<(), Status> {
-        let directory = self.shared.catalog.current();
-        let meta = directory.range(RangeId::META);
-        let missing = meta.and_then(|meta| quorum::missing_by_record(&self.shared, meta));
-        missing.map_or(Ok(()), |error| Err(status(error)))
-    }
+/// Refuses a change of the directory at once if the meta range is known to have no quorum.
+fn check_meta_quorum(cluster: &Cluster) -> Result<(), Status> {
+    let directory = cluster.catalog.current();
+    let missing =
+        directory.range(RangeId::META).and_then(|meta| quorum::missing_by_record(cluster, meta));
+    missing.map_or(Ok(()), |error| Err(status(error)))
 }
 
 #[tonic::async_trait]
@@ -43,30 +42,31 @@ impl Admin for Services {
             0 => Duration::from_secs(30),
             ms => Duration::from_millis(u64::from(ms)),
         };
-        bootstrap::init(&self.shared, patience).await.map(Response::new).map_err(status)
+        bootstrap::init(&self.bootstrap, patience).await.map(Response::new).map_err(status)
     }
 
     async fn status(
         &self,
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        Ok(Response::new(admin::status::status(&self.shared).await))
+        let health = self.cluster_health(Duration::ZERO).await;
+        Ok(Response::new(admin::status::status(&self.auth, &self.replicas, health)))
     }
 
     async fn list_nodes(
         &self,
         _request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesReply>, Status> {
-        self.shared.begun().await;
-        self.shared.node().map_err(status)?;
-        Ok(Response::new(v1::ListNodesReply { nodes: status::node_statuses(&self.shared) }))
+        let control = self.joined().await?;
+        Ok(Response::new(v1::ListNodesReply { nodes: node_statuses(&control.cluster) }))
     }
 
     async fn list_deltas(
         &self,
         request: Request<v1::ListDeltasRequest>,
     ) -> Result<Response<v1::ListDeltasReply>, Status> {
-        let reply = deltas::list(&self.shared, &request.into_inner()).await;
+        let control = self.joined().await?;
+        let reply = deltas::list(&control.kv, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -74,15 +74,17 @@ impl Admin for Services {
         &self,
         request: Request<v1::ListOriginsRequest>,
     ) -> Result<Response<v1::ListOriginsReply>, Status> {
-        origins::list(&self.shared, &request.into_inner()).await.map(Response::new).map_err(status)
+        let control = self.joined().await?;
+        origins::list(&control.kv, &request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn set_origin(
         &self,
         request: Request<v1::SetOriginRequest>,
     ) -> Result<Response<v1::SetOriginReply>, Status> {
+        let control = self.joined().await?;
         let passed_on = forward::is_passed_on(&request);
-        let reply = origins::set(&self.shared, logged(request)?, passed_on).await;
+        let reply = origins::set(&control.kv, logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -90,9 +92,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::ListRangesRequest>,
     ) -> Result<Response<v1::ListRangesReply>, Status> {
-        self.shared.begun().await;
+        let control = self.joined().await?;
         let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::list(&self.shared, request.into_inner(), passed_on).await;
+        let reply = ranges::list(&control.replicas, request.into_inner(), passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -100,9 +102,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
-        self.check_meta_quorum()?;
-        self.shared.begun().await;
-        keyspaces::create_keyspace(&self.shared, logged(request)?)
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
+        keyspaces::create_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
             .map_err(status)
@@ -112,16 +114,17 @@ impl Admin for Services {
         &self,
         _request: Request<v1::ListKeyspacesRequest>,
     ) -> Result<Response<v1::ListKeyspacesReply>, Status> {
-        self.shared.begun().await;
-        keyspaces::list_keyspaces(&self.shared).map(Response::new).map_err(status)
+        let control = self.joined().await?;
+        keyspaces::list_keyspaces(&control.cluster).map(Response::new).map_err(status)
     }
 
     async fn drop_keyspace(
         &self,
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
-        self.check_meta_quorum()?;
-        keyspaces::drop_keyspace(&self.shared, logged(request)?)
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
+        keyspaces::drop_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
             .map_err(status)
@@ -131,14 +134,16 @@ impl Admin for Services {
         &self,
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditReply>, Status> {
-        audit::run(&self.shared, request.into_inner()).await.map(Response::new).map_err(status)
+        let control = self.joined().await?;
+        audit::run(&control.replicas, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn move_replica(
         &self,
         request: Request<v1::MoveReplicaRequest>,
     ) -> Result<Response<v1::MoveReplicaReply>, Status> {
-        let reply = moves::move_replica(&self.shared, logged(request)?).await;
+        let control = self.joined().await?;
+        let reply = moves::move_replica(control, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -146,16 +151,18 @@ impl Admin for Services {
         &self,
         request: Request<v1::ListMovesRequest>,
     ) -> Result<Response<v1::ListMovesReply>, Status> {
+        let control = self.joined().await?;
         let passed_on = forward::is_passed_on(&request);
-        moves::list(&self.shared, passed_on).await.map(Response::new).map_err(status)
+        moves::list(control, passed_on).await.map(Response::new).map_err(status)
     }
 
     async fn split_range(
         &self,
         request: Request<v1::SplitRangeRequest>,
     ) -> Result<Response<v1::SplitRangeReply>, Status> {
+        let control = self.joined().await?;
         let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::split_range(&self.shared, &logged(request)?, passed_on).await;
+        let reply = ranges::split_range(&control.kv, &logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -163,7 +170,8 @@ impl Admin for Services {
         &self,
         request: Request<v1::CancelMoveRequest>,
     ) -> Result<Response<v1::CancelMoveReply>, Status> {
-        let reply = moves::cancel(&self.shared, &logged(request)?).await;
+        let control = self.joined().await?;
+        let reply = moves::cancel(&control.kv, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -171,7 +179,8 @@ impl Admin for Services {
         &self,
         request: Request<v1::PlanRequest>,
     ) -> Result<Response<v1::PlanReply>, Status> {
-        let reply = rebalancer::answer(&self.shared, &request.into_inner()).await;
+        let control = self.joined().await?;
+        let reply = rebalancer::answer(control, &request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -179,8 +188,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::LoadRequest>,
     ) -> Result<Response<v1::LoadReply>, Status> {
+        let control = self.joined().await?;
         let reply =
-            admin::load::answer(&self.shared, &principal(&request)?, request.get_ref()).await;
+            admin::load::answer(&control.kv, &principal(&request)?, request.get_ref()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -188,7 +198,8 @@ impl Admin for Services {
         &self,
         request: Request<v1::ExplainRangeRequest>,
     ) -> Result<Response<v1::ExplainRangeReply>, Status> {
-        let reply = explain::explain(&self.shared, RangeId(request.get_ref().range_id)).await;
+        let control = self.joined().await?;
+        let reply = explain::explain(control, RangeId(request.get_ref().range_id)).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -196,8 +207,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
-        self.check_meta_quorum()?;
-        let reply = rebalancer::set_rebalancer(&self.shared, &logged(request)?).await;
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
+        let reply = rebalancer::set_rebalancer(&control.kv, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -205,7 +217,8 @@ impl Admin for Services {
         &self,
         request: Request<v1::SetNodeRequest>,
     ) -> Result<Response<v1::SetNodeReply>, Status> {
-        let reply = nodes::set_node(&self.shared, &logged(request)?).await;
+        let control = self.joined().await?;
+        let reply = nodes::set_node(control, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -213,8 +226,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
-        self.check_meta_quorum()?;
-        let reply = keyspaces::alter_keyspace(&self.shared, logged(request)?).await;
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
+        let reply = keyspaces::alter_keyspace(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -222,14 +236,15 @@ impl Admin for Services {
         &self,
         request: Request<v1::SetUserRequest>,
     ) -> Result<Response<v1::SetUserReply>, Status> {
-        self.check_meta_quorum()?;
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
         let mut shown = request.get_ref().clone();
         shown.password =
             shown.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
         // A token may stand in the place of its id, by mistake.
         shown.revoke_tokens.iter_mut().for_each(|id| id.truncate(id.floor_char_boundary(8)));
         access_log::change(&principal(&request)?, &shown);
-        let reply = admin::users::set_user(&self.shared, request.into_inner()).await;
+        let reply = admin::users::set_user(&self.auth, &control.kv, request.into_inner()).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -237,8 +252,9 @@ impl Admin for Services {
         &self,
         request: Request<v1::SetRoleRequest>,
     ) -> Result<Response<v1::SetRoleReply>, Status> {
-        self.check_meta_quorum()?;
-        let reply = admin::users::set_role(&self.shared, logged(request)?).await;
+        let control = self.joined().await?;
+        check_meta_quorum(&control.cluster)?;
+        let reply = admin::users::set_role(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
 
@@ -246,15 +262,17 @@ impl Admin for Services {
         &self,
         _request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
-        admin::users::list(&self.shared).await.map(Response::new).map_err(status)
+        let control = self.joined().await?;
+        admin::users::list(&control.replicas).await.map(Response::new).map_err(status)
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
+        let control = self.joined().await?;
         let passed_on = forward::is_passed_on(&request);
-        let reply = ranges::transfer_leader(&self.shared, logged(request)?, passed_on).await;
+        let reply = ranges::transfer_leader(&control.replicas, logged(request)?, passed_on).await;
         reply.map(Response::new).map_err(status)
     }
 }

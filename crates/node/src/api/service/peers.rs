@@ -7,7 +7,6 @@ use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
 use latitude_clock::{Judge, Reading};
-use latitude_rpc::error_to_pb;
 use latitude_rpc::pb::peer::peer_server::Peer;
 use latitude_rpc::pb::peer::{self as pb, Frame, Greeting, Message};
 use latitude_rpc::pb::v1;
@@ -25,15 +24,13 @@ use super::data::execute;
 use super::{Services, holding, status, unsent};
 use crate::admin::audit;
 use crate::auth::access::Principal;
-use crate::auth::limiter;
-use crate::cluster::identity::Membership;
+use crate::auth::{Auth, limiter};
 use crate::cluster::peers::CLOCK_REFUSED;
-use crate::cluster::{discovery, incarnations};
-use crate::control::{bootstrap, health, loads, members};
-use crate::host::frames::first_of;
+use crate::cluster::{Cluster, discovery, incarnations};
+use crate::control::{Control, bootstrap, health, loads, members};
+use crate::host::frames::{error_reply, first_of};
 use crate::kv::meta;
 use crate::replica::{catalog_sync, closed_timestamps};
-use crate::shared::Shared;
 use crate::streams;
 
 #[tonic::async_trait]
@@ -45,19 +42,19 @@ impl Peer for Services {
         request: Request<Streaming<Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let mut incoming = request.into_inner();
-        let membership = self.shared.membership();
-        let membership = membership.ok_or_else(|| status(self.shared.not_joined()))?;
+        let control = self.control.get().map_err(status)?;
         let hello =
             incoming.message().await?.ok_or_else(|| Status::invalid_argument("no greeting"))?;
         let greeting = hello.greeting.ok_or_else(|| Status::invalid_argument("no greeting"))?;
-        let from = check_greeting(&self.shared, &membership, &greeting)?;
-        let met = self.shared.incarnations.meet(from, &greeting).await;
+        let from = check_greeting(&self.cluster, &greeting)?;
+        let met = self.cluster.incarnations.meet(from, &greeting).await;
         met.map_err(Status::permission_denied)?;
-        self.shared.peers().met(from, &greeting);
+        self.cluster.peers.met(from, &greeting);
         let (frames, answers) = mpsc::channel(16);
-        let hello = self.shared.peers().hello(from, greeting.class);
+        let hello = self.cluster.peers.hello(from, greeting.class);
         frames.send(Ok(hello)).await.map_err(|_| Status::internal("the connection is gone"))?;
-        tokio::spawn(serve_peer(Arc::clone(&self.shared), from, incoming, frames));
+        let serve = serve_peer(Arc::clone(&self.auth), Arc::clone(control), from, incoming, frames);
+        self.host.tasks.spawn("peer connection", serve);
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
@@ -65,14 +62,14 @@ impl Peer for Services {
         &self,
         _request: Request<pb::IdentifyRequest>,
     ) -> Result<Response<pb::IdentifyReply>, Status> {
-        Ok(Response::new(discovery::identify(&self.shared)))
+        Ok(Response::new(discovery::identify(&self.cluster)))
     }
 
     async fn adopt(
         &self,
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
-        bootstrap::adopt(&self.shared, &request.into_inner()).await.map_err(status)?;
+        bootstrap::adopt(&self.bootstrap, &request.into_inner()).await.map_err(status)?;
         Ok(Response::new(pb::AdoptReply {}))
     }
 
@@ -80,7 +77,8 @@ impl Peer for Services {
         &self,
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinReply>, Status> {
-        bootstrap::admit(&self.shared, &request.into_inner())
+        let control = self.control.get().map_err(status)?;
+        bootstrap::admit(&control.kv, &request.into_inner())
             .await
             .map(Response::new)
             .map_err(status)
@@ -90,7 +88,7 @@ impl Peer for Services {
         &self,
         request: Request<pb::DirectoryRequest>,
     ) -> Result<Response<pb::DirectoryReply>, Status> {
-        let answer = catalog_sync::answer(&self.shared, &request.into_inner()).await;
+        let answer = catalog_sync::answer(&self.replicas, &request.into_inner()).await;
         answer.map(Response::new).map_err(status)
     }
 
@@ -102,34 +100,27 @@ impl Peer for Services {
         let command = v1::Command::decode(request.into_inner().command)
             .map_err(|error| status(Error::new(Reason::Malformed, error.to_string())))?;
         let (reply, held) = if command.keyspace_id == KeyspaceId::META.0 {
-            let reply = match meta::execute_on_meta(&self.shared, command).await {
-                Ok(reply) => reply,
-                Err(error) => v1::Reply {
-                    result: Some(v1::reply::Result::Error(error_to_pb(&error))),
-                    ..v1::Reply::default()
-                },
+            let result = match self.control.get() {
+                Ok(control) => meta::execute_on_meta(&control.kv, command).await,
+                Err(error) => Err(error),
             };
-            (reply, held)
+            (result.unwrap_or_else(|error| error_reply(&error)), held)
         } else {
             // Its client was checked where the command came in.
-            execute(&self.shared, &Principal::node(), command, held).await
+            execute(&self.gateway, &Principal::node(), command, held).await
         };
         Ok(holding(pb::ForwardReply { reply: reply.encode_to_vec().into() }, held))
     }
 }
 
 /// Who is at the other end, if it may be there.
-fn check_greeting(
-    shared: &Shared,
-    membership: &Membership,
-    greeting: &Greeting,
-) -> Result<NodeId, Status> {
+fn check_greeting(cluster: &Cluster, greeting: &Greeting) -> Result<NodeId, Status> {
+    let membership = cluster.membership().ok_or_else(|| status(cluster.not_joined()))?;
     let refuse = |message: String| Err(Status::permission_denied(message));
-    let cluster = <[u8; 16]>::try_from(&greeting.cluster_id[..]).map(ClusterId).unwrap_or_default();
-    if (cluster, greeting.cluster_incarnation)
-        != (membership.cluster.id, membership.cluster.incarnation)
+    let id = <[u8; 16]>::try_from(&greeting.cluster_id[..]).map(ClusterId).unwrap_or_default();
+    if (id, greeting.cluster_incarnation) != (membership.cluster.id, membership.cluster.incarnation)
     {
-        return refuse(format!("this is cluster {}, not {cluster}", membership.cluster));
+        return refuse(format!("this is cluster {}, not {id}", membership.cluster));
     }
     if greeting.to_node != membership.node.0 {
         return refuse(format!("this is {}, not n{}", membership.node, greeting.to_node));
@@ -137,7 +128,7 @@ fn check_greeting(
     let from = NodeId(greeting.node);
     let store = <[u8; 16]>::try_from(&greeting.store_id[..]).map(StoreId).unwrap_or_default();
     // A node whose disk was emptied, or copied, is not the node it was.
-    let directory = shared.catalog.current();
+    let directory = cluster.catalog.current();
     if directory.is_gone(from) {
         return refuse(incarnations::has_left(from));
     }
@@ -153,7 +144,8 @@ type MessageAnswer = futures::future::BoxFuture<'static, Message>;
 
 /// Serves one connection of another node.
 async fn serve_peer(
-    shared: Arc<Shared>,
+    auth: Arc<Auth>,
+    control: Arc<Control>,
     from: NodeId,
     mut incoming: Streaming<Frame>,
     frames: mpsc::Sender<Result<Frame, Status>>,
@@ -162,17 +154,16 @@ async fn serve_peer(
     let mut ready: Vec<Message> = Vec::new();
     let mut open = true;
     let mut spoke = Instant::now();
-    let speaks_within = shared.peers().silence_max() / 2;
+    let speaks_within = control.cluster.peers.silence_max() / 2;
     loop {
         while let Some(Some(message)) = in_hand.next().now_or_never() {
             ready.push(message);
         }
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             permit = frames.reserve(), if !ready.is_empty() => match permit {
                 Ok(permit) => {
-                    permit.send(Ok(shared.peers().frame(first_of(&mut ready))));
+                    permit.send(Ok(control.cluster.peers.frame(first_of(&mut ready))));
                     spoke = Instant::now();
                 }
                 Err(_) => return,
@@ -180,22 +171,22 @@ async fn serve_peer(
             Some(message) = in_hand.next(), if !in_hand.is_empty() => ready.push(message),
             frame = incoming.next(), if open => match frame {
                 Some(Ok(frame)) => {
-                    let heard = match shared.catalog.current().is_gone(from) {
+                    let heard = match control.cluster.catalog.current().is_gone(from) {
                         true => Err(incarnations::has_left(from)),
-                        false => shared.incarnations.hear(from, &frame),
+                        false => control.cluster.incarnations.hear(from, &frame),
                     };
                     if let Err(why) = heard {
                         drop(frames.send(Err(Status::permission_denied(why))).await);
                         return;
                     }
-                    take_frame(&shared, from, frame, &mut in_hand, &mut ready).await;
+                    take_frame(&auth, &control, from, frame, &mut in_hand, &mut ready).await;
                 }
                 Some(Err(_)) | None => open = false,
             },
             // What takes long (a snapshot is installed) is under way: a peer that hears nothing would give it up, and
             // ask for it again.
             () = sleep_until(spoke + speaks_within), if !in_hand.is_empty() => {
-                match frames.try_send(Ok(shared.peers().frame(Vec::new()))) {
+                match frames.try_send(Ok(control.cluster.peers.frame(Vec::new()))) {
                     Err(TrySendError::Closed(_)) => return,
                     // With so many to be sent nothing need be said.
                     Ok(()) | Err(TrySendError::Full(_)) => spoke = Instant::now(),
@@ -209,16 +200,17 @@ async fn serve_peer(
 /// Hands a frame's messages to their replicas, in order. A frame refused for its clock has no effect at
 /// all (INV-2).
 async fn take_frame(
-    shared: &Arc<Shared>,
+    auth: &Auth,
+    control: &Arc<Control>,
     from: NodeId,
     frame: Frame,
     in_hand: &mut FuturesUnordered<MessageAnswer>,
     ready: &mut Vec<Message>,
 ) {
-    shared.peers().spoke(from);
+    control.cluster.peers.spoke(from);
     let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
-    let verdict = shared.clock.receive(reading).await;
-    shared.peers().observe_refusal(from, Judge::Us, verdict.is_err());
+    let verdict = control.host.clock.receive(reading).await;
+    control.cluster.peers.observe_refusal(from, Judge::Us, verdict.is_err());
     let refusal = verdict.err().map(|refusal| format!("{CLOCK_REFUSED}{refusal}"));
     for message in frame.messages {
         let kind = message.kind();
@@ -234,30 +226,30 @@ async fn take_frame(
         if let Some(refusal) = &refusal {
             ready.push(answer(Bytes::new(), refusal.clone()));
         } else if kind == pb::MessageKind::Ping {
-            ready.push(answer(shared.peers().pong(!body.is_empty()), String::new()));
+            ready.push(answer(control.cluster.peers.pong(!body.is_empty()), String::new()));
         } else if kind == pb::MessageKind::Load {
-            ready.push(answer(loads::own(shared).encode_to_vec().into(), String::new()));
+            ready.push(answer(loads::own(&control.kv).encode_to_vec().into(), String::new()));
         } else if kind == pb::MessageKind::Health {
             let request = pb::HealthRequest::decode(body).unwrap_or_default();
-            let report = health::report(shared, request);
+            let report = health::report(&control.replicas, request);
             ready.push(answer(report.encode_to_vec().into(), String::new()));
         } else if kind == pb::MessageKind::Tokens {
-            ready.push(match limiter::answer(shared, body) {
+            ready.push(match limiter::answer(auth, body) {
                 Ok(grant) => answer(grant.encode_to_vec().into(), String::new()),
                 Err(error) => answer(Bytes::new(), error.to_string()),
             });
         } else if kind == pb::MessageKind::Nudge {
             // One of which nothing can be read is one without a number: it has no number to be answered with.
             let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
-            shared.streams().nudged(from, number);
+            control.streams.nudged(from, number);
             ready.push(answer(Bytes::new(), String::new()));
         } else if kind == pb::MessageKind::Pull
-            && let Some(why) = shared.incarnations.trial()
+            && let Some(why) = control.cluster.incarnations.trial()
         {
             // What this node took may be missing in its stream, and others would take the gap for silence.
             ready.push(answer(Bytes::new(), why.to_string()));
         } else if kind == pb::MessageKind::Pull {
-            let streams = shared.streams().clone();
+            let streams = control.streams.clone();
             let mut served = async move {
                 match pb::Pull::decode(body) {
                     Ok(pull) => {
@@ -275,13 +267,14 @@ async fn take_frame(
             }
         } else if kind == pb::MessageKind::Close {
             // Reads at that node wait for the log up to the closed timestamp.
-            if let Some(handle) = shared.range(RangeId(range_id)) {
+            if let Some(handle) = control.replicas.get(RangeId(range_id)) {
                 handle.group.hurry();
             }
-            let shared = Arc::clone(shared);
+            let control = Arc::clone(control);
             in_hand.push(
                 async move {
-                    match closed_timestamps::close_here(&shared, RangeId(range_id)).await {
+                    match closed_timestamps::close_here(&control.replicas, RangeId(range_id)).await
+                    {
                         Ok((at, time)) => {
                             let closed =
                                 pb::Closed { term: at.term, index: at.index, time: time.0 };
@@ -293,10 +286,10 @@ async fn take_frame(
                 .boxed(),
             );
         } else if kind == pb::MessageKind::Member {
-            let (shared, range) = (Arc::clone(shared), RangeId(range_id));
+            let (control, range) = (Arc::clone(control), RangeId(range_id));
             in_hand.push(
                 async move {
-                    match members::answer(&shared, range, Generation(generation)).await {
+                    match members::answer(&control.kv, range, Generation(generation)).await {
                         Ok(member) => answer(member.encode_to_vec().into(), String::new()),
                         Err(error) => answer(Bytes::new(), error),
                     }
@@ -304,10 +297,10 @@ async fn take_frame(
                 .boxed(),
             );
         } else if kind == pb::MessageKind::Audit {
-            let shared = Arc::clone(shared);
+            let control = Arc::clone(control);
             in_hand.push(
                 async move {
-                    match audit::answer(&shared, RangeId(range_id), body).await {
+                    match audit::answer(&control.replicas, RangeId(range_id), body).await {
                         Ok(audited) => answer(audited.encode_to_vec().into(), String::new()),
                         Err(error) => answer(Bytes::new(), error.to_string()),
                     }
@@ -315,7 +308,12 @@ async fn take_frame(
                 .boxed(),
             );
         } else {
-            match shared.registry.dispatch(from, RangeId(range_id), Generation(generation), &body) {
+            match control.replicas.registry.dispatch(
+                from,
+                RangeId(range_id),
+                Generation(generation),
+                &body,
+            ) {
                 Ok(handled) => {
                     let mut handled = async move {
                         match handled.await {

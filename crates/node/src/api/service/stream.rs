@@ -17,9 +17,10 @@ use tonic::{Status, Streaming};
 use super::data::{Answered, execute, too_many_commands};
 use super::middleware::malformed;
 use crate::api::backpressure::{Held, Unsent};
+use crate::api::gateway::Gateway;
 use crate::auth::access::Principal;
 use crate::host::frames::first_of;
-use crate::shared::Shared;
+use crate::host::tasks::spawn_detached;
 
 /// Commands of one stream in hand, or answered and not sent, at once; more wait in the connection.
 const STREAM_COMMANDS_MAX: usize = 1024;
@@ -36,7 +37,7 @@ type HeldFrame = (v1::ReplyFrame, Vec<Held>);
 /// The stream's own task serves the first ones, which costs least. When a client sends many at once, further
 /// tasks serve the rest, so that one connection can use every core.
 struct InHand {
-    shared: Arc<Shared>,
+    gateway: Arc<Gateway>,
     principal: Principal,
     here: FuturesUnordered<BoxFuture<'static, Answered>>,
     /// How many other tasks serve.
@@ -48,10 +49,10 @@ struct InHand {
 }
 
 impl InHand {
-    fn new(shared: Arc<Shared>, principal: Principal) -> Self {
+    fn new(gateway: Arc<Gateway>, principal: Principal) -> Self {
         let (answer, answers) = mpsc::unbounded_channel();
         let (here, tasks) = (FuturesUnordered::new(), JoinSet::new());
-        Self { shared, principal, here, elsewhere: 0, answers, answer, tasks }
+        Self { gateway, principal, here, elsewhere: 0, answers, answer, tasks }
     }
 
     fn len(&self) -> usize {
@@ -62,9 +63,9 @@ impl InHand {
         let mut commands = commands.into_iter();
         let room = TASK_COMMANDS.saturating_sub(self.here.len());
         for (command, held) in commands.by_ref().take(room) {
-            let (shared, principal) = (Arc::clone(&self.shared), self.principal.clone());
+            let (gateway, principal) = (Arc::clone(&self.gateway), self.principal.clone());
             self.here
-                .push(async move { execute(&shared, &principal, command, held).await }.boxed());
+                .push(async move { execute(&gateway, &principal, command, held).await }.boxed());
         }
         while self.tasks.try_join_next().is_some() {}
         loop {
@@ -73,8 +74,8 @@ impl InHand {
                 return;
             }
             self.elsewhere += some.len();
-            let (shared, principal) = (Arc::clone(&self.shared), self.principal.clone());
-            self.tasks.spawn(serve_some(shared, principal, some, self.answer.clone()));
+            let (gateway, principal) = (Arc::clone(&self.gateway), self.principal.clone());
+            self.tasks.spawn(serve_some(gateway, principal, some, self.answer.clone()));
         }
     }
 
@@ -94,13 +95,13 @@ impl InHand {
 
 /// Serves commands side by side, and passes on each answer when it is there.
 async fn serve_some(
-    shared: Arc<Shared>,
+    gateway: Arc<Gateway>,
     principal: Principal,
     commands: Vec<(v1::Command, Held)>,
     answer: mpsc::UnboundedSender<Answered>,
 ) {
     let answers =
-        commands.into_iter().map(|(command, held)| execute(&shared, &principal, command, held));
+        commands.into_iter().map(|(command, held)| execute(&gateway, &principal, command, held));
     let mut answers: FuturesUnordered<_> = answers.collect();
     while let Some(answered) = answers.next().await {
         // The receiver lives as long as the stream, and this task no longer.
@@ -110,20 +111,20 @@ async fn serve_some(
 
 /// The replies to a stream of commands.
 pub(super) fn open(
-    shared: Arc<Shared>,
+    gateway: Arc<Gateway>,
     principal: Principal,
     unsent: Arc<Unsent>,
     incoming: Streaming<v1::CommandFrame>,
 ) -> impl Stream<Item = Result<v1::ReplyFrame, Status>> + Send + 'static {
     let (frames, replies) = mpsc::channel(FRAMES_AHEAD);
-    tokio::spawn(serve(shared, principal, unsent, incoming, frames));
+    spawn_detached("command stream", serve(gateway, principal, unsent, incoming, frames));
     // From here on the bytes themselves are held.
     ReceiverStream::new(replies).map(|frame| frame.map(|(frame, _held)| frame))
 }
 
 /// Serves a stream of commands: replies leave as they are ready, many to a frame.
 async fn serve(
-    shared: Arc<Shared>,
+    gateway: Arc<Gateway>,
     principal: Principal,
     unsent: Arc<Unsent>,
     mut incoming: Streaming<v1::CommandFrame>,
@@ -131,7 +132,7 @@ async fn serve(
 ) {
     // Of the last frame, those that have not begun.
     let mut waiting: VecDeque<v1::Command> = VecDeque::new();
-    let mut in_hand = InHand::new(shared, principal);
+    let mut in_hand = InHand::new(gateway, principal);
     let mut ready: Vec<v1::Reply> = Vec::new();
     let mut ready_held: Vec<Held> = Vec::new();
     let mut open = true;

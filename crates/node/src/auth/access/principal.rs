@@ -8,10 +8,23 @@ use latitude_rpc::net::Identity;
 use latitude_types::{Error, Reason};
 
 use super::{expiry, is_known, not_known};
-use crate::api::connections::Connection;
-use crate::auth::access_log;
-use crate::auth::login::{Attempt, token_hash, wrong_password};
-use crate::shared::Shared;
+use crate::auth::login::{Attempt, Remembered, token_hash, wrong_password};
+use crate::auth::{Auth, access_log};
+
+/// The other end of a connection, in any protocol.
+pub(crate) struct Remote {
+    /// The identity that the TLS handshake proved.
+    identity: Identity,
+    address: Arc<str>,
+    /// The password that was last accepted on the connection.
+    password: Remembered,
+}
+
+impl Remote {
+    pub(crate) fn new(identity: Identity, address: Arc<str>) -> Self {
+        Self { identity, address, password: Remembered::default() }
+    }
+}
 
 /// The sender of a call. Cheap to clone.
 #[derive(Clone)]
@@ -47,9 +60,9 @@ impl Principal {
         Self::new("node", Proof::Node, "".into())
     }
 
-    /// The opener of a connection.
-    pub(super) fn of(connection: &Connection, directory: &Directory) -> Self {
-        let (name, proof) = match connection.opener() {
+    /// The principal that a connection's certificate proves.
+    pub(crate) fn of(remote: &Remote, directory: &Directory) -> Self {
+        let (name, proof) = match &remote.identity {
             Identity::Unproven => ("-", Proof::Open),
             Identity::Node => ("node", Proof::Node),
             Identity::Anonymous => (ANONYMOUS, Proof::Nothing),
@@ -61,36 +74,33 @@ impl Principal {
                 )
             }
         };
-        Self::new(name, proof, Arc::clone(connection.from()))
+        Self::new(name, proof, Arc::clone(&remote.address))
     }
 
-    /// The user that the header `authorization` proves.
-    pub(super) async fn log_in(
-        shared: &Shared,
-        connection: &Connection,
-        header: &[u8],
+    /// The user that a token or a password proves.
+    pub(crate) async fn log_in(
+        auth: &Auth,
+        remote: &Remote,
+        credentials: Credentials,
     ) -> Result<Self, Error> {
-        let (directory, from) = (shared.catalog.current(), Arc::clone(connection.from()));
+        let (directory, from) = (auth.cluster.catalog.current(), Arc::clone(&remote.address));
         if !is_known(&directory) {
             return Err(not_known());
         }
-        match Credentials::from_header(header) {
-            None => Err(unproved(
-                "the header `authorization` is neither `Bearer TOKEN` nor `Basic BASE64`",
-            )),
-            Some(Credentials::Token(token)) => {
+        match credentials {
+            Credentials::Token(token) => {
                 let hash = token_hash(&token);
                 let user = directory.users().of_token(&hash);
                 let user = user.ok_or_else(|| unproved("the token is wrong, or was revoked"))?;
                 Ok(Self::new(&user.name, Proof::Token(hash), from))
             }
-            Some(Credentials::Password { user, password }) => {
+            Credentials::Password { user, password } => {
                 let hash = directory.users().user(&user).and_then(|user| user.password.clone());
                 let proof = Proof::Password(hash.clone().unwrap_or_default());
                 let principal = Self::new(&user, proof, Arc::clone(&from));
-                if shared
+                if auth
                     .logins
-                    .check(Attempt { from, user, password, hash }, connection.password())
+                    .check(Attempt { from, user, password, hash }, &remote.password)
                     .await?
                 {
                     return Ok(principal);
@@ -102,12 +112,12 @@ impl Principal {
     }
 
     /// Checks that its proof still holds. A stream outlives changes of its user, so this is done for each command.
-    pub(crate) fn confirm(&self, shared: &Shared) -> Result<(), Error> {
+    pub(crate) fn confirm(&self, auth: &Auth) -> Result<(), Error> {
         if self.user().is_none_or(|name| name == ROOT) {
             return Ok(());
         }
-        self.confirm_in(&shared.catalog.current())?;
-        expiry::check(shared)
+        self.confirm_in(&auth.cluster.catalog.current())?;
+        expiry::check(auth)
     }
 
     pub(super) fn confirm_in(&self, directory: &Directory) -> Result<(), Error> {
@@ -165,6 +175,6 @@ impl Principal {
     }
 }
 
-fn unproved(why: &str) -> Error {
+pub(super) fn unproved(why: &str) -> Error {
     Error::new(Reason::Unauthenticated, why)
 }

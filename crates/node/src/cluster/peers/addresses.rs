@@ -29,7 +29,7 @@ impl Peers {
             return Ok(channel.clone());
         }
         let channel =
-            net::channel(Arc::clone(&self.inner.net), address, self.inner.connect_timeout)
+            net::channel(Arc::clone(&self.inner.host.net), address, self.inner.silence_max)
                 .map_err(|error| TransportError(format!("{address} is no address: {error}")))?;
         channels.insert(address.to_string(), channel.clone());
         Ok(channel)
@@ -46,13 +46,13 @@ impl Peers {
 
     /// Where a node is reached from here.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        Some(self.place_of(node)?.seen_from(&self.inner.region).to_string())
+        Some(self.place_of(node)?.seen_from(&self.inner.host.config.region).to_string())
     }
 
     /// Where a node is reached; `None`: it is not known, or has left the cluster.
     pub(crate) fn place_of(&self, node: NodeId) -> Option<Address> {
         let directory = self.inner.catalog.current();
-        let own = NodeId(self.inner.greeting.node);
+        let own = self.own();
         // Nodes that have left hear nothing, and are not heard.
         let takes_part = !directory.is_gone(node) && !directory.is_gone(own);
         let record = directory.node(node).filter(|_| takes_part)?;

@@ -54,7 +54,7 @@ impl Peers {
             let mut queues = self.inner.queues.lock();
             let queue = queues.entry((to.node, class)).or_insert_with(|| {
                 let (sender, queue) = mpsc::unbounded_channel();
-                tokio::spawn(self.clone().run(to.node, class, queue));
+                self.inner.host.tasks.spawn("peer link", self.clone().run(to.node, class, queue));
                 sender
             });
             // The task ends only when the node stops; then the sender below is dropped with the call.
@@ -68,24 +68,12 @@ impl Peers {
 
     /// Runs the connection of one node and class for as long as the node runs.
     async fn run(self, node: NodeId, class: Class, mut queue: mpsc::UnboundedReceiver<Call>) {
-        let stop = self.inner.stop.clone();
         let mut pause = RECONNECT_PAUSE.0;
         loop {
-            let first = tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                call = queue.recv() => match call {
-                    Some(call) => call,
-                    None => return,
-                },
-            };
+            let Some(first) = queue.recv().await else { return };
             let mut calls = CallsUnderWay::default();
             let connected = Instant::now();
-            let error = tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                ended = self.converse(node, class, first, &mut queue, &mut calls) => ended,
-            };
+            let error = self.converse(node, class, first, &mut queue, &mut calls).await;
             tracing::debug!(peer = %node, ?class, %error, "connection ended");
             calls.fail(&error);
             self.renew_channel(node);
@@ -98,7 +86,6 @@ impl Peers {
             loop {
                 tokio::select! {
                     biased;
-                    () = stop.cancelled() => return,
                     () = &mut again => break,
                     call = queue.recv() => match call {
                         Some(call) => drop(call.answer.send(Err(error.clone()))),
@@ -127,19 +114,21 @@ impl Peers {
         let Some(address) = self.address_of(node) else {
             return TransportError(format!("{node} is in no directory"));
         };
-        let channel =
-            match net::channel(Arc::clone(&self.inner.net), &address, self.inner.connect_timeout) {
-                Ok(channel) => channel,
-                Err(error) => return broken("bad address", &error),
-            };
+        let channel = match net::channel(
+            Arc::clone(&self.inner.host.net),
+            &address,
+            self.inner.silence_max,
+        ) {
+            Ok(channel) => channel,
+            Err(error) => return broken("bad address", &error),
+        };
         let (frames, outgoing) = mpsc::channel::<Frame>(8);
         if frames.send(self.hello(node, class_to_wire(class))).await.is_err() {
             return TransportError(format!("{node}: closed before it was opened"));
         }
         let mut client = client(channel);
         let opened =
-            timeout(self.inner.connect_timeout, client.exchange(ReceiverStream::new(outgoing)))
-                .await;
+            timeout(self.inner.silence_max, client.exchange(ReceiverStream::new(outgoing))).await;
         let mut incoming = match opened {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
@@ -166,7 +155,7 @@ impl Peers {
                 self.not_reached(node);
                 return TransportError(format!(
                     "{node}: no connection within {:?}",
-                    self.inner.connect_timeout
+                    self.inner.silence_max
                 ));
             }
         };
@@ -221,7 +210,7 @@ impl Peers {
         calls: &mut CallsUnderWay,
     ) -> Result<(), TransportError> {
         let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
-        let verdict = self.inner.clock.receive(reading).await;
+        let verdict = self.inner.host.clock.receive(reading).await;
         self.observe_refusal(node, Judge::Us, verdict.is_err());
         if let Err(refusal) = verdict {
             return Err(TransportError(format!("{node}: {refusal}")));

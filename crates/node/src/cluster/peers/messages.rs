@@ -17,7 +17,7 @@ impl Peers {
     /// Asks a node whether it is there; notes how long the answer took and what time it has.
     pub(crate) async fn ping(&self, node: NodeId) -> Result<(), TransportError> {
         let sent = Instant::now();
-        let sent_us = self.inner.clock.hybrid().physical_us();
+        let sent_us = self.inner.host.clock.hybrid().physical_us();
         let to = ReplicaId { node, ..ReplicaId::default() };
         // An older version does not read this, and answers without its silent nodes.
         let (kind, body) = (pb::MessageKind::Ping, Bytes::from_static(&[1]));
@@ -29,7 +29,7 @@ impl Peers {
             state.round_trip = Some(eased.map_or(round_trip, |old| old.min(round_trip)));
         });
         if let Some((physical_us, silent)) = body.split_first_chunk() {
-            let received_us = self.inner.clock.hybrid().physical_us();
+            let received_us = self.inner.host.clock.hybrid().physical_us();
             let mut offsets = self.inner.offsets.lock();
             offsets.observe_round_trip(
                 node,
@@ -47,9 +47,9 @@ impl Peers {
 
     /// The answer to a ping: the physical clock and, for those that read it, the nodes that are not heard here.
     pub(crate) fn pong(&self, asks_for_silent: bool) -> Bytes {
-        let mut body = self.inner.clock.hybrid().physical_us().to_be_bytes().to_vec();
+        let mut body = self.inner.host.clock.hybrid().physical_us().to_be_bytes().to_vec();
         if asks_for_silent {
-            let own = NodeId(self.inner.greeting.node);
+            let own = self.own();
             let silent = self.silences().reported_by(own);
             body.extend(silent.iter().flat_map(|node| node.0.to_be_bytes()));
         }

@@ -1,7 +1,5 @@
 //! Admits a new node: assigns its id and writes its record.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use latitude_directory::{
     Change, Counter, Directory, NodeRecord, NodeState, RangeRecord, key as directory_key,
@@ -13,22 +11,19 @@ use tokio::time::Instant;
 use super::{ADMISSION_PATIENCE, record_of, sixteen};
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations;
+use crate::kv::Kv;
 use crate::kv::meta::{self, put_if_absent};
-use crate::shared::Shared;
 
 /// Gives a node a place in the cluster this one is in.
-pub(crate) async fn admit(
-    shared: &Arc<Shared>,
-    request: &pb::JoinRequest,
-) -> Result<pb::JoinReply, Error> {
-    let membership = shared.membership().ok_or_else(|| shared.not_joined())?;
+pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::JoinReply, Error> {
+    let membership = kv.cluster.membership().ok_or_else(|| kv.cluster.not_joined())?;
     let who = request
         .who
         .as_ref()
         .ok_or_else(|| Error::new(Reason::Malformed, "the request names no node"))?;
     let store = StoreId(sixteen(&who.store_id, "a store id")?);
     let deadline = Instant::now() + ADMISSION_PATIENCE;
-    let directory = shared.catalog.current();
+    let directory = kv.cluster.catalog.current();
     let known = |directory: &Directory| directory.node_of_store(store).map(|node| node.id);
     if let Some(gone) = known(&directory).filter(|node| directory.is_gone(*node)) {
         return Err(Error::new(Reason::AlreadyInitialized, incarnations::has_left(gone)));
@@ -38,8 +33,8 @@ pub(crate) async fn admit(
     let id = match founder.or_else(|| known(&directory)) {
         Some(id) => id,
         None => {
-            let id = number_of(shared, store, deadline).await?;
-            put_if_absent(shared, directory_key::node(id), record_of(id, who)?.encode(), deadline)
+            let id = number_of(kv, store, deadline).await?;
+            put_if_absent(kv, directory_key::node(id), record_of(id, who)?.encode(), deadline)
                 .await?;
             id
         }
@@ -48,8 +43,8 @@ pub(crate) async fn admit(
         cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
         cluster_incarnation: membership.cluster.incarnation,
         node: id.0,
-        meta_descriptor: meta_to_find(&membership, &directory).encode().into(),
-        nodes: nodes_to_find(&membership, &directory).map(|node| node.encode().into()).collect(),
+        meta_descriptor: meta_to_find(membership, &directory).encode().into(),
+        nodes: nodes_to_find(membership, &directory).map(|node| node.encode().into()).collect(),
     })
 }
 
@@ -74,30 +69,22 @@ pub(super) fn nodes_to_find<'a>(
 ///
 /// A node may ask several others for a place, each of which may not have heard yet what another one has done. So the
 /// number is bound to the store by one conditional write, before the node's record exists.
-pub(super) async fn number_of(
-    shared: &Arc<Shared>,
-    store: StoreId,
-    deadline: Instant,
-) -> Result<NodeId, Error> {
+pub(super) async fn number_of(kv: &Kv, store: StoreId, deadline: Instant) -> Result<NodeId, Error> {
     let key = directory_key::number_of(store);
-    if let Some(given) = given_number(shared, &key, deadline).await? {
+    if let Some(given) = given_number(kv, &key, deadline).await? {
         return Ok(given);
     }
-    let next = NodeId(meta::allocate(shared, Counter::Node, 1, deadline).await? as u32);
-    if put_if_absent(shared, key.clone(), next.0.to_string().into_bytes(), deadline).await? {
+    let next = NodeId(meta::allocate(kv, Counter::Node, 1, deadline).await? as u32);
+    if put_if_absent(kv, key.clone(), next.0.to_string().into_bytes(), deadline).await? {
         return Ok(next);
     }
-    let given = given_number(shared, &key, deadline).await?;
+    let given = given_number(kv, &key, deadline).await?;
     given
         .ok_or_else(|| Error::new(Reason::Internal, "a store's number is gone from the meta range"))
 }
 
-async fn given_number(
-    shared: &Arc<Shared>,
-    key: &Key,
-    deadline: Instant,
-) -> Result<Option<NodeId>, Error> {
-    let Some(value) = meta::get(shared, key, deadline).await? else { return Ok(None) };
+async fn given_number(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<NodeId>, Error> {
+    let Some(value) = meta::get(kv, key, deadline).await? else { return Ok(None) };
     let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
     number
         .map(|number| Some(NodeId(number)))

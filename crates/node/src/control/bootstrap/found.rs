@@ -25,15 +25,15 @@ use latitude_types::{
 use rand::Rng;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{ASK_EVERY, become_member, decode_node, decode_range, record_of, sixteen};
+use super::{ASK_EVERY, Bootstrap, decode_node, decode_range, record_of, sixteen};
 use crate::cluster::discovery::{self, CALL_TIMEOUT, ask_who, cause_of, identify};
-use crate::cluster::identity::{Membership, Plan, save};
+use crate::cluster::identity::{Membership, Plan};
 use crate::cluster::startup::StartupPhase;
-use crate::cluster::status;
+use crate::cluster::{Cluster, status};
 use crate::control::records;
+use crate::host::Host;
 use crate::kv::meta::put_if_absent;
-use crate::kv::probe;
-use crate::shared::Shared;
+use crate::kv::{Kv, probe};
 
 const RESUME_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -42,40 +42,45 @@ const VALUE_LEN_MAX: u32 = 1 << 20;
 
 /// Founds a cluster of this node and all it was told to join; or finishes a founding, or says that there
 /// is a cluster already.
-pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1::InitReply, Error> {
+pub(crate) async fn init(
+    bootstrap: &Bootstrap,
+    patience: Duration,
+) -> Result<v1::InitReply, Error> {
     let deadline = Instant::now() + patience;
-    let mut phase = shared.phase.subscribe();
-    let settled = phase.wait_for(|_| check_settled(shared).is_ok());
+    let mut phase = bootstrap.cluster.phase.subscribe();
+    let settled = phase.wait_for(|_| check_settled(&bootstrap.cluster).is_ok());
     let _ = timeout_at(deadline, settled).await;
-    check_settled(shared)?;
+    check_settled(&bootstrap.cluster)?;
     // A node that makes a cluster of itself may be told to at the same time.
-    let alone = timeout_at(deadline, shared.founding.lock()).await;
+    let alone = timeout_at(deadline, bootstrap.founding.lock()).await;
     let _alone = alone.map_err(|_| StartupPhase::Founding.error())?;
-    let planned = shared.identity.lock().plan.clone();
-    if let (Some(membership), None) = (shared.membership(), &planned) {
+    let planned = bootstrap.cluster.identity.lock().plan.clone();
+    if let (Some(membership), None) = (bootstrap.membership.get(), &planned) {
         // Another node may still be at it; a cluster is one once it serves.
-        wait_until_furnished(shared, deadline).await?;
-        return init_reply(shared, &membership, false);
+        wait_until_furnished(bootstrap.serving().await?, deadline).await?;
+        return init_reply(&bootstrap.cluster, membership, false);
     }
     let plan = match planned {
         Some(plan) => plan,
         None => {
-            let plan = match draw_up(shared, deadline).await? {
+            let plan = match draw_up(&bootstrap.cluster, deadline).await? {
                 DrawnUp::Here(plan) => *plan,
                 DrawnUp::Elsewhere(address) => {
-                    return init_elsewhere(shared, &address, deadline).await;
+                    return init_elsewhere(&bootstrap.host, &address, deadline).await;
                 }
             };
-            let mut identity = shared.identity.lock().clone();
+            let mut identity = bootstrap.cluster.identity.lock().clone();
             identity.plan = Some(plan.clone());
-            save(shared, identity).await?;
+            bootstrap.cluster.save_identity(identity).await?;
             plan
         }
     };
-    for founder in plan.founders.iter().filter(|founder| founder.store != shared.config.store) {
-        adopt_elsewhere(shared, &plan, founder, deadline).await?;
+    for founder in
+        plan.founders.iter().filter(|founder| founder.store != bootstrap.host.config.store)
+    {
+        adopt_elsewhere(&bootstrap.host, &plan, founder, deadline).await?;
     }
-    let own = plan.founders.iter().find(|founder| founder.store == shared.config.store);
+    let own = plan.founders.iter().find(|founder| founder.store == bootstrap.host.config.store);
     let own =
         own.ok_or_else(|| Error::new(Reason::Internal, "the plan does not hold this node"))?;
     let membership = Membership {
@@ -84,30 +89,33 @@ pub(crate) async fn init(shared: &Arc<Shared>, patience: Duration) -> Result<v1:
         meta: plan.meta.clone(),
         founders: plan.founders.clone(),
     };
-    become_member(shared, membership.clone()).await?;
-    furnish(shared, &plan, deadline).await?;
-    let mut identity = shared.identity.lock().clone();
+    let kv = bootstrap.become_member(membership.clone()).await?;
+    furnish(kv, &plan, deadline).await?;
+    let mut identity = bootstrap.cluster.identity.lock().clone();
     identity.plan = None;
-    save(shared, identity).await?;
-    init_reply(shared, &membership, true)
+    bootstrap.cluster.save_identity(identity).await?;
+    init_reply(&bootstrap.cluster, &membership, true)
+}
+
+/// Founds a cluster of this node alone.
+pub(super) async fn alone(bootstrap: Arc<Bootstrap>) {
+    if let Err(error) = init(&bootstrap, Duration::from_secs(60)).await {
+        bootstrap.host.tasks.fail(format!("no cluster could be made of this node: {error}"));
+    }
 }
 
 /// Goes on with a founding that this node began in an earlier incarnation.
-pub(crate) async fn resume(shared: Arc<Shared>) {
-    while let Err(error) = init(&shared, RESUME_PATIENCE).await {
+pub(super) async fn resume(bootstrap: Arc<Bootstrap>) {
+    while let Err(error) = init(&bootstrap, RESUME_PATIENCE).await {
         tracing::warn!(%error, "the cluster this node began to found is not finished yet");
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            () = sleep(ASK_EVERY) => {}
-        }
+        sleep(ASK_EVERY).await;
     }
 }
 
 /// Becomes a founder, as another node has decided.
-pub(crate) async fn adopt(shared: &Arc<Shared>, request: &pb::AdoptRequest) -> Result<(), Error> {
-    check_settled(shared)?;
-    if StoreId(sixteen(&request.store_id, "a store id")?) != shared.config.store {
+pub(crate) async fn adopt(bootstrap: &Bootstrap, request: &pb::AdoptRequest) -> Result<(), Error> {
+    check_settled(&bootstrap.cluster)?;
+    if StoreId(sixteen(&request.store_id, "a store id")?) != bootstrap.host.config.store {
         return Err(Error::new(
             Reason::AlreadyInitialized,
             "another store lives at this address now",
@@ -120,22 +128,22 @@ pub(crate) async fn adopt(shared: &Arc<Shared>, request: &pb::AdoptRequest) -> R
         meta: decode_range(&request.meta_descriptor)?,
         founders: request.nodes.iter().map(|node| decode_node(node)).collect::<Result<_, _>>()?,
     };
-    become_member(shared, membership).await
+    bootstrap.become_member(membership).await.map(drop)
 }
 
 /// A node takes no place before its clock gives times; it may have one, which is not told yet.
-fn check_settled(shared: &Shared) -> Result<(), Error> {
-    if shared.clock.is_settled() { Ok(()) } else { Err(shared.not_joined()) }
+fn check_settled(cluster: &Cluster) -> Result<(), Error> {
+    if cluster.host.clock.is_settled() { Ok(()) } else { Err(cluster.not_joined()) }
 }
 
 fn init_reply(
-    shared: &Shared,
+    cluster: &Cluster,
     membership: &Membership,
     created: bool,
 ) -> Result<v1::InitReply, Error> {
     Ok(v1::InitReply {
         cluster_id: Bytes::copy_from_slice(&membership.cluster.id.0),
-        nodes: status::node_statuses(shared),
+        nodes: status::node_statuses(cluster),
         created,
     })
 }
@@ -150,11 +158,11 @@ enum DrawnUp {
 }
 
 /// Asks each node for its identity and assigns the node ids.
-async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Error> {
-    let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(shared))];
-    for address in &shared.config.join {
+async fn draw_up(cluster: &Cluster, deadline: Instant) -> Result<DrawnUp, Error> {
+    let mut found: Vec<(String, pb::IdentifyReply)> = vec![(String::new(), identify(cluster))];
+    for address in &cluster.host.config.join {
         let who = loop {
-            match ask_who(shared, address).await {
+            match ask_who(&cluster.host, address).await {
                 Ok(who) => break who,
                 Err(error) if Instant::now() + ASK_EVERY >= deadline => {
                     let message = format!(
@@ -176,7 +184,7 @@ async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Err
     // The order of the join list depends on who was asked; that of addresses does not.
     found.sort_by(|(_, a), (_, b)| a.address.cmp(&b.address));
     if let Some((address, first)) = found.first()
-        && first.store_id != shared.config.store.0.as_slice()
+        && first.store_id != cluster.host.config.store.0.as_slice()
     {
         return Ok(DrawnUp::Elsewhere(address.clone()));
     }
@@ -188,7 +196,7 @@ async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Err
     let nodes: Vec<_> = founders.iter().map(records::node_info).collect();
     let voters = records::first_generation(latitude_placement::founders(&nodes));
     let mut id = [0; 16];
-    shared.random.lock().fill_bytes(&mut id);
+    cluster.host.random.lock().fill_bytes(&mut id);
     Ok(DrawnUp::Here(Box::new(Plan {
         cluster: ClusterIdentity { id: ClusterId(id), incarnation: 1 },
         founders,
@@ -209,13 +217,13 @@ async fn draw_up(shared: &Arc<Shared>, deadline: Instant) -> Result<DrawnUp, Err
 
 /// Has another node found the cluster.
 async fn init_elsewhere(
-    shared: &Shared,
+    host: &Host,
     address: &str,
     deadline: Instant,
 ) -> Result<v1::InitReply, Error> {
     let unreachable =
         |message: String| Error::new(Reason::Unreachable, format!("{address}: {message}"));
-    let channel = latitude_rpc::net::channel(Arc::clone(&shared.net), address, CALL_TIMEOUT)
+    let channel = latitude_rpc::net::channel(Arc::clone(&host.net), address, CALL_TIMEOUT)
         .map_err(|error| unreachable(error.to_string()))?;
     let left = deadline.saturating_duration_since(Instant::now());
     let request = v1::InitRequest { timeout_ms: (left.as_millis() as u32).max(1) };
@@ -226,7 +234,7 @@ async fn init_elsewhere(
 }
 
 async fn adopt_elsewhere(
-    shared: &Shared,
+    host: &Host,
     plan: &Plan,
     founder: &NodeRecord,
     deadline: Instant,
@@ -239,11 +247,11 @@ async fn adopt_elsewhere(
         meta_descriptor: plan.meta.encode().into(),
         nodes: plan.founders.iter().map(|founder| founder.encode().into()).collect(),
     };
-    let address = founder.address.seen_from(&shared.config.region);
+    let address = founder.address.seen_from(&host.config.region);
     let mut last = "it does not answer".to_owned();
     loop {
         let attempt = async {
-            let mut client = discovery::unary_peer(shared, address)?;
+            let mut client = discovery::unary_peer(host, address)?;
             client.adopt(request.clone()).await.map_err(|status| cause_of(&status))
         };
         match timeout_at(deadline, attempt).await {
@@ -260,9 +268,9 @@ async fn adopt_elsewhere(
 }
 
 /// Writes what every cluster has into its meta range: the founders and the keyspace `default`.
-async fn furnish(shared: &Arc<Shared>, plan: &Plan, deadline: Instant) -> Result<(), Error> {
+async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
     for founder in &plan.founders {
-        put_if_absent(shared, directory_key::node(founder.id), founder.encode(), deadline).await?;
+        put_if_absent(kv, directory_key::node(founder.id), founder.encode(), deadline).await?;
     }
     let next_node = plan.founders.len() + 1;
     let counters = [
@@ -271,13 +279,8 @@ async fn furnish(shared: &Arc<Shared>, plan: &Plan, deadline: Instant) -> Result
         (Counter::Range, RangeId::META.0 + 2),
     ];
     for (counter, next) in counters {
-        put_if_absent(
-            shared,
-            directory_key::next(counter),
-            next.to_string().into_bytes(),
-            deadline,
-        )
-        .await?;
+        put_if_absent(kv, directory_key::next(counter), next.to_string().into_bytes(), deadline)
+            .await?;
     }
     let nodes: Vec<_> = plan.founders.iter().map(records::node_info).collect();
     let mut placed = place(&nodes, &Policy::default(), &PerRegion::default(), 1)?;
@@ -294,7 +297,7 @@ async fn furnish(shared: &Arc<Shared>, plan: &Plan, deadline: Instant) -> Result
         log_only: false,
         change: Change::default(),
     };
-    put_if_absent(shared, directory_key::range(range.id), range.encode(), deadline).await?;
+    put_if_absent(kv, directory_key::range(range.id), range.encode(), deadline).await?;
     let keyspace = KeyspaceRecord {
         id: KeyspaceId::DEFAULT,
         name: "default".into(),
@@ -307,12 +310,11 @@ async fn furnish(shared: &Arc<Shared>, plan: &Plan, deadline: Instant) -> Result
         log_only: false,
         value_len_max: VALUE_LEN_MAX,
     };
-    put_if_absent(shared, directory_key::keyspace(&keyspace.name), keyspace.encode(), deadline)
-        .await?;
-    wait_until_furnished(shared, deadline).await
+    put_if_absent(kv, directory_key::keyspace(&keyspace.name), keyspace.encode(), deadline).await?;
+    wait_until_furnished(kv, deadline).await
 }
 
 /// The last record of a founding is the keyspace `default`.
-async fn wait_until_furnished(shared: &Arc<Shared>, deadline: Instant) -> Result<(), Error> {
-    probe::wait_until_served(shared, "default", deadline).await
+async fn wait_until_furnished(kv: &Kv, deadline: Instant) -> Result<(), Error> {
+    probe::wait_until_served(kv, "default", deadline).await
 }

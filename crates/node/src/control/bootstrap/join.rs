@@ -7,31 +7,29 @@ use latitude_rpc::pb::peer as pb;
 use latitude_types::{ClusterId, ClusterIdentity, Error, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ADMISSION_PATIENCE, ASK_EVERY, become_member, decode_node, decode_range, sixteen};
+use super::{ADMISSION_PATIENCE, ASK_EVERY, Bootstrap, decode_node, decode_range, sixteen};
 use crate::cluster::discovery::{self, ask_who, cause_of, identify};
 use crate::cluster::identity::Membership;
 use crate::cluster::startup::StartupPhase;
 use crate::cluster::wall_clock;
 use crate::host::log_throttle::LogThrottle;
-use crate::shared::Shared;
 
 /// Failures to join are not logged for this long: the other nodes may be starting too.
 const QUIET_FOR: Duration = Duration::from_secs(2);
 
 /// Looks for a cluster until this node is in one.
-pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
-    let mut joined = shared.joined.subscribe();
+pub(super) async fn look_for_cluster(bootstrap: Arc<Bootstrap>) {
     let (started, failures) = (Instant::now(), LogThrottle::default());
     loop {
         let mut is_there = false;
-        for address in &shared.config.join {
-            let tried = match ask_who(&shared, address).await {
+        for address in &bootstrap.host.config.join {
+            let tried = match ask_who(&bootstrap.host, address).await {
                 // It waits for `init`, too. It may be this node.
                 Ok(who) if who.cluster_id.is_empty() => Ok(()),
                 Ok(who) => {
                     is_there = true;
-                    wall_clock::join(&shared, &who);
-                    take_place(&shared, address).await
+                    wall_clock::join(&bootstrap.host, &who);
+                    take_place(&bootstrap, address).await
                 }
                 Err(error) => Err(error),
             };
@@ -46,29 +44,28 @@ pub(crate) async fn look_for_cluster(shared: Arc<Shared>) {
                 );
             }
             // Another member would not know yet that there is a place.
-            if shared.membership().is_some() {
+            if bootstrap.membership.initialized() {
                 return;
             }
         }
         // Where no node is in a cluster a person must make one.
-        shared.phase.send_replace(is_there.then_some(StartupPhase::Looking));
+        bootstrap.cluster.phase.send_replace(is_there.then_some(StartupPhase::Looking));
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
-            _ = joined.changed() => return,
+            _ = bootstrap.membership() => return,
             () = sleep(ASK_EVERY) => {}
         }
     }
 }
 
 /// Asks a node for a place in its cluster, and takes it.
-async fn take_place(shared: &Arc<Shared>, address: &str) -> Result<(), String> {
-    let mut client = discovery::unary_peer(shared, address)?;
-    let asked = client.join(pb::JoinRequest { who: Some(identify(shared)) });
+async fn take_place(bootstrap: &Bootstrap, address: &str) -> Result<(), String> {
+    let mut client = discovery::unary_peer(&bootstrap.host, address)?;
+    let asked = client.join(pb::JoinRequest { who: Some(identify(&bootstrap.cluster)) });
     let reply = timeout(ADMISSION_PATIENCE, asked).await.map_err(|_| "no answer".to_owned())?;
     let reply = reply.map_err(|status| cause_of(&status))?.into_inner();
     let membership = membership_of(&reply).map_err(|error| error.message)?;
-    become_member(shared, membership).await.map_err(|error| error.message)
+    bootstrap.become_member(membership).await.map(drop).map_err(|error| error.message)
 }
 
 fn membership_of(reply: &pb::JoinReply) -> Result<Membership, Error> {

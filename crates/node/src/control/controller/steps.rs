@@ -15,9 +15,9 @@ use latitude_types::{NodeId, OriginTimestamps, ReplicaId, Timestamp};
 use tokio::time::{Instant, timeout};
 
 use super::{Outcome, Work};
-use crate::kv::meta;
+use crate::kv::{Kv, meta};
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
+use crate::streams::Streams;
 
 /// How long origins are waited for before a node is admitted. Then it is tried again.
 const FOLD_WITHIN: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// What steps are taken with.
 pub(super) struct Context<'a> {
-    pub(super) shared: &'a Arc<Shared>,
+    pub(super) kv: &'a Arc<Kv>,
     pub(super) handle: &'a Replica,
     pub(super) directory: &'a Directory,
     pub(super) record: &'a Arc<RangeRecord>,
@@ -46,7 +46,7 @@ impl Context<'_> {
         clock: Timestamp,
         step: Step,
     ) -> Option<(Work, BoxFuture<'static, Outcome>)> {
-        let (shared, handle) = (Arc::clone(self.shared), self.handle.clone());
+        let (kv, handle) = (Arc::clone(self.kv), self.handle.clone());
         Some(match step {
             Step::Ask { .. } => return None,
             Step::Configure { voters, learners } => {
@@ -66,7 +66,7 @@ impl Context<'_> {
                 (Work::Make(replica), make.boxed())
             }
             Step::Admit(node) => {
-                let admit = async move { outcome(admit(&shared, &handle, node, clock).await) };
+                let admit = async move { outcome(admit(&kv.streams, &handle, node, clock).await) };
                 (Work::Log, admit.boxed())
             }
             Step::Seal(node) => {
@@ -74,7 +74,7 @@ impl Context<'_> {
                 if origin.state == OriginState::Sealing {
                     // It has left for ever. The folder does the rest.
                     let at = self.held_by_any(origin)?;
-                    shared.streams().stop_in_place(handle.id(), origin.admission(), at);
+                    kv.streams.stop_in_place(handle.id(), origin.admission(), at);
                     return None;
                 }
                 let sealed = handle.proposer.change_origins(Body::Seal(origin.admission()));
@@ -109,13 +109,13 @@ impl Context<'_> {
     ) -> BoxFuture<'static, Outcome> {
         let Configuration { voters, learners, .. } = &**self.configuration;
         let changed = change(self.record, Members { voters, learners });
-        let (shared, record) = (Arc::clone(self.shared), Arc::clone(self.record));
+        let (kv, record) = (Arc::clone(self.kv), Arc::clone(self.record));
         async move {
             let changed = match changed {
                 Ok(changed) => changed,
                 Err(error) => return Outcome::Failed(error.to_string()),
             };
-            outcome(meta::write_record(&shared, &record, &changed).await)
+            outcome(meta::write_record(&kv, &record, &changed).await)
         }
         .boxed()
     }
@@ -130,7 +130,7 @@ fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> Outcome {
 
 /// Has every origin folded up to `clock`, and then lets a node take local writes.
 async fn admit(
-    shared: &Arc<Shared>,
+    streams: &Streams,
     handle: &Replica,
     node: NodeId,
     clock: Timestamp,
@@ -151,7 +151,7 @@ async fn admit(
             return Err("local writes of the others have not come".into());
         }
         let folded = async {
-            shared.streams().propose_fold(handle.id(), missing).await?;
+            streams.propose_fold(handle.id(), missing).await?;
             drop(timeout(LOOK_AGAIN, origins.changed()).await);
             Ok::<(), latitude_types::Error>(())
         };

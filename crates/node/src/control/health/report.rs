@@ -5,43 +5,44 @@ use latitude_rpc::pb::peer::{
 };
 use latitude_types::{RangeId, ReplicaId};
 
+use crate::host::Host;
+use crate::replica::Replicas;
 use crate::replica::handle::Replica;
 use crate::replica::stored::StoredReplicas;
-use crate::shared::Shared;
 
 /// This node's report.
-pub(crate) fn report(shared: &Shared, request: HealthRequest) -> HealthReport {
-    let running = if request.replicas { shared.all_ranges() } else { Vec::new() };
-    let damaged = damaged(shared).into_iter().map(|(range, replica)| DamagedReplica {
+pub(crate) fn report(replicas: &Replicas, request: HealthRequest) -> HealthReport {
+    let running = if request.replicas { replicas.all() } else { Vec::new() };
+    let damaged = damaged(replicas).into_iter().map(|(range, replica)| DamagedReplica {
         range_id: range.0,
         generation: replica.generation.0,
     });
-    let store_damaged = shared.identity.lock().quarantine.is_some();
+    let store_damaged = replicas.cluster.identity.lock().quarantine.is_some();
     HealthReport {
         store_damaged,
-        quarantine: shared.quarantine().unwrap_or_default(),
+        quarantine: replicas.cluster.quarantine().unwrap_or_default(),
         damaged: damaged.collect(),
-        disk_full: *shared.disk_full.borrow(),
-        stopping: shared.stopping.is_cancelled(),
-        clock_unsynced: shared.peers().is_unsynced(),
-        directory_version: shared.catalog.current().version(),
-        replicas: running.iter().map(|handle| replica(shared, handle)).collect(),
+        disk_full: replicas.host.is_disk_full(),
+        stopping: replicas.host.stopping.is_cancelled(),
+        clock_unsynced: replicas.cluster.peers.is_unsynced(),
+        directory_version: replicas.cluster.catalog.current().version(),
+        replicas: running.iter().map(|handle| replica(&replicas.host, handle)).collect(),
     }
 }
 
 /// The replicas that are quarantined on their own.
-fn damaged(shared: &Shared) -> Vec<(RangeId, ReplicaId)> {
-    let Ok(own) = shared.node() else { return Vec::new() };
-    let ranges: Vec<_> = shared.quarantined.lock().keys().copied().collect();
+fn damaged(replicas: &Replicas) -> Vec<(RangeId, ReplicaId)> {
+    let Ok(own) = replicas.cluster.node() else { return Vec::new() };
+    let ranges: Vec<_> = replicas.quarantined.lock().keys().copied().collect();
     if ranges.is_empty() {
         return Vec::new();
     }
     // The generation comes from the store: the directory may name the replacement already.
-    let Ok(stored) = StoredReplicas::load(&*shared.engine, own) else { return Vec::new() };
+    let Ok(stored) = StoredReplicas::load(&*replicas.host.engine, own) else { return Vec::new() };
     ranges.into_iter().filter_map(|range| Some((range, stored.of(range)?))).collect()
 }
 
-fn replica(shared: &Shared, handle: &Replica) -> RunningReplica {
+fn replica(host: &Host, handle: &Replica) -> RunningReplica {
     let group = &handle.group;
     let leader = group.leadership().token.map(|token| {
         let status = group.status();
@@ -56,7 +57,7 @@ fn replica(shared: &Shared, handle: &Replica) -> RunningReplica {
         generation: group.replica().generation.0,
         applied: group.applied_position().0.index,
         leader,
-        deposed: shared.metrics.times_deposed(handle.id()),
+        deposed: host.metrics.times_deposed(handle.id()),
     }
 }
 

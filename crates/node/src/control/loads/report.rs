@@ -8,19 +8,18 @@ use latitude_rpc::pb::peer::{KeyLoad, LoadAnswer, RangeLoad, RegionRates};
 use latitude_rpc::pb::v1::Heat;
 use latitude_storage::{Column, key};
 
+use crate::kv::Kv;
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
-use crate::streams::unfolded::unfolded_in_all;
 
 const KEYS_MAX: usize = 16;
 
 /// What this node holds and serves.
-pub(crate) fn own(shared: &Shared) -> LoadAnswer {
-    let thresholds = &shared.config.thresholds;
-    let replicas = shared.all_ranges().into_iter().map(|handle| {
+pub(crate) fn own(kv: &Kv) -> LoadAnswer {
+    let thresholds = &kv.host.config.thresholds;
+    let replicas = kv.replicas.all().into_iter().map(|handle| {
         let load = RangeLoad {
             range_id: handle.id().0,
-            bytes: bytes(shared, &handle),
+            bytes: bytes(kv, &handle),
             applied: handle.group.applied_position().0.index,
             leads: handle.leads(),
             ..RangeLoad::default()
@@ -28,7 +27,7 @@ pub(crate) fn own(shared: &Shared) -> LoadAnswer {
         (handle.id(), load)
     });
     let mut ranges: BTreeMap<_, _> = replicas.collect();
-    shared.meters.each(|id, meter| {
+    kv.meters.each(|id, meter| {
         let load = ranges.entry(id).or_default();
         (load.range_id, load.traffic) = (id.0, to_wire(&meter.traffic()));
         load.heat = match meter.verdict(thresholds) {
@@ -38,16 +37,16 @@ pub(crate) fn own(shared: &Shared) -> LoadAnswer {
             Verdict::Moving => Heat::Moving,
         } as i32;
     });
-    let keys = shared.meters.hot_keys(thresholds, KEYS_MAX).into_iter();
+    let keys = kv.meters.hot_keys(thresholds, KEYS_MAX).into_iter();
     let keys = keys.map(|(range, key, rate)| KeyLoad {
         range_id: range.0,
         key: Bytes::copy_from_slice(key.as_bytes()),
         rate,
     });
-    let unfolded = unfolded_in_all(shared);
+    let unfolded = kv.streams.unfolded_in_all();
     LoadAnswer {
-        disk_size: shared.engine.total_space().unwrap_or(0),
-        disk_free: shared.engine.free_space().unwrap_or(0),
+        disk_size: kv.host.engine.total_space().unwrap_or(0),
+        disk_free: kv.host.engine.free_space().unwrap_or(0),
         ranges: ranges.into_values().collect(),
         keys: keys.collect(),
         unfolded_writes: unfolded.count as u64,
@@ -56,13 +55,13 @@ pub(crate) fn own(shared: &Shared) -> LoadAnswer {
 }
 
 /// The bytes of a replica on disk, about. An idle one is estimated once in a period, however often `top` asks.
-pub(super) fn bytes(shared: &Shared, handle: &Replica) -> u64 {
-    let sizes = || shared.meters.sizes.lock();
+pub(super) fn bytes(kv: &Kv, handle: &Replica) -> u64 {
+    let sizes = || kv.meters.sizes.lock();
     let state = (handle.group.epoch(), handle.group.applied_position().0.index);
     let known = sizes().get(&handle.id()).copied().filter(|(at, _)| *at == state);
     known.map(|(_, bytes)| bytes).unwrap_or_else(|| {
         let rows = key::base::value_span(handle.record.keyspace, &handle.group.span());
-        let bytes = shared.engine.size_of(Column::Base, &rows);
+        let bytes = kv.host.engine.size_of(Column::Base, &rows);
         sizes().insert(handle.id(), (state, bytes));
         bytes
     })

@@ -8,9 +8,8 @@ use latitude_rpc::pb::peer::LoadAnswer;
 use latitude_types::NodeId;
 use tokio::time::timeout;
 
-use crate::cluster::liveness::{self, is_live};
 use crate::control::loads;
-use crate::shared::Shared;
+use crate::kv::Kv;
 
 /// A node that keeps a replica is asked so often. Then it leaves with the replica on its disk.
 const ASKED_MAX: u32 = 6;
@@ -26,11 +25,11 @@ impl Departures {
     }
 
     /// Asks a node that no record names whether it has closed its replicas. A silent one is not waited for.
-    pub(super) async fn is_due(&mut self, shared: &Shared, node: NodeId) -> bool {
-        let report = if shared.node().is_ok_and(|own| own == node) {
-            Some(loads::own(shared))
-        } else if is_live(shared, node) {
-            let asked = timeout(liveness::patience(shared), shared.peers().load(node));
+    pub(super) async fn is_due(&mut self, kv: &Kv, node: NodeId) -> bool {
+        let report = if kv.cluster.node().is_ok_and(|own| own == node) {
+            Some(loads::own(kv))
+        } else if kv.cluster.is_live(node) {
+            let asked = timeout(kv.cluster.liveness_timeout(), kv.cluster.peers.load(node));
             asked.await.ok().and_then(Result::ok)
         } else {
             Some(LoadAnswer::default())

@@ -10,12 +10,11 @@ use latitude_placement::plan::{Cluster, Health, Keyspace, Node, Prefer, Range};
 use latitude_placement::{Desired, PerRegion, Policy, Replicas};
 use latitude_types::{Epoch, Generation, KeyspaceId, NodeId, RangeId, ReplicaId};
 
-use crate::cluster::liveness::{is_live, silence};
+use crate::control::Control;
 use crate::control::health::{damaged_replicas, has_damaged_store};
 use crate::control::loads::Loads;
 use crate::control::move_history::now_ms;
 use crate::control::records::to_replicas;
-use crate::shared::Shared;
 
 /// A range is left alone for so long after its replicas have changed.
 const REST: Duration = Duration::from_secs(15);
@@ -23,15 +22,15 @@ const REST: Duration = Duration::from_secs(15);
 const DIVISIBLE_BYTES: u64 = 64 << 20;
 
 /// The cluster as this node sees it.
-pub(crate) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> Cluster {
-    let thresholds = shared.config.thresholds;
-    let moves = Moves::of(directory, now_ms(shared), thresholds.rest());
+pub(crate) fn cluster(control: &Control, directory: &Directory, loads: &Loads) -> Cluster {
+    let thresholds = control.host.config.thresholds;
+    let moves = Moves::of(directory, now_ms(&control.host), thresholds.rest());
     let node = |record: &NodeRecord| {
         let (disk_used, disk_size) = loads.disk(record.id);
         Node {
             region: record.region.clone(),
             zone: record.zone.clone(),
-            health: health(shared, record.id, &moves),
+            health: health(control, record.id, &moves),
             is_leaving: record.state != NodeState::Up,
             disk_used,
             disk_size,
@@ -39,11 +38,11 @@ pub(crate) fn cluster(shared: &Shared, directory: &Directory, loads: &Loads) -> 
     };
     // A range does not split while it moves, and its halves move faster.
     let splits_first = |record: &RangeRecord| {
-        shared.config.auto_split
+        control.host.config.auto_split
             && record.id != RangeId::META
             && loads.bytes(record.id) > thresholds.bytes.max(DIVISIBLE_BYTES)
     };
-    let reported = damaged_replicas(shared);
+    let reported = damaged_replicas(control);
     let range = |record: &RangeRecord| Range {
         damaged: record.held().filter(|held| is_damaged(&reported, record.id, *held)).collect(),
         keyspace: record.keyspace,
@@ -115,13 +114,13 @@ impl Moves {
     }
 }
 
-fn health(shared: &Shared, node: NodeId, moves: &Moves) -> Health {
-    match is_live(shared, node) {
+fn health(control: &Control, node: NodeId, moves: &Moves) -> Health {
+    match control.cluster.is_live(node) {
         // Its replicas never vote again, so there is nothing to wait for.
-        _ if has_damaged_store(shared, node) => Health::Dead,
+        _ if has_damaged_store(control, node) => Health::Dead,
         true if moves.replaced.contains(&node) => Health::Back,
         true => Health::Answers,
-        false if silence(shared, node) >= shared.config.replace_after => Health::Dead,
+        false if control.cluster.silence(node) >= control.host.config.replace_after => Health::Dead,
         false => Health::Silent,
     }
 }

@@ -7,51 +7,48 @@
 //! The damaged replica stays on the disk until the whole snapshot is durable. The node remains an origin of the range:
 //! it keeps its stream, so no unfolded write is lost.
 
-use std::sync::Arc;
-
 use latitude_directory::{Directory, RangeRecord};
 use latitude_types::ReplicaId;
 
 use super::expect;
-use crate::replica;
-use crate::replica::quarantine::{is_quarantined, with_remedy};
+use crate::kv::Kv;
+use crate::replica::quarantine::with_remedy;
 use crate::replica::stored::{StoredReplicas, is_kept};
-use crate::shared::Shared;
 
 /// Quarantines a replica that is not open. The node's other replicas continue.
-pub(super) fn quarantine(shared: &Shared, record: &RangeRecord, cause: &str) {
-    let reason = with_remedy(shared, cause);
+pub(super) fn quarantine(kv: &Kv, record: &RangeRecord, cause: &str) {
+    let reason = with_remedy(&kv.host, cause);
     tracing::error!(%reason, "replica quarantined: it neither votes nor serves until it is rebuilt");
-    shared.quarantined.lock().insert(record.id, reason);
-    shared.streams().cannot_open(record.id);
+    kv.replicas.quarantined.lock().insert(record.id, reason);
+    kv.streams.cannot_open(record.id);
     if record.log_only {
-        shared.streams().expect_no_streams(record.id);
+        kv.streams.expect_no_streams(record.id);
     }
 }
 
 /// Expects a snapshot for each stored replica that is to be replaced.
 pub(super) async fn prepare(
-    shared: &Arc<Shared>,
-    replicas: &StoredReplicas,
+    kv: &Kv,
+    stored: &StoredReplicas,
     directory: &Directory,
 ) -> Result<(), String> {
-    let expected = shared.registry.expected();
-    for (range, stored) in replicas.iter() {
+    let expected = kv.replicas.registry.expected();
+    for (range, held) in stored.iter() {
         let Some(record) = directory.range(range) else { continue };
-        let Some(wanted) = wanted_instead(stored, record) else { continue };
-        let may_create = may_create(wanted, stored, record);
-        let must_stop = wanted != stored || may_create && is_quarantined(shared, range);
+        let Some(wanted) = wanted_instead(held, record) else { continue };
+        let may_create = may_create(wanted, held, record);
+        let must_stop = wanted != held || may_create && kv.replicas.is_quarantined(range);
         if !must_stop || expected.iter().any(|creation| creation.range() == range) {
             continue;
         }
-        replica::close(shared, range).await;
-        if !is_quarantined(shared, range) {
+        kv.replicas.close(range).await;
+        if !kv.replicas.is_quarantined(range) {
             // It opened after a restart, or a rebuild was cancelled after it had replaced the replica.
-            let cause = format!("replica {stored} of range {range} is superseded by {wanted}");
-            quarantine(shared, record, &cause);
+            let cause = format!("replica {held} of range {range} is superseded by {wanted}");
+            quarantine(kv, record, &cause);
         }
         if may_create {
-            expect(shared, replicas, directory, wanted, record)?;
+            expect(kv, stored, directory, wanted, record)?;
         }
     }
     Ok(())
@@ -59,13 +56,13 @@ pub(super) async fn prepare(
 
 /// The replica that the record wants in the place of the stored one, which may be the same. `None`: the stored one
 /// is to be deleted.
-fn wanted_instead(stored: ReplicaId, record: &RangeRecord) -> Option<ReplicaId> {
-    let joining = record.joining().filter(|replica| replica.node == stored.node);
-    joining.or_else(|| record.replica_on(stored.node)).filter(|_| is_kept(stored, record))
+fn wanted_instead(held: ReplicaId, record: &RangeRecord) -> Option<ReplicaId> {
+    let joining = record.joining().filter(|replica| replica.node == held.node);
+    joining.or_else(|| record.replica_on(held.node)).filter(|_| is_kept(held, record))
 }
 
 /// A voter never returns under an id that it has used, because it has forgotten its votes. A leaving replica does not
 /// vote, and must run once more to seal its origin.
-fn may_create(wanted: ReplicaId, stored: ReplicaId, record: &RangeRecord) -> bool {
-    wanted.generation > stored.generation || record.leaving().contains(&wanted)
+fn may_create(wanted: ReplicaId, held: ReplicaId, record: &RangeRecord) -> bool {
+    wanted.generation > held.generation || record.leaving().contains(&wanted)
 }

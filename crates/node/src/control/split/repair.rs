@@ -13,10 +13,10 @@ use latitude_directory::Directory;
 use latitude_types::{Epoch, RangeId, ReplicaId};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::cluster::liveness::is_live;
+use crate::cluster::Cluster;
+use crate::kv::Kv;
 use crate::replica::handle::Replica;
 use crate::replica::quiescence::Visits;
-use crate::shared::Shared;
 
 /// How often the replicas are checked. Work begins when two checks in a row find it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ enum Lack {
 }
 
 /// Repairs for as long as the node runs.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn keep(kv: Arc<Kv>) {
     let mut visits = Visits::default();
     let mut suspected: BTreeSet<(RangeId, Lack)> = BTreeSet::new();
     let (mut under_way, mut done) = (BTreeSet::new(), BTreeSet::new());
@@ -39,7 +39,6 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         tokio::select! {
             biased;
-            () = shared.stop.cancelled() => return,
             Some((work, is_done)) = working.next(), if !working.is_empty() => {
                 under_way.remove(&work);
                 if is_done {
@@ -49,20 +48,20 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             }
             () = sleep_until(next) => next = Instant::now() + LOOK_EVERY,
         }
-        let directory = shared.catalog.current();
+        let directory = kv.cluster.catalog.current();
         if !directory.has_splits() {
             continue;
         }
         let before = std::mem::take(&mut suspected);
-        for handle in visits.next(&shared) {
-            for lack in lacks(&shared, &directory, &handle) {
+        for handle in visits.next(&kv.replicas) {
+            for lack in lacks(&kv.cluster, &directory, &handle) {
                 let work = (handle.id(), lack);
                 suspected.insert(work);
                 handle.group.wake();
                 if before.contains(&work) && !done.contains(&work) && under_way.insert(work) {
-                    let (shared, handle) = (&shared, handle.clone());
+                    let (kv, handle) = (&kv, handle.clone());
                     working.push(async move {
-                        let repaired = Box::pin(repair(shared, &handle, lack)).await;
+                        let repaired = Box::pin(repair(kv, &handle, lack)).await;
                         let log = |why: &String| tracing::debug!(?work, %why, "a split is not finished yet");
                         (work, repaired.inspect_err(log).is_ok())
                     });
@@ -74,7 +73,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 }
 
 /// What a range may lack, as this replica sees it.
-fn lacks(shared: &Shared, directory: &Directory, handle: &Replica) -> Vec<Lack> {
+fn lacks(cluster: &Cluster, directory: &Directory, handle: &Replica) -> Vec<Lack> {
     if handle.group.epoch() == Epoch(1) {
         return Vec::new();
     }
@@ -83,7 +82,7 @@ fn lacks(shared: &Shared, directory: &Directory, handle: &Replica) -> Vec<Lack> 
         return if is_dropped { Vec::new() } else { vec![Lack::Record] };
     };
     let (own, leadership) = (handle.group.replica(), handle.group.leadership());
-    let is_other = |replica: &ReplicaId| *replica != own && is_live(shared, replica.node);
+    let is_other = |replica: &ReplicaId| *replica != own && cluster.is_live(replica.node);
     if leadership.leader.as_ref().is_some_and(is_other) {
         return Vec::new();
     }
@@ -94,16 +93,16 @@ fn lacks(shared: &Shared, directory: &Directory, handle: &Replica) -> Vec<Lack> 
     unheard.filter(is_other).filter(is_member).map(Lack::Replica).collect()
 }
 
-async fn repair(shared: &Arc<Shared>, handle: &Replica, lack: Lack) -> Result<(), String> {
+async fn repair(kv: &Kv, handle: &Replica, lack: Lack) -> Result<(), String> {
     let member = match lack {
         Lack::Record => {
-            return super::write_record(shared, &handle.record)
+            return super::write_record(kv, &handle.record)
                 .await
                 .map_err(|error| error.to_string());
         }
         Lack::Replica(member) => member,
     };
-    let answer = timeout(ANSWER_WITHIN, shared.peers().ask_member(member, handle.id())).await;
+    let answer = timeout(ANSWER_WITHIN, kv.cluster.peers.ask_member(member, handle.id())).await;
     if answer.map_err(|error| error.to_string())?.map_err(|error| error.0)?.exists {
         return Ok(());
     }

@@ -44,7 +44,7 @@ impl Serving<'_> {
         let span = self.request.span();
         // Before the look: what arrives after it is not in the answer.
         let covers_session = self.is_full() && self.is_met_here();
-        let shown = self.shared.streams().eventual_look(self.handle.id(), &span);
+        let shown = self.kv.streams.eventual_look(self.handle.id(), &span);
         let standing = Standing::Eventual;
         self.answer_with(shown, age, Proven { standing, covers_session, ..by_watermarks() })
     }
@@ -63,7 +63,7 @@ impl Serving<'_> {
             self.own_origin(Instant::now()).await?;
         }
         let span = self.request.span();
-        let here = self.shared.streams();
+        let here = &self.kv.streams;
         let shown_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
             _ => OriginTimestamps::default(),
@@ -77,15 +77,15 @@ impl Serving<'_> {
     pub(crate) async fn causes_met(&self) -> Result<(), Error> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
-            let mut logs = unmet_logs(self.shared, session.past());
-            logs.extend(behind_told(self.shared));
+            let mut logs = unmet_logs(&self.kv.replicas, session.past());
+            logs.extend(behind_told(&self.kv.streams, &self.kv.replicas));
             if !logs.is_empty() {
                 return Some(Unmet::Logs(logs));
             }
             for (range, ..) in &session.past().log {
-                self.shared.range(*range).iter().for_each(|handle| self.know_origins(handle));
+                self.kv.replicas.get(*range).iter().for_each(|handle| self.know_origins(handle));
             }
-            let unseen = self.shared.streams().unreadable(None, &session.past().seen);
+            let unseen = self.kv.streams.unreadable(None, &session.past().seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))
         };
         self.wait_until_met(unmet).await
@@ -96,7 +96,7 @@ impl Serving<'_> {
     fn unmet_in_range(&self, session: Option<&Token>) -> Option<Unmet> {
         let past = session.filter(|_| !InjectedBug::SeenIgnored.is_on())?.past();
         self.unmet_logs_of_range(past).or_else(|| {
-            let unseen = self.shared.streams().unreadable(Some(self.handle.id()), &past.seen);
+            let unseen = self.kv.streams.unreadable(Some(self.handle.id()), &past.seen);
             unseen.map(|unseen| Unmet::Stream(unseen.origin))
         })
     }
@@ -106,9 +106,9 @@ impl Serving<'_> {
         let handle = self.handle;
 
         // The log first: it says which origins there are (pitfall 12).
-        let mut demand = demand_of(self.shared, handle, past);
+        let mut demand = demand_of(&self.kv.replicas, handle, past);
         // And what the session need not say.
-        demand.own = demand.own.max(self.shared.streams().log_told(handle.id()));
+        demand.own = demand.own.max(self.kv.streams.log_told(handle.id()));
         if !has_logs(handle, demand) {
             return Some(Unmet::Logs(vec![handle.clone()]));
         }
@@ -122,7 +122,7 @@ impl Serving<'_> {
         let Some(session) = &self.request.session else { return Ok(()) };
         let unmet = || {
             self.unmet_logs_of_range(session.past()).or_else(|| {
-                let lacked = self.shared.streams().lacked(self.handle.id(), session.own());
+                let lacked = self.kv.streams.lacked(self.handle.id(), session.own());
                 lacked.map(Unmet::Stream)
             })
         };
@@ -132,7 +132,7 @@ impl Serving<'_> {
     /// The origins that the applied log of a range has admitted, before anything is concluded from who they are.
     pub(crate) fn know_origins(&self, handle: &Replica) {
         let origins = Arc::clone(&handle.group.origins().borrow());
-        self.shared.streams().folded(handle.id(), &origins);
+        self.kv.streams.folded(handle.id(), &origins);
     }
 
     /// Whether everything the session follows can be read of this range here, now.
@@ -145,7 +145,7 @@ impl Serving<'_> {
         let mut asked: Option<NodeId> = None;
         loop {
             // Before the look: what changes after it is noticed.
-            let mut changes = self.shared.streams().changes();
+            let mut changes = self.kv.streams.changes();
             let Some(lack) = unmet() else { return Ok(()) };
             match &lack {
                 Unmet::Stream(_) => Mark::WaitsForStream.hit(),
@@ -154,17 +154,17 @@ impl Serving<'_> {
             match &lack {
                 Unmet::Stream(origin) => {
                     if asked != Some(*origin) {
-                        self.shared.nudge(*origin);
+                        self.kv.streams.nudge(&self.kv.cluster, *origin);
                         asked = Some(*origin);
                     }
                     if timeout_at(give_up, changes.changed()).await.is_err() {
                         return Err(self.causes_missing(&lack));
                     }
-                    self.shared.show_what_may_be();
+                    self.kv.streams.show_what_may_be(&self.kv.replicas);
                 }
                 Unmet::Logs(ranges) => {
                     let has_no_quorum =
-                        |handle: &Replica| quorum::missing(self.shared, handle).is_some();
+                        |handle: &Replica| quorum::missing(&self.kv.cluster, handle).is_some();
                     if self.request.may_fall_back() && ranges.iter().any(has_no_quorum) {
                         return Err(self.causes_missing(&lack));
                     }
@@ -228,7 +228,7 @@ impl Serving<'_> {
         if *own == OriginTimestamps::default() {
             return None;
         }
-        self.shared.streams().own_unfolded(
+        self.kv.streams.own_unfolded(
             self.handle.id(),
             &reader.meta().span,
             &reader.meta().origins,

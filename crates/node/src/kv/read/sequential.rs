@@ -17,8 +17,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{CommitTimestamp, Error, Reason};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::liveness::is_live;
-use crate::kv::read::Proven;
+use super::Proven;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::replica::proposer::not_leader;
 
@@ -52,7 +51,7 @@ impl Serving<'_> {
             };
             if !waited {
                 waited = true;
-                self.shared.metrics.observe_sequential_wait();
+                self.kv.host.metrics.observe_sequential_wait();
             }
             if self.handle.group.leadership().token.is_some() {
                 // The leader knows all there is once it has applied what it has given; and a quorum's word
@@ -96,7 +95,7 @@ impl Serving<'_> {
     fn may_do_without(&self, lack: &Lack, give_up: Instant) -> bool {
         let is_led = || {
             let leader = self.handle.group.leadership().leader;
-            leader.is_some_and(|leader| is_live(self.shared, leader.node))
+            leader.is_some_and(|leader| self.kv.cluster.is_live(leader.node))
                 && self.missing_quorum().is_none()
         };
         self.request.session_is_ours
@@ -128,13 +127,13 @@ impl Serving<'_> {
         let mut reader = base.reader().map_err(internal)?;
         if InjectedBug::TwoSnapshots.is_on() {
             sleep(Duration::from_millis(5)).await;
-            let later = self.shared.engine.snapshot();
+            let later = self.kv.host.engine.snapshot();
             reader.stand_where(&*later).map_err(internal)?;
         }
         let last_stamp = reader.meta().last_stamp;
-        let clock = self.shared.clock.hybrid();
-        let in_step = !self.shared.peers().is_unsynced();
-        let now = self.shared.started.elapsed();
+        let clock = self.kv.host.clock.hybrid();
+        let in_step = !self.kv.cluster.peers.is_unsynced();
+        let now = self.kv.host.started.elapsed();
         // What keeps a bound is the question alone. Where there was none, clocks may tell the receipt more.
         let age = closed.map(|closed| closed.age(now));
         let max_offset = in_step.then(|| clock.max_offset());

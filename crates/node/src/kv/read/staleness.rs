@@ -63,7 +63,7 @@ impl Serving<'_> {
                 return Err(self.too_old(&self.age(shown), most));
             }
             let asked = Instant::now();
-            let round_trip = self.shared.peers().round_trip_max();
+            let round_trip = self.kv.cluster.peers.round_trip_max();
             let again = asked + ASK_AGAIN + 3 * round_trip;
             // An error of either shows in what is known after.
             let refreshed = join(self.refresh_base(), self.refresh_streams(shown, asked));
@@ -86,8 +86,8 @@ impl Serving<'_> {
         // One that is admitted up to there may have taken what is older than the base, and is to be asked.
         self.know_origins(self.handle);
         let closed = self.handle.closing.reached(applied);
-        let base = closed.map(|closed| closed.age(self.shared.started.elapsed()));
-        let streams = self.shared.streams().as_of(self.handle.id(), shown);
+        let base = closed.map(|closed| closed.age(self.kv.host.started.elapsed()));
+        let streams = self.kv.streams.as_of(self.handle.id(), shown);
         let streams = streams.map(|(origin, as_of)| (origin, as_of.map(|at| at.elapsed())));
         Age { base, streams }
     }
@@ -101,9 +101,9 @@ impl Serving<'_> {
 
     /// Waits until every origin's stream is known as of `since` or later.
     async fn refresh_streams(&self, shown: bool, since: Instant) {
-        let streams = self.shared.streams();
+        let streams = &self.kv.streams;
         for origin in streams.origins_of(self.handle.id()) {
-            self.shared.nudge(origin);
+            self.kv.streams.nudge(&self.kv.cluster, origin);
         }
         loop {
             // Before the look: what changes after it is noticed.
@@ -115,7 +115,7 @@ impl Serving<'_> {
             if changes.changed().await.is_err() {
                 return;
             }
-            self.shared.show_what_may_be();
+            self.kv.streams.show_what_may_be(&self.kv.replicas);
         }
     }
 

@@ -9,18 +9,18 @@ use latitude_types::{Error, Kind, NodeId, Reason};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::Cluster;
 use crate::kv::meters;
-use crate::shared::Shared;
 
 /// Has another node serve a command, if it can.
 pub(super) async fn forward(
-    shared: &Shared,
+    cluster: &Cluster,
     target: NodeId,
     command: &v1::Command,
     deadline: Instant,
     patience: Duration,
 ) -> Result<v1::Reply, Error> {
-    let passed = passed_to(shared, target, command, deadline, patience).await;
+    let passed = passed_to(cluster, target, command, deadline, patience).await;
     let reply = passed.inspect_err(|error| {
         Mark::PassedOnInVain.hit();
         tracing::debug!(%target, %error, "a command could not be passed on");
@@ -29,13 +29,13 @@ pub(super) async fn forward(
         Some(v1::reply::Result::Error(wire)) => {
             let error = Error::from_wire(wire)?;
             if error.kind() == Kind::Redirect {
-                shared.catalog.is_behind();
+                cluster.catalog.is_behind();
             }
             Err(error)
         }
         _ => {
             Mark::PassedOn.hit();
-            shared.metrics.observe_passed_on();
+            cluster.host.metrics.observe_passed_on();
             Ok(reply)
         }
     }
@@ -43,7 +43,7 @@ pub(super) async fn forward(
 
 /// What another node says to a command. An error says that the node was not heard.
 pub(super) async fn passed_to(
-    shared: &Shared,
+    cluster: &Cluster,
     target: NodeId,
     command: &v1::Command,
     deadline: Instant,
@@ -53,12 +53,12 @@ pub(super) async fn passed_to(
     let left = deadline.saturating_duration_since(now);
     let command = v1::Command {
         no_forward: true,
-        region: meters::region_of(shared, &command.region, command.no_forward).into(),
+        region: meters::region_of(&cluster.host, &command.region, command.no_forward).into(),
         timeout_ms: (left.as_millis() as u32).max(1),
         ..command.clone()
     };
-    let mut client = shared
-        .peers()
+    let mut client = cluster
+        .peers
         .client(target)
         .map_err(|error| Error::new(Reason::Unreachable, error.to_string()))?;
     let call = client.forward(peer::ForwardRequest { command: command.encode_to_vec().into() });

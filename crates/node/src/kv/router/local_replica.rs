@@ -1,7 +1,6 @@
 //! Finds the replica of this node that has a request's keys. The bases here and the directory learn of a split at
 //! different times, and the bases decide.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use latitude_directory::RangeRecord;
@@ -10,29 +9,29 @@ use latitude_types::{Error, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use super::next_leader;
+use crate::kv::Kv;
 use crate::kv::request::Request;
 use crate::kv::serve::{self, Answer};
 use crate::replica::handle::Replica;
-use crate::shared::Shared;
 
 /// How long a request waits for the child of a split to open.
 const OPENED_WITHIN: Duration = Duration::from_millis(200);
 
 /// The replica to ask for a request that the directory routes to `record`.
-pub(super) fn replica(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<Replica> {
-    match shared.range(record.id) {
+pub(super) fn replica(kv: &Kv, record: &RangeRecord, request: &Request) -> Option<Replica> {
+    match kv.replicas.get(record.id) {
         Some(named) if has_keys(&named, request) => Some(named),
-        Some(parent) => by_keys(shared, record, request).or(Some(parent)),
+        Some(parent) => by_keys(kv, record, request).or(Some(parent)),
         // A parent that lags still serves the local levels. Its leader is of no use to the others.
-        None => by_keys(shared, record, request).filter(|found| {
+        None => by_keys(kv, record, request).filter(|found| {
             found.group.epoch() > record.epoch || !request.plan.level.writes_through_log()
         }),
     }
 }
 
-fn by_keys(shared: &Shared, record: &RangeRecord, request: &Request) -> Option<Replica> {
-    let range = shared.streams().range_at(record.keyspace, request.routing_key())?;
-    shared.range(range).filter(|handle| has_keys(handle, request))
+fn by_keys(kv: &Kv, record: &RangeRecord, request: &Request) -> Option<Replica> {
+    let range = kv.streams.range_at(record.keyspace, request.routing_key())?;
+    kv.replicas.get(range).filter(|handle| has_keys(handle, request))
 }
 
 fn has_keys(handle: &Replica, request: &Request) -> bool {
@@ -52,7 +51,7 @@ pub(super) fn check_route(record: &RangeRecord, request: &Request) -> Result<(),
 
 /// Serves a request from a replica, or from its child if it splits first. A write keeps its id.
 pub(super) async fn serve(
-    shared: &Arc<Shared>,
+    kv: &Kv,
     handle: &Replica,
     request: &Request,
     started: Instant,
@@ -62,7 +61,7 @@ pub(super) async fn serve(
     loop {
         if !has_keys(&handle, request) {
             Mark::RequestFollowsSplit.hit();
-            let child = shared.registry.wait_for(|| by_keys(shared, &handle.record, request));
+            let child = kv.replicas.registry.wait_for(|| by_keys(kv, &handle.record, request));
             let until = request.deadline.min(Instant::now() + OPENED_WITHIN);
             handle = timeout_at(until, child).await.map_err(|_| {
                 let message = format!(
@@ -72,7 +71,7 @@ pub(super) async fn serve(
                 Error::new(Reason::ReplicaBehind, message)
             })?;
         }
-        match serve::serve(shared, &handle, request, started).await {
+        match serve::serve(kv, &handle, request, started).await {
             Err(error) if error.reason == Reason::RangeMoved => {
                 // The base has a split a moment before it is published.
                 let mut origins = handle.group.origins();

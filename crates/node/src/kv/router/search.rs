@@ -18,12 +18,11 @@ use latitude_range::OriginState;
 use latitude_types::{Error, Kind, NodeId, Outcome, Reason};
 use tokio::time::Instant;
 
-use crate::cluster::liveness::{self, is_live, is_mute};
+use crate::cluster::Cluster;
 use crate::kv::quorum;
 use crate::kv::request::Request;
 use crate::kv::serve::give_up_at;
 use crate::replica::handle::{Replica, no_quorum};
-use crate::shared::Shared;
 
 /// Pause before all are asked again: doubles up to the last.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(200));
@@ -49,7 +48,7 @@ pub(super) enum Next {
 
 /// One search.
 pub(super) struct Search<'a> {
-    shared: &'a Shared,
+    cluster: &'a Cluster,
     request: &'a Request,
     began: Instant,
     /// Nothing is begun after this.
@@ -74,12 +73,12 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(shared: &'a Shared, request: &'a Request, started: Instant) -> Self {
+    pub(super) fn new(cluster: &'a Cluster, request: &'a Request, started: Instant) -> Self {
         Self {
-            shared,
+            cluster,
             request,
             began: Instant::now(),
-            until: give_up_at(shared, request.deadline, started),
+            until: give_up_at(cluster, request.deadline, started),
             at: None,
             asked: BTreeSet::new(),
             named: None,
@@ -99,7 +98,7 @@ impl<'a> Search<'a> {
 
     /// How long the node that is asked may be silent.
     pub(super) fn patience(&self) -> Duration {
-        let round_trip = self.at.and_then(|node| self.shared.peers().state(node).round_trip);
+        let round_trip = self.at.and_then(|node| self.cluster.peers.state(node).round_trip);
         let patience = (round_trip.unwrap_or_default() * 4 + PATIENCE_WORK).max(PATIENCE_MIN);
         patience * 2u32.pow(self.silent.min(PATIENCE_DOUBLINGS_MAX))
     }
@@ -112,7 +111,7 @@ impl<'a> Search<'a> {
         if std::mem::take(&mut self.rests) {
             return self.pause(record);
         }
-        let own = self.shared.node().ok();
+        let own = self.cluster.node().ok();
         let may_serve = |node: &NodeId| Some(*node) != own || here.is_some();
         let named = self.named.take().filter(|node| self.is_left(*node)).filter(may_serve);
         let own_turn = own.filter(|node| here.is_some() && self.is_left(*node));
@@ -163,7 +162,7 @@ impl<'a> Search<'a> {
 
     /// Whether a node is still to be asked in this round, and may answer.
     fn is_left(&self, node: NodeId) -> bool {
-        !self.asked.contains(&node) && is_live(self.shared, node) && !is_mute(self.shared, node)
+        !self.asked.contains(&node) && self.cluster.is_live(node) && !self.cluster.is_mute(node)
     }
 
     /// Whether only the range's leader can serve it.
@@ -192,11 +191,11 @@ impl<'a> Search<'a> {
             Some(handle) => active_origins(handle),
             None => record.replicas().map(|replica| replica.node).collect(),
         };
-        let own = self.shared.node().ok();
+        let own = self.cluster.node().ok();
         let leads = record.voters.first().map(|first| first.node).filter(|_| self.wants_leader());
         let left = nodes.into_iter().filter(|node| Some(*node) != own && self.is_left(*node));
         left.min_by_key(|node| {
-            let round_trip = self.shared.peers().state(*node).round_trip;
+            let round_trip = self.cluster.peers.state(*node).round_trip;
             (Some(*node) != leads, round_trip.unwrap_or(Duration::MAX))
         })
     }
@@ -209,8 +208,8 @@ impl<'a> Search<'a> {
         let gives_way = self.request.may_fall_back() && self.pauses >= PAUSES_BEFORE_GIVING_WAY;
         // In a minority no other answer will come. Of whom a node that has just started has not heard yet, it will
         // soon.
-        let heard_out = self.began.elapsed() >= liveness::patience(self.shared);
-        let silent = liveness::silent(self.shared, &record.voters);
+        let heard_out = self.began.elapsed() >= self.cluster.liveness_timeout();
+        let silent = self.cluster.silent_nodes(&record.voters);
         let is_minority = silent.len() * 2 >= record.voters.len();
         if self.wants_leader() && heard_out && is_minority {
             return Next::GiveUp(self.sealed(no_quorum(record.id, record.voters.len(), silent)));
@@ -227,7 +226,7 @@ impl<'a> Search<'a> {
     /// The error of a request for which another round is useless, because the range has no quorum.
     fn refusal_without_quorum(&self, record: &RangeRecord) -> Option<Error> {
         let falls_back = self.request.may_fall_back();
-        let missing = quorum::missing_by_record(self.shared, record);
+        let missing = quorum::missing_by_record(self.cluster, record);
         if self.wants_leader() {
             // The report of one node is enough for a fallback, but not for an error: an election may be due.
             return missing.or_else(|| self.no_quorum.clone().filter(|_| falls_back));

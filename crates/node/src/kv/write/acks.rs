@@ -36,7 +36,7 @@ impl Serving<'_> {
     ) -> Result<Vec<NodeId>, Error> {
         let wanted = self.request.ack_replicas;
         let patience = self.give_up_at();
-        let mut told = self.shared.streams().told();
+        let mut told = self.kv.streams.told();
         loop {
             let holding = holders();
             if holding.len() >= wanted {

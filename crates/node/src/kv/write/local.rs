@@ -13,7 +13,6 @@ use latitude_types::{
 use tokio::time::Instant;
 
 use super::{ends_what_it_saw, may_write, result_of};
-use crate::cluster::liveness::is_live;
 use crate::host::clock::in_time;
 use crate::kv::serve::{Answer, Serving, internal};
 use crate::kv::write_ids::OwnId;
@@ -55,16 +54,16 @@ impl Found {
 
 impl Serving<'_> {
     pub(crate) async fn local_write(&self) -> Result<Answer, Error> {
-        let Self { shared, handle, request, .. } = *self;
+        let Self { kv, handle, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));
         };
-        may_write(shared, handle.id(), op)?;
+        may_write(&kv.cluster, handle.id(), op)?;
         self.check_ack_replicas()?;
         let own_id = match request.id {
             Some(_) => None,
             None => {
-                let made = OwnId::make(shared, OperationKind::Local);
+                let made = OwnId::make(kv, OperationKind::Local);
                 Some(in_time(self.give_up_at(), made).await?)
             }
         };
@@ -78,8 +77,8 @@ impl Serving<'_> {
         // What a context names was born before it was read.
         let births = context.iter().map(|named| named.birth);
         let admitted = async {
-            shared.clock.admit(births.fold(id.birth, Timestamp::max)).await?;
-            shared.clock.merge(origin.admitted.time).await
+            kv.host.clock.admit(births.fold(id.birth, Timestamp::max)).await?;
+            kv.host.clock.merge(origin.admitted.time).await
         };
         in_time(self.give_up_at(), admitted).await?;
         let is_causal = request.plan.level == Level::Causal;
@@ -105,29 +104,26 @@ impl Serving<'_> {
             named,
             past: if is_causal { self.past() } else { Dependencies::default() },
         };
-        if id.expires_at() < shared.clock.hybrid().peek() {
+        if id.expires_at() < kv.host.clock.hybrid().peek() {
             return Err(latitude_range::Refusal::IdExpired.into_error());
         }
         if request.ack_replicas > 1 {
-            shared.streams().note_awaited();
+            kv.streams.note_awaited();
         }
         let taken = match in_base {
             // Folded already: every node with the base has it.
             true => None,
-            false => Some(shared.streams().write(draft).await?),
+            false => Some(kv.streams.write(draft).await?),
         };
         let durable_on = match taken {
             Some(taken) => {
                 let (node, position) = taken.delta;
-                let holders = || {
-                    shared.streams().holders(handle.record.keyspace, key.as_bytes(), node, position)
-                };
+                let holders =
+                    || kv.streams.holders(handle.record.keyspace, key.as_bytes(), node, position);
                 self.on_enough_disks(holders).await?
             }
             // A node that has applied as much of the log as is applied here has it.
-            None => {
-                self.on_enough_disks(|| shared.streams().have_applied(handle.id(), base)).await?
-            }
+            None => self.on_enough_disks(|| kv.streams.have_applied(handle.id(), base)).await?,
         };
         let version = WriteTime::of_local_write(&id);
         let mut receipt = self.receipt();
@@ -175,7 +171,7 @@ impl Serving<'_> {
         context: &[OperationId],
         id: &OperationId,
     ) -> Result<Found, Error> {
-        let Self { shared, handle, request, .. } = *self;
+        let Self { kv, handle, request, .. } = *self;
         // Only a full receipt tells whether another write wins.
         if !self.is_full()
             && let Some(base) = handle.group.summary()
@@ -186,11 +182,11 @@ impl Serving<'_> {
         let span = KeySpan::of_key(key);
         // It ends what a read of its level shows here.
         let shown = match request.plan.level == Level::Causal {
-            true => shared.streams().causal_look(handle.id(), &span),
-            false => shared.streams().eventual_look(handle.id(), &span),
+            true => kv.streams.causal_look(handle.id(), &span),
+            false => kv.streams.eventual_look(handle.id(), &span),
         };
         // Before the look at the base: what is not here any more then is there.
-        let in_overlay = shared.streams().holds(handle.id(), id);
+        let in_overlay = kv.streams.holds(handle.id(), id);
         let snapshot = handle.group.base(Some(key));
         let reader = snapshot.reader().map_err(internal)?;
         let (epoch, value_type) = (reader.meta().epoch, reader.meta().value_type);
@@ -237,7 +233,7 @@ impl Serving<'_> {
     /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:
     /// then that may take long, and clients use another origin.
     pub(crate) async fn own_origin(&self, patience: Instant) -> Result<Origin, Error> {
-        let node = self.shared.node()?;
+        let node = self.kv.cluster.node()?;
         let mut origins = self.handle.group.origins();
         loop {
             let found =
@@ -276,7 +272,7 @@ impl Serving<'_> {
     /// Whether another node that answers takes local writes of the range.
     fn another_is_active(&self, origins: &[Origin]) -> bool {
         let is_active = |origin: &Origin| origin.state == OriginState::Active;
-        origins.iter().any(|origin| is_active(origin) && is_live(self.shared, origin.node))
+        origins.iter().any(|origin| is_active(origin) && self.kv.cluster.is_live(origin.node))
     }
 }
 

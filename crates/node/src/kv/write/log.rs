@@ -25,16 +25,16 @@ const UNANSWERED_MAX: u64 = 1 << 16;
 
 impl Serving<'_> {
     pub(crate) async fn write(&self) -> Result<Answer, Error> {
-        let Self { shared, handle, request, .. } = *self;
+        let Self { kv, handle, request, .. } = *self;
         let Some((key, op, context)) = request.operation.as_write() else {
             return Err(Error::new(Reason::Internal, "a read was planned as a write"));
         };
-        may_write(shared, handle.id(), op)?;
+        may_write(&kv.cluster, handle.id(), op)?;
         self.check_ack_replicas()?;
         let own_id = match request.id {
             Some(_) => None,
             None => {
-                let made = OwnId::make(shared, OperationKind::Log);
+                let made = OwnId::make(kv, OperationKind::Log);
                 Some(in_time(self.give_up_at(), made).await?)
             }
         };
@@ -55,14 +55,14 @@ impl Serving<'_> {
         }
         // What a context names was born before it was read.
         let births = context.iter().map(|named| named.birth);
-        let admitted = shared.clock.admit(births.fold(id.birth, Timestamp::max));
+        let admitted = kv.host.clock.admit(births.fold(id.birth, Timestamp::max));
         in_time(self.give_up_at(), admitted).await?;
         let mut need =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
         if let Some(session) =
             request.session.as_ref().filter(|_| ends_what_it_saw(handle.record.value_type, op))
         {
-            need.join(&shared.streams().all_it_may_have_seen(&session.past().seen));
+            need.join(&kv.streams.all_it_may_have_seen(&session.past().seen));
             let origins = Arc::clone(&handle.group.origins().borrow());
             let own = handle.group.replica().node;
             if handle.has_streams() && !origins.iter().any(|origin| origin.node == own) {
@@ -133,7 +133,7 @@ impl Serving<'_> {
 
     /// What the key's row follows now.
     fn row_past(&self, key: &Key) -> Result<Dependencies, Error> {
-        let snapshot = self.shared.engine.snapshot();
+        let snapshot = self.kv.host.engine.snapshot();
         let reader = Reader::new(self.handle.id(), &*snapshot).map_err(internal)?;
         let mut past = reader.meta().gc_past.clone();
         reader.get(key).map_err(internal)?.iter().for_each(|row| past.join(&row.past));
