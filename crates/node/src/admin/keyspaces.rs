@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use self::placement::{nodes_with_load, place_on_live};
 use crate::cluster::Cluster;
 use crate::control::records::first_generation;
-use crate::kv::meta::{self, allocate, put_if_absent};
+use crate::kv::meta::{self, allocate};
 use crate::kv::probe::wait_until_served;
 use crate::kv::{Kv, lookup, values};
 
@@ -80,13 +80,9 @@ pub(crate) async fn create_keyspace(
             change: Change::default(),
         });
     }
-    try_join_all(
-        ranges.iter().map(|range| {
-            put_if_absent(kv, directory_key::range(range.id), range.encode(), deadline)
-        }),
-    )
-    .await
-    .map_err(nothing_yet)?;
+    try_join_all(ranges.iter().map(|range| meta::insert_range(kv, range, deadline)))
+        .await
+        .map_err(nothing_yet)?;
     let record = KeyspaceRecord {
         id: keyspace,
         name: request.name.clone(),
@@ -141,8 +137,7 @@ pub(crate) async fn alter_keyspace(
         place(&nodes_with_load(&kv.cluster), &policy, &per_region(&changed.learners)?, 1)?;
     }
     if changed != **known {
-        let key = directory_key::keyspace(&known.name);
-        meta::swap(kv, &key, Some(known.encode()), changed.encode()).await?;
+        meta::replace(kv, Some(&**known), &changed).await?;
     }
     let status = prefer::set(kv, &changed, request.prefer, request.follow_readers).await;
     let status = status.map_err(|error| done_but("the keyspace may be changed in part", error))?;
@@ -165,30 +160,20 @@ pub(crate) async fn drop_keyspace(
         ranges: Vec::new(),
         ..KeyspaceRecord::clone(keyspace)
     };
-    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-        key: Bytes::copy_from_slice(directory_key::keyspace(&keyspace.name).as_bytes()),
-        expected: Some(v1::compare_and_set::Expected::Value(keyspace.encode().into())),
-        new_value: Some(dropped.encode().into()),
-    });
-    match meta::execute_meta(kv, swap, deadline).await?.result {
-        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => {}
-        _ => {
-            return Err(Error::new(
-                Reason::KeyspaceChanged,
-                "the keyspace was changed concurrently: look again",
-            ));
-        }
+    if !meta::compare_and_set(kv, &dropped.key(), Some(keyspace.row()), dropped.row(), deadline)
+        .await?
+    {
+        let message = "the keyspace was changed concurrently: look again";
+        return Err(Error::new(Reason::KeyspaceChanged, message));
     }
-    // Their records are of no more use; what is left of them is garbage, not data.
-    try_join_all(directory.ranges_in(keyspace.id, &KeySpan::all()).map(|range| {
-        let key = Bytes::copy_from_slice(directory_key::range(range.id).as_bytes());
-        let delete = v1::Delete { key, ..v1::Delete::default() };
-        meta::execute_meta(kv, v1::command::Operation::Delete(delete), deadline)
-    }))
-    .await
-    .map_err(|error| {
-        done_but("the keyspace is dropped, and not all of its records are removed", error)
-    })?;
+    // Range records that remain after a failure are garbage, not data.
+    let keys: Vec<_> = directory
+        .ranges_in(keyspace.id, &KeySpan::all())
+        .map(|range| directory_key::range(range.id))
+        .collect();
+    try_join_all(keys.iter().map(|key| meta::delete_by(kv, key, deadline))).await.map_err(
+        |error| done_but("the keyspace is dropped, and not all of its records are removed", error),
+    )?;
     prefer::forget(kv, keyspace.id).await;
     Ok(v1::DropKeyspaceReply { keyspace_id: keyspace.id.0 })
 }
@@ -223,29 +208,21 @@ pub(super) fn keyspace_status(cluster: &Cluster, record: &KeyspaceRecord) -> v1:
 
 /// Writes a keyspace's record, unless one of that name is in use.
 async fn publish(kv: &Kv, record: &KeyspaceRecord, deadline: Instant) -> Result<(), Error> {
-    let key = directory_key::keyspace(&record.name);
-    if put_if_absent(kv, key.clone(), record.encode(), deadline).await? {
+    if meta::insert(kv, record, deadline).await? {
         return Ok(());
     }
-    // The name was used before; it may be taken if that keyspace was dropped.
-    let wire_key = Bytes::copy_from_slice(key.as_bytes());
-    let get = v1::command::Operation::Get(v1::Get { key: wire_key.clone() });
-    let Some(v1::reply::Result::Get(found)) = meta::execute_meta(kv, get, deadline).await?.result
-    else {
-        return Err(Error::new(Reason::Internal, "the meta range answered something else"));
+    // The name of a dropped keyspace can be used again.
+    let is_dropped = |row: &Bytes| {
+        KeyspaceRecord::decode(row).is_ok_and(|old| old.state == KeyspaceState::Dropped)
     };
-    let old = found.value.ok_or_else(|| exists(&record.name))?;
-    let dropped = KeyspaceRecord::decode(&old).is_ok_and(|old| old.state == KeyspaceState::Dropped);
-    if !dropped {
-        return Err(exists(&record.name));
-    }
-    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-        key: wire_key,
-        expected: Some(v1::compare_and_set::Expected::Value(old)),
-        new_value: Some(record.encode().into()),
-    });
-    match meta::execute_meta(kv, swap, deadline).await?.result {
-        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
+    let key = record.key();
+    match meta::get(kv, &key, deadline).await?.filter(is_dropped) {
+        Some(old)
+            if meta::compare_and_set(kv, &key, Some(old.to_vec()), record.row(), deadline)
+                .await? =>
+        {
+            Ok(())
+        }
         _ => Err(exists(&record.name)),
     }
 }

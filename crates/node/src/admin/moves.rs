@@ -15,7 +15,7 @@ use crate::control::Control;
 use crate::control::loads::Loads;
 use crate::control::move_history::{self, Why};
 use crate::kv::Kv;
-use crate::kv::meta::{newest, write_record};
+use crate::kv::meta::{self, newest};
 
 /// Begins to move a replica, and waits for the end if that is wanted.
 pub(crate) async fn move_replica(
@@ -48,7 +48,7 @@ pub(crate) async fn move_replica(
         if let Some(lost) = record.joining().filter(|new| !control.cluster.is_live(new.node)) {
             // It would wait for that node for ever.
             let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
-            write_record(&control.kv, &record, &cancelled).await?;
+            meta::replace_range(&control.kv, &record, &cancelled).await?;
             tracing::info!(%range, node = %lost.node, "a move to a silent node is taken back");
             directory = newest(&control.replicas, deadline).await?;
             record = find(&directory)?;
@@ -107,7 +107,7 @@ pub(crate) async fn cancel(
         )));
     }
     let cancelled = record.cancel().map_err(|error| invalid(error.to_string()))?;
-    write_record(kv, record, &cancelled).await?;
+    meta::replace_range(kv, record, &cancelled).await?;
     tracing::info!(%range, "a move is taken back");
     Ok(v1::CancelMoveReply {})
 }

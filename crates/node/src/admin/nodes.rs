@@ -1,10 +1,8 @@
 //! Decommissions, recommissions and forgets nodes.
 
-use std::sync::Arc;
-
-use latitude_directory::{ChangeError, Directory};
+use latitude_directory::ChangeError;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, NodeId, RangeId, Reason};
+use latitude_types::{Error, NodeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::invalid;
@@ -14,7 +12,6 @@ use crate::cluster::status::node_status;
 use crate::control::Control;
 use crate::control::health::{self, has_damaged_store};
 use crate::kv::meta;
-use crate::replica::Replicas;
 
 /// Has a node leave, stay after all, or be given up. Safe to repeat.
 pub(crate) async fn set_node(
@@ -23,7 +20,7 @@ pub(crate) async fn set_node(
 ) -> Result<v1::SetNodeReply, Error> {
     let own = control.cluster.node()?;
     let id = NodeId(request.node);
-    let directory = newest_with_quorum(&control.replicas).await?;
+    let directory = meta::newest_with_quorum(&control.replicas).await.map_err(with_remedy)?;
     let record = directory.node(id).ok_or_else(|| invalid(format!("there is no node {id}")))?;
     let (level, oldest) = control.cluster.peers.lowest_level(own);
     let changed = match request.wanted() {
@@ -60,35 +57,24 @@ pub(crate) async fn set_node(
         error => invalid(error.to_string()),
     })?;
     if changed != *record {
-        meta::write_node(&control.kv, record, &changed).await?;
+        meta::replace(&control.kv, Some(record), &changed).await?;
         tracing::info!(node = %id, state = ?changed.state, "an operator has changed a node's state");
     }
     let held = directory.replicas_on(id).count();
     Ok(v1::SetNodeReply { node: Some(node_status(&control.cluster, &changed, held)) })
 }
 
-/// The current directory. It is not waited for while most voters of the meta range are down.
-async fn newest_with_quorum(replicas: &Replicas) -> Result<Arc<Directory>, Error> {
-    if replicas.refresh_catalog().await {
-        return Ok(replicas.cluster.catalog.current());
-    }
-    let directory = replicas.cluster.catalog.current();
-    let voters = directory.range(RangeId::META).map_or(&[][..], |meta| &meta.voters[..]);
-    let is_down =
-        |node: &NodeId| replicas.cluster.silence(*node) > replicas.cluster.liveness_timeout();
-    let mut down: Vec<_> = voters.iter().map(|voter| voter.node).filter(is_down).collect();
-    if down.is_empty() || down.len() * 2 < voters.len() {
-        return meta::newest(replicas, Instant::now()).await;
-    }
-    down.sort_unstable();
-    let down: Vec<_> = down.iter().map(NodeId::to_string).collect();
+/// Adds the remedy to an error for a meta range without a quorum.
+fn with_remedy(error: Error) -> Error {
+    let Some(missing) = &error.missing_quorum else { return error };
+    let down: Vec<_> = missing.silent.iter().map(NodeId::to_string).collect();
     let message = format!(
         "no node can be forgotten or decommissioned, because the meta range has no quorum (down: {}). Restart \
          these nodes with their stores. If the stores are lost, save the surviving rows with \
          `latitude export --level eventual` and import them into a new cluster",
         down.join(", ")
     );
-    Err(Error::new(Reason::NoQuorum, message))
+    Error::new(Reason::NoQuorum, message)
 }
 
 /// Whether a node answers a ping from now on: it may have stopped a moment ago. Waits while the node counts as live.

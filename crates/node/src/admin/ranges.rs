@@ -7,7 +7,6 @@ use latitude_directory::RangeRecord;
 use latitude_rpc::error_from_status;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, NodeId, RangeId, Reason, RoutingKey};
-use tokio::time::Instant;
 
 use crate::admin::forward::{self, ask_all, passed_on};
 use crate::cluster::Cluster;
@@ -98,12 +97,7 @@ pub(crate) async fn split_range(
     passed_on: bool,
 ) -> Result<v1::SplitRangeReply, Error> {
     let at = Key::new(&request.key)?;
-    if !kv.replicas.refresh_catalog().await {
-        let meta = kv.cluster.catalog.current().range(RangeId::META).cloned();
-        meta.iter().try_for_each(|meta| check_quorum(&kv.cluster, meta))?;
-        meta::newest(&kv.replicas, Instant::now()).await?;
-    }
-    let directory = kv.cluster.catalog.current();
+    let directory = meta::newest_with_quorum(&kv.replicas).await?;
     let name = if request.keyspace.is_empty() { DEFAULT } else { &request.keyspace };
     let keyspace = directory.keyspace(name, None)?;
     let left = find_range(&directory, keyspace, RoutingKey::Below(at.as_bytes()))?;

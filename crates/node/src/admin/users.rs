@@ -203,7 +203,7 @@ pub(crate) async fn set_role(
         // A removal that did not finish has left its name with users.
         take_away(kv, &directory, &role.name).await?;
     }
-    meta::swap(kv, &key::role(&role.name), known.map(Role::encode), role.encode()).await?;
+    meta::replace(kv, known, &role).await?;
     spread(&kv.replicas).await;
     Ok(v1::SetRoleReply {})
 }
@@ -222,7 +222,7 @@ async fn write_user(kv: &Kv, known: Option<&User>, user: &User) -> Result<(), Er
     if known == Some(user) {
         return Ok(());
     }
-    meta::swap(kv, &key::user(&user.name), known.map(User::encode), user.encode()).await
+    meta::replace(kv, known, user).await
 }
 
 /// Every user and every role: the newest, if the meta range answers.

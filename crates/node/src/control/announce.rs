@@ -55,7 +55,7 @@ async fn update(kv: &Kv, node: NodeId) -> Result<(), Error> {
     let missing = || Error::new(Reason::Internal, "the meta range has no record of this node");
     let known = decode_node(&stored.ok_or_else(missing)?)?;
     match moved_here(&kv.host, &known) {
-        Some(moved) => meta::write_node(kv, &known, &moved).await,
+        Some(moved) => meta::replace(kv, Some(&known), &moved).await,
         None => Ok(()),
     }
 }

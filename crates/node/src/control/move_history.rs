@@ -3,16 +3,11 @@
 //! The node that begins a change writes its row. The leader of the meta range notes when it has ended, and drops old
 //! rows. Nothing else depends on them: see [`Move`].
 
-use bytes::Bytes;
 use latitude_directory::{Directory, Ending, Move, RangeRecord, Stage};
-use latitude_rpc::pb::v1;
-use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Error, Generation, NodeId};
-use tokio::time::Instant;
 
 use crate::host::Host;
-use crate::kv::Kv;
-use crate::kv::meta::{WRITE_WITHIN, execute_meta, write_record};
+use crate::kv::{Kv, meta};
 
 /// Moves that have ended are kept up to this number.
 const ENDED_MAX: usize = 100;
@@ -39,24 +34,8 @@ async fn announce(kv: &Kv, changed: &RangeRecord, why: Why) -> Result<Move, Erro
     let generation = Generation(changed.next_generation().0 - 1);
     let (range, began_ms) = (changed.id, now_ms(&kv.host));
     let begun = Move { range, generation, reason, from, to, bytes, began_ms, ended: None };
-    write(kv, &begun).await?;
+    meta::put(kv, &begun.key(), begun.encode().into()).await?;
     Ok(begun)
-}
-
-/// Drops the note of a change that did not begin, or ended long ago.
-async fn forget(kv: &Kv, old: &Move) -> Result<(), Error> {
-    let key = Bytes::copy_from_slice(old.key().as_bytes());
-    let delete = Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
-    execute_meta(kv, delete, Instant::now() + WRITE_WITHIN).await.map(drop)
-}
-
-async fn write(kv: &Kv, noted: &Move) -> Result<(), Error> {
-    let put = Operation::Put(v1::Put {
-        key: Bytes::copy_from_slice(noted.key().as_bytes()),
-        value: noted.encode().into(),
-        ..v1::Put::default()
-    });
-    execute_meta(kv, put, Instant::now() + WRITE_WITHIN).await.map(drop)
 }
 
 /// Brings the notes up to date. Called by the leader of the meta range.
@@ -67,12 +46,13 @@ pub(crate) async fn keep(kv: &Kv, directory: &Directory) -> Result<(), Error> {
         match noted.stage(directory.range(noted.range).map(|record| &**record)) {
             Stage::Joining | Stage::Leaving => {}
             Stage::Announced if now < noted.began_ms + BEGINS_WITHIN_MS => {}
-            Stage::Announced => forget(kv, &noted).await?,
+            Stage::Announced => meta::delete(kv, &noted.key()).await?,
             Stage::Ended(ending) => {
                 let took = now.saturating_sub(noted.began_ms);
                 if noted.ended.is_none() {
                     tell(&noted, ending, took);
-                    write(kv, &Move { ended: Some((now, ending)), ..noted.clone() }).await?;
+                    let row = Move { ended: Some((now, ending)), ..noted.clone() }.encode();
+                    meta::put(kv, &noted.key(), row.into()).await?;
                 }
                 ended.push(noted);
             }
@@ -80,7 +60,7 @@ pub(crate) async fn keep(kv: &Kv, directory: &Directory) -> Result<(), Error> {
     }
     ended.sort_by_key(|noted| noted.ended.map_or(now, |(at, _)| at));
     for old in &ended[..ended.len().saturating_sub(ENDED_MAX)] {
-        forget(kv, old).await?;
+        meta::delete(kv, &old.key()).await?;
     }
     Ok(())
 }
@@ -110,11 +90,11 @@ pub(crate) async fn begin(
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".into(), |node| node.to_string());
     let (from, to, reason) = (node(why.from), node(why.to), why.reason.clone());
     let noted = announce(kv, changed, why).await?;
-    let written = write_record(kv, record, changed).await;
+    let written = meta::replace_range(kv, record, changed).await;
     match &written {
         Ok(()) => tracing::info!(%range, from, to, reason, "a replica is to move"),
         // If it was written after all, the note is missing, and nothing else.
-        Err(error) if !error.may_have_applied() => drop(forget(kv, &noted).await),
+        Err(error) if !error.may_have_applied() => drop(meta::delete(kv, &noted.key()).await),
         Err(_) => {}
     }
     written

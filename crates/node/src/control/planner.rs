@@ -114,7 +114,7 @@ async fn follow_nodes(
             None
         };
         if let Some(changed) = changed {
-            meta::write_node(kv, node, &changed).await?;
+            meta::replace(kv, Some(node), &changed).await?;
             tracing::info!(node = %node.id, "the node has left the cluster");
         }
     }
@@ -151,10 +151,10 @@ async fn begin(
             let changed = record.begin(Placement { voters, learners }, directory, level);
             move_history::begin(kv, record, &changed.map_err(refused)?, why).await
         }
-        Action::Cancel => meta::write_record(kv, record, &record.cancel().map_err(refused)?).await,
+        Action::Cancel => meta::replace_range(kv, record, &record.cancel().map_err(refused)?).await,
         Action::Prefer(node) => {
             let changed = record.prefer(node, level).map_err(refused)?;
-            meta::write_record(kv, record, &changed).await
+            meta::replace_range(kv, record, &changed).await
         }
     }
 }

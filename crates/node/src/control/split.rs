@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::{Cluster, liveness};
 use crate::control::controller;
 use crate::kv::Kv;
-use crate::kv::meta::{self, WRITE_WITHIN, put_if_absent};
+use crate::kv::meta::{self, WRITE_WITHIN};
 use crate::replica::closed_timestamps::gone;
 use crate::replica::handle::Replica;
 pub(crate) use repair::keep;
@@ -123,7 +123,7 @@ pub(crate) fn record_of(
 /// writes the same span and replicas.
 pub(super) async fn write_record(kv: &Kv, record: &RangeRecord) -> Result<(), Error> {
     let deadline = Instant::now() + WRITE_WITHIN;
-    put_if_absent(kv, directory_key::range(record.id), record.encode(), deadline).await?;
+    meta::insert_range(kv, record, deadline).await?;
     kv.cluster.catalog.is_behind();
     Ok(())
 }

@@ -1,110 +1,265 @@
 //! Reads and writes the records of the meta range.
+//!
+//! Every call is a strict request through the router, so it works on any node. A write carries an operation id and
+//! takes effect at most once, however often it is retried.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use latitude_directory::{Counter, Directory, NodeRecord, RangeRecord, key as directory_key};
+use latitude_directory::{
+    Counter, Directory, KeyspaceRecord, NodeRecord, RangeRecord, Role, User, key,
+};
 use latitude_rpc::FromWire;
-use latitude_rpc::pb::v1;
-use latitude_types::{Error, Key, KeyspaceId, OperationKind, Outcome, Reason};
+use latitude_rpc::pb::v1::command::Operation;
+use latitude_rpc::pb::v1::compare_and_set::Expected;
+use latitude_rpc::pb::v1::{self, reply};
+use latitude_types::{Error, Key, KeyspaceId, OperationKind, Outcome, RangeId, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::Kv;
+use crate::cluster::Cluster;
 use crate::cluster::catalog::meta_keyspace;
 use crate::cluster::startup::StartupPhase;
+use crate::kv::quorum;
 use crate::kv::router::{id_to_wire, parse, route};
 use crate::kv::write_ids::OwnId;
 use crate::replica::Replicas;
 
-/// How long a record may take to be written.
+/// The timeout of a write whose caller gives no deadline.
 pub(crate) const WRITE_WITHIN: Duration = Duration::from_secs(10);
-
-/// Between two attempts to learn the newest directory.
+/// The pause between two attempts to refresh the directory.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Reads a row of the meta range, strictly.
-pub(crate) async fn get(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<Bytes>, Error> {
-    let get = v1::command::Operation::Get(v1::Get { key: Bytes::copy_from_slice(key.as_bytes()) });
-    match execute_meta(kv, get, deadline).await?.result {
-        Some(v1::reply::Result::Get(found)) => Ok(found.value),
-        _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
+/// A record that is stored as its own encoding. A range's row also depends on the directory: see [`replace_range`].
+pub(crate) trait Record {
+    fn key(&self) -> Key;
+    fn row(&self) -> Vec<u8>;
+}
+
+impl Record for NodeRecord {
+    fn key(&self) -> Key {
+        key::node(self.id)
+    }
+
+    fn row(&self) -> Vec<u8> {
+        self.encode()
     }
 }
 
-/// Writes a row of the meta range.
-pub(crate) async fn put(kv: &Kv, key: &Key, value: Bytes) -> Result<(), Error> {
-    let key = Bytes::copy_from_slice(key.as_bytes());
-    let put = v1::command::Operation::Put(v1::Put { key, value, ..v1::Put::default() });
-    execute_meta(kv, put, Instant::now() + WRITE_WITHIN).await?;
-    kv.cluster.catalog.is_behind();
-    Ok(())
+impl Record for KeyspaceRecord {
+    fn key(&self) -> Key {
+        key::keyspace(&self.name)
+    }
+
+    fn row(&self) -> Vec<u8> {
+        self.encode()
+    }
 }
 
-/// Removes a row of the meta range.
-pub(crate) async fn delete(kv: &Kv, key: &Key) -> Result<(), Error> {
-    let key = Bytes::copy_from_slice(key.as_bytes());
-    let delete = v1::command::Operation::Delete(v1::Delete { key, ..v1::Delete::default() });
-    execute_meta(kv, delete, Instant::now() + WRITE_WITHIN).await?;
-    kv.cluster.catalog.is_behind();
-    Ok(())
+impl Record for User {
+    fn key(&self) -> Key {
+        key::user(&self.name)
+    }
+
+    fn row(&self) -> Vec<u8> {
+        self.encode()
+    }
 }
 
-/// Replaces a row of the meta range, if it is what is expected.
-pub(crate) async fn swap(
+impl Record for Role {
+    fn key(&self) -> Key {
+        key::role(&self.name)
+    }
+
+    fn row(&self) -> Vec<u8> {
+        self.encode()
+    }
+}
+
+/// Writes a record unless its key exists. Returns whether it was written.
+pub(crate) async fn insert(
     kv: &Kv,
-    key: &Key,
-    expected: Option<Vec<u8>>,
-    value: Vec<u8>,
-) -> Result<(), Error> {
-    let expected = match expected {
-        Some(value) => v1::compare_and_set::Expected::Value(value.into()),
-        None => v1::compare_and_set::Expected::Absent(true),
-    };
-    let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        expected: Some(expected),
-        new_value: Some(value.into()),
-    });
-    let deadline = Instant::now() + WRITE_WITHIN;
-    let result = execute_meta(kv, swap, deadline).await?.result;
-    kv.cluster.catalog.is_behind();
-    match result {
-        Some(v1::reply::Result::CompareAndSet(result)) if result.applied => Ok(()),
-        _ => {
-            let message = format!("{key:?} has changed in the meta range: try again");
-            Err(Error::new(Reason::RangeMoved, message))
-        }
-    }
+    record: &impl Record,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    compare_and_set(kv, &record.key(), None, record.row(), deadline).await
 }
 
-/// Puts a record in place of the one that is known.
-pub(crate) async fn write_record(
+/// Writes the first record of a range unless it has one. Returns whether it was written.
+pub(crate) async fn insert_range(
+    kv: &Kv,
+    record: &RangeRecord,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    compare_and_set(kv, &key::range(record.id), None, record.encode(), deadline).await
+}
+
+/// Writes `record` in place of `known`. Fails if the stored record is a different one.
+pub(crate) async fn replace<R: Record>(
+    kv: &Kv,
+    known: Option<&R>,
+    record: &R,
+) -> Result<(), Error> {
+    replace_row(kv, &record.key(), known.map(R::row), record.row()).await
+}
+
+/// Like [`replace`], for a range.
+pub(crate) async fn replace_range(
     kv: &Kv,
     known: &RangeRecord,
     record: &RangeRecord,
 ) -> Result<(), Error> {
     let directory = kv.cluster.catalog.current();
-    swap(kv, &directory_key::range(known.id), directory.stored(known), directory.row_of(record))
-        .await
+    replace_row(kv, &key::range(known.id), directory.stored(known), directory.row_of(record)).await
 }
 
-/// The same for a node's record.
-pub(crate) async fn write_node(
+async fn replace_row(
     kv: &Kv,
-    known: &NodeRecord,
-    record: &NodeRecord,
+    key: &Key,
+    expected: Option<Vec<u8>>,
+    row: Vec<u8>,
 ) -> Result<(), Error> {
-    swap(kv, &directory_key::node(known.id), Some(known.encode()), record.encode()).await
+    let is_written = compare_and_set(kv, key, expected, row, Instant::now() + WRITE_WITHIN).await?;
+    kv.cluster.catalog.is_behind();
+    match is_written {
+        true => Ok(()),
+        false => Err(Error::new(
+            Reason::RangeMoved,
+            format!("{key:?} has changed in the meta range: try again"),
+        )),
+    }
 }
 
-/// The directory as it is now. While the meta range changes its leader it is waited for.
+/// Reserves `count` consecutive ids that are never used again. Returns the first.
+pub(crate) async fn allocate(
+    kv: &Kv,
+    counter: Counter,
+    count: u64,
+    deadline: Instant,
+) -> Result<u64, Error> {
+    let key = key::next(counter);
+    loop {
+        let Some(next) = get_number(kv, &key, deadline).await? else {
+            // The founder writes the counters almost last.
+            if Instant::now() >= deadline {
+                return Err(StartupPhase::Founding.error());
+            }
+            sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        if compare_and_set(kv, &key, Some(number_row(next)), number_row(next + count), deadline)
+            .await?
+        {
+            return Ok(next);
+        }
+    }
+}
+
+/// Reads a row that holds a number.
+pub(crate) async fn get_number(
+    kv: &Kv,
+    key: &Key,
+    deadline: Instant,
+) -> Result<Option<u64>, Error> {
+    let Some(row) = get(kv, key, deadline).await? else { return Ok(None) };
+    let number = std::str::from_utf8(&row).ok().and_then(|text| text.parse().ok());
+    let damaged =
+        || Error::new(Reason::Internal, format!("{key:?} in the meta range is not a number"));
+    number.map(Some).ok_or_else(damaged)
+}
+
+/// Writes a number unless its key exists. Returns whether it was written.
+pub(crate) async fn insert_number(
+    kv: &Kv,
+    key: &Key,
+    number: u64,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    compare_and_set(kv, key, None, number_row(number), deadline).await
+}
+
+fn number_row(number: u64) -> Vec<u8> {
+    number.to_string().into_bytes()
+}
+
+/// Reads a row.
+pub(crate) async fn get(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<Bytes>, Error> {
+    match execute(kv, Operation::Get(v1::Get { key: wire_key(key) }), deadline).await? {
+        Some(reply::Result::Get(found)) => Ok(found.value),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// Writes a row unconditionally.
+pub(crate) async fn put(kv: &Kv, key: &Key, value: Bytes) -> Result<(), Error> {
+    let put = v1::Put { key: wire_key(key), value, ..v1::Put::default() };
+    execute(kv, Operation::Put(put), Instant::now() + WRITE_WITHIN).await?;
+    kv.cluster.catalog.is_behind();
+    Ok(())
+}
+
+/// Deletes a row.
+pub(crate) async fn delete(kv: &Kv, key: &Key) -> Result<(), Error> {
+    delete_by(kv, key, Instant::now() + WRITE_WITHIN).await?;
+    kv.cluster.catalog.is_behind();
+    Ok(())
+}
+
+/// Deletes one of many rows, with their common deadline.
+pub(crate) async fn delete_by(kv: &Kv, key: &Key, deadline: Instant) -> Result<(), Error> {
+    let delete = v1::Delete { key: wire_key(key), ..v1::Delete::default() };
+    execute(kv, Operation::Delete(delete), deadline).await.map(drop)
+}
+
+/// Writes a row if the stored one is `expected`, where `None` means absent. Returns whether it was written.
+pub(crate) async fn compare_and_set(
+    kv: &Kv,
+    key: &Key,
+    expected: Option<Vec<u8>>,
+    row: Vec<u8>,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let operation = Operation::CompareAndSet(v1::CompareAndSet {
+        key: wire_key(key),
+        expected: Some(expected.map_or(Expected::Absent(true), |row| Expected::Value(row.into()))),
+        new_value: Some(row.into()),
+    });
+    match execute(kv, operation, deadline).await? {
+        Some(reply::Result::CompareAndSet(result)) => Ok(result.applied),
+        _ => Err(unexpected_reply()),
+    }
+}
+
+/// Fails with `NO_QUORUM` if the failure detector reports most voters of the meta range.
+pub(crate) fn check_quorum(cluster: &Cluster) -> Result<(), Error> {
+    let directory = cluster.catalog.current();
+    let missing =
+        directory.range(RangeId::META).and_then(|meta| quorum::missing_by_record(cluster, meta));
+    missing.map_or(Ok(()), Err)
+}
+
+/// The directory after a linearizable refresh. Waits for an election until `deadline`, and at least [`WRITE_WITHIN`].
 pub(crate) async fn newest(
     replicas: &Replicas,
     deadline: Instant,
 ) -> Result<Arc<Directory>, Error> {
+    refresh(replicas, deadline, |_| Ok(())).await
+}
+
+/// Like [`newest`], but stops waiting as soon as [`check_quorum`] fails.
+pub(crate) async fn newest_with_quorum(replicas: &Replicas) -> Result<Arc<Directory>, Error> {
+    refresh(replicas, Instant::now(), check_quorum).await
+}
+
+async fn refresh(
+    replicas: &Replicas,
+    deadline: Instant,
+    may_retry: fn(&Cluster) -> Result<(), Error>,
+) -> Result<Arc<Directory>, Error> {
     let give_up = deadline.max(Instant::now() + WRITE_WITHIN);
     while !replicas.refresh_catalog().await {
+        may_retry(&replicas.cluster)?;
         if Instant::now() >= give_up {
             let message = "the newest directory is not known here: too few nodes answer";
             return Err(Error::new(Reason::Unreachable, message));
@@ -114,80 +269,30 @@ pub(crate) async fn newest(
     Ok(replicas.cluster.catalog.current())
 }
 
-/// Writes a record of the meta range unless there is one; `true`: it was written.
-pub(crate) async fn put_if_absent(
-    kv: &Kv,
-    key: Key,
-    value: Vec<u8>,
-    deadline: Instant,
-) -> Result<bool, Error> {
-    let operation = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        expected: Some(v1::compare_and_set::Expected::Absent(true)),
-        new_value: Some(value.into()),
-    });
-    match execute_meta(kv, operation, deadline).await?.result {
-        Some(v1::reply::Result::CompareAndSet(result)) => Ok(result.applied),
-        _ => Err(Error::new(Reason::Internal, "the meta range answered something else")),
-    }
+fn wire_key(key: &Key) -> Bytes {
+    Bytes::copy_from_slice(key.as_bytes())
 }
 
-/// Takes `count` numbers that were never used and never will be again; returns the first.
-pub(crate) async fn allocate(
-    kv: &Kv,
-    counter: Counter,
-    count: u64,
-    deadline: Instant,
-) -> Result<u64, Error> {
-    let internal = |message: &str| Error::new(Reason::Internal, message);
-    let key = Bytes::copy_from_slice(directory_key::next(counter).as_bytes());
-    loop {
-        let get = v1::command::Operation::Get(v1::Get { key: key.clone() });
-        let Some(v1::reply::Result::Get(found)) = execute_meta(kv, get, deadline).await?.result
-        else {
-            return Err(internal("the meta range answered something else"));
-        };
-        let Some(value) = found.value else {
-            // The counters are among the last that a founding writes.
-            if Instant::now() >= deadline {
-                return Err(StartupPhase::Founding.error());
-            }
-            sleep(Duration::from_millis(50)).await;
-            continue;
-        };
-        let next = std::str::from_utf8(&value).ok().and_then(|text| text.parse::<u64>().ok());
-        let next = next.ok_or_else(|| internal("a counter of the meta range is no number"))?;
-        let swap = v1::command::Operation::CompareAndSet(v1::CompareAndSet {
-            key: key.clone(),
-            expected: Some(v1::compare_and_set::Expected::Value(value)),
-            new_value: Some((next + count).to_string().into_bytes().into()),
-        });
-        match execute_meta(kv, swap, deadline).await?.result {
-            Some(v1::reply::Result::CompareAndSet(result)) if result.applied => return Ok(next),
-            // Another request took some at the same time.
-            Some(v1::reply::Result::CompareAndSet(_)) => {}
-            _ => return Err(internal("the meta range answered something else")),
-        }
-    }
+fn unexpected_reply() -> Error {
+    Error::new(Reason::Internal, "the meta range answered something else")
 }
 
-/// A command of this node's own, on the meta range.
-pub(crate) async fn execute_meta(
+async fn execute(
     kv: &Kv,
-    operation: v1::command::Operation,
+    operation: Operation,
     deadline: Instant,
-) -> Result<v1::Reply, Error> {
+) -> Result<Option<reply::Result>, Error> {
     let left = deadline.saturating_duration_since(Instant::now());
     let own_id = OwnId::make(kv, OperationKind::Log).await?;
     let command = v1::Command {
-        // How the node it is passed on to knows that the meta range is meant.
+        // A node that receives the forwarded command recognizes the meta range by this id.
         keyspace_id: KeyspaceId::META.0,
         operation: Some(operation),
         timeout_ms: (left.as_millis() as u32).max(1),
         id: Some(id_to_wire(&own_id.id)),
         ..v1::Command::default()
     };
-    execute_on_meta(kv, command).await
+    Ok(execute_on_meta(kv, command).await?.result)
 }
 
 /// Does what a command says on the meta range, here or at another node.

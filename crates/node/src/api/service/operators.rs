@@ -13,23 +13,14 @@ use crate::admin::{
     self, audit, deltas, explain, forward, keyspaces, moves, nodes, origins, ranges, rebalancer,
 };
 use crate::auth::access_log;
-use crate::cluster::Cluster;
 use crate::cluster::status::node_statuses;
 use crate::control::bootstrap;
-use crate::kv::quorum;
+use crate::kv::meta;
 
 /// The arguments of a call that changes the cluster, once they are in the access log.
 fn logged<T: Debug>(request: Request<T>) -> Result<T, Status> {
     access_log::change(&principal(&request)?, request.get_ref());
     Ok(request.into_inner())
-}
-
-/// Refuses a change of the directory at once if the meta range is known to have no quorum.
-fn check_meta_quorum(cluster: &Cluster) -> Result<(), Status> {
-    let directory = cluster.catalog.current();
-    let missing =
-        directory.range(RangeId::META).and_then(|meta| quorum::missing_by_record(cluster, meta));
-    missing.map_or(Ok(()), |error| Err(status(error)))
 }
 
 #[tonic::async_trait]
@@ -103,7 +94,7 @@ impl Admin for Services {
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         keyspaces::create_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
@@ -123,7 +114,7 @@ impl Admin for Services {
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         keyspaces::drop_keyspace(&control.kv, logged(request)?)
             .await
             .map(Response::new)
@@ -208,7 +199,7 @@ impl Admin for Services {
         request: Request<v1::SetRebalancerRequest>,
     ) -> Result<Response<v1::SetRebalancerReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         let reply = rebalancer::set_rebalancer(&control.kv, &logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -227,7 +218,7 @@ impl Admin for Services {
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         let reply = keyspaces::alter_keyspace(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }
@@ -237,7 +228,7 @@ impl Admin for Services {
         request: Request<v1::SetUserRequest>,
     ) -> Result<Response<v1::SetUserReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         let mut shown = request.get_ref().clone();
         shown.password =
             shown.password.map(|new| if new.is_empty() { new } else { "(hidden)".into() });
@@ -253,7 +244,7 @@ impl Admin for Services {
         request: Request<v1::SetRoleRequest>,
     ) -> Result<Response<v1::SetRoleReply>, Status> {
         let control = self.joined().await?;
-        check_meta_quorum(&control.cluster)?;
+        meta::check_quorum(&control.cluster).map_err(status)?;
         let reply = admin::users::set_role(&control.kv, logged(request)?).await;
         reply.map(Response::new).map_err(status)
     }

@@ -5,14 +5,13 @@ use latitude_directory::{
     Change, Counter, Directory, NodeRecord, NodeState, RangeRecord, key as directory_key,
 };
 use latitude_rpc::pb::peer as pb;
-use latitude_types::{Error, Key, NodeId, RangeId, Reason, StoreId};
+use latitude_types::{Error, NodeId, RangeId, Reason, StoreId};
 use tokio::time::Instant;
 
 use super::{ADMISSION_PATIENCE, record_of, sixteen};
 use crate::cluster::identity::Membership;
 use crate::cluster::incarnations;
-use crate::kv::Kv;
-use crate::kv::meta::{self, put_if_absent};
+use crate::kv::{Kv, meta};
 
 /// Gives a node a place in the cluster this one is in.
 pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::JoinReply, Error> {
@@ -34,8 +33,7 @@ pub(crate) async fn admit(kv: &Kv, request: &pb::JoinRequest) -> Result<pb::Join
         Some(id) => id,
         None => {
             let id = number_of(kv, store, deadline).await?;
-            put_if_absent(kv, directory_key::node(id), record_of(id, who)?.encode(), deadline)
-                .await?;
+            meta::insert(kv, &record_of(id, who)?, deadline).await?;
             id
         }
     };
@@ -71,22 +69,13 @@ pub(super) fn nodes_to_find<'a>(
 /// number is bound to the store by one conditional write, before the node's record exists.
 pub(super) async fn number_of(kv: &Kv, store: StoreId, deadline: Instant) -> Result<NodeId, Error> {
     let key = directory_key::number_of(store);
-    if let Some(given) = given_number(kv, &key, deadline).await? {
-        return Ok(given);
+    loop {
+        if let Some(given) = meta::get_number(kv, &key, deadline).await? {
+            return Ok(NodeId(given as u32));
+        }
+        let next = meta::allocate(kv, Counter::Node, 1, deadline).await?;
+        if meta::insert_number(kv, &key, next, deadline).await? {
+            return Ok(NodeId(next as u32));
+        }
     }
-    let next = NodeId(meta::allocate(kv, Counter::Node, 1, deadline).await? as u32);
-    if put_if_absent(kv, key.clone(), next.0.to_string().into_bytes(), deadline).await? {
-        return Ok(next);
-    }
-    let given = given_number(kv, &key, deadline).await?;
-    given
-        .ok_or_else(|| Error::new(Reason::Internal, "a store's number is gone from the meta range"))
-}
-
-async fn given_number(kv: &Kv, key: &Key, deadline: Instant) -> Result<Option<NodeId>, Error> {
-    let Some(value) = meta::get(kv, key, deadline).await? else { return Ok(None) };
-    let number = std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok());
-    number
-        .map(|number| Some(NodeId(number)))
-        .ok_or_else(|| Error::new(Reason::Internal, "a node's number is no number"))
 }

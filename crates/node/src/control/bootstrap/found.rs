@@ -32,8 +32,7 @@ use crate::cluster::startup::StartupPhase;
 use crate::cluster::{Cluster, status};
 use crate::control::records;
 use crate::host::Host;
-use crate::kv::meta::put_if_absent;
-use crate::kv::{Kv, probe};
+use crate::kv::{Kv, meta, probe};
 
 const RESUME_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -270,7 +269,7 @@ async fn adopt_elsewhere(
 /// Writes what every cluster has into its meta range: the founders and the keyspace `default`.
 async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
     for founder in &plan.founders {
-        put_if_absent(kv, directory_key::node(founder.id), founder.encode(), deadline).await?;
+        meta::insert(kv, founder, deadline).await?;
     }
     let next_node = plan.founders.len() + 1;
     let counters = [
@@ -279,8 +278,7 @@ async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
         (Counter::Range, RangeId::META.0 + 2),
     ];
     for (counter, next) in counters {
-        put_if_absent(kv, directory_key::next(counter), next.to_string().into_bytes(), deadline)
-            .await?;
+        meta::insert_number(kv, &directory_key::next(counter), next, deadline).await?;
     }
     let nodes: Vec<_> = plan.founders.iter().map(records::node_info).collect();
     let mut placed = place(&nodes, &Policy::default(), &PerRegion::default(), 1)?;
@@ -297,7 +295,7 @@ async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
         log_only: false,
         change: Change::default(),
     };
-    put_if_absent(kv, directory_key::range(range.id), range.encode(), deadline).await?;
+    meta::insert_range(kv, &range, deadline).await?;
     let keyspace = KeyspaceRecord {
         id: KeyspaceId::DEFAULT,
         name: "default".into(),
@@ -310,7 +308,7 @@ async fn furnish(kv: &Kv, plan: &Plan, deadline: Instant) -> Result<(), Error> {
         log_only: false,
         value_len_max: VALUE_LEN_MAX,
     };
-    put_if_absent(kv, directory_key::keyspace(&keyspace.name), keyspace.encode(), deadline).await?;
+    meta::insert(kv, &keyspace, deadline).await?;
     wait_until_furnished(kv, deadline).await
 }
 

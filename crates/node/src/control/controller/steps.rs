@@ -115,7 +115,7 @@ impl Context<'_> {
                 Ok(changed) => changed,
                 Err(error) => return Outcome::Failed(error.to_string()),
             };
-            outcome(meta::write_record(&kv, &record, &changed).await)
+            outcome(meta::replace_range(&kv, &record, &changed).await)
         }
         .boxed()
     }
