@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use latitude_consensus::AuditOutcome;
 use latitude_directory::RangeRecord;
-use latitude_range::{Audited, differing};
+use latitude_range::{AUDIT_FORMAT, Audit, Audited, Body, differing};
 use latitude_rpc::pb::peer::audit_answer::Outcome;
 use latitude_rpc::pb::{peer as pb, v1};
 use latitude_types::{Error, KeyspaceId, NodeId, RangeId, Reason, ReplicaId};
@@ -99,7 +99,9 @@ async fn answer_here(
     };
     let index = match question.index {
         Some(index) => index,
-        None => handle.proposer.audit().await?.index,
+        None => {
+            handle.proposer.propose_entry(Body::Audit(Audit { format: AUDIT_FORMAT })).await?.index
+        }
     };
     // Looked at first: an entry that is told to be applied has its outcome by then, or will have none.
     let applied_index = handle.group.applied_position().0.index;

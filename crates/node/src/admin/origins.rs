@@ -148,7 +148,7 @@ async fn lead(
             }
         };
         if let Some(change) = change {
-            let changed = handle.proposer.change_origins(change).await;
+            let changed = handle.proposer.propose_entry(change).await;
             changed.map_err(|error| may_have(proposed, error))?;
             proposed = true;
         }

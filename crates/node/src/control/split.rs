@@ -38,7 +38,7 @@ pub(crate) async fn split(kv: &Kv, range: RangeId, at: Key) -> Result<RangeId, E
     }
     let child = RangeId(meta::allocate(kv, Counter::Range, 1, deadline).await?);
     let divide = async {
-        handle.proposer.change_origins(Body::Split(Split { child, ..checked })).await?;
+        handle.proposer.propose_entry(Body::Split(Split { child, ..checked })).await?;
         if Bases::read(&*kv.host.engine, child).is_err() {
             return Err(changing(range, "has just changed"));
         }

@@ -21,7 +21,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use latitude_consensus::{Appended, Group, LeaderToken, LogPosition, ProposeError, ReadError};
 use latitude_probe::{InjectedBug, Mark};
-use latitude_range::{AUDIT_FORMAT, Audit, Body, Entry, Operation, Reply, Segment, Sweep, Write};
+use latitude_range::{Body, Entry, Operation, Reply, Segment, Write};
 use latitude_types::{
     CommitTimestamp, Error, KeyspaceId, LeaderHint, NodeId, RangeId, Reason, ReplicaId, Timestamp,
 };
@@ -64,24 +64,15 @@ enum Proposal {
         segments: Vec<Segment>,
         answer: Done,
     },
-    /// A node may take local writes, is to stop, or has: an entry of its own.
-    Origins {
+    /// A body that gets an entry of its own.
+    Entry {
         body: Body,
         answer: Done,
     },
-    /// What may go of some keys, goes: an entry of its own.
-    Sweep {
-        sweep: Sweep,
-        answer: Done,
-    },
-    /// Every replica makes the checksum of its base: an entry of its own.
-    Audit {
-        answer: oneshot::Sender<Result<LogPosition, Error>>,
-    },
 }
 
-/// Told once the entry is applied here, or why it is not.
-type Done = oneshot::Sender<Result<(), Error>>;
+/// Receives the entry's position once this replica has applied it, or the reason for the failure.
+type Done = oneshot::Sender<Result<LogPosition, Error>>;
 
 /// A time between two entries of this leader: see [`Proposer::section`].
 #[derive(Clone, Copy, Debug)]
@@ -176,42 +167,25 @@ impl Proposer {
     pub(crate) fn fold(
         &self,
         segments: Vec<Segment>,
-    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    ) -> impl Future<Output = Result<LogPosition, Error>> + Send + use<> {
         let (answer, received) = oneshot::channel();
         self.queued(Proposal::Fold { segments, answer }, received)
     }
 
-    /// Has an origin admitted or sealed, and resolves once that is applied here.
-    pub(crate) fn change_origins(
+    /// Queues a body for an entry of its own, before this returns. Resolves when this replica has applied the entry.
+    pub(crate) fn propose_entry(
         &self,
         body: Body,
-    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    ) -> impl Future<Output = Result<LogPosition, Error>> + Send + use<> {
         let (answer, received) = oneshot::channel();
-        self.queued(Proposal::Origins { body, answer }, received)
-    }
-
-    /// Has part of the base swept, and resolves once that is applied here.
-    pub(crate) fn sweep(
-        &self,
-        sweep: Sweep,
-    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let (answer, received) = oneshot::channel();
-        self.queued(Proposal::Sweep { sweep, answer }, received)
-    }
-
-    /// Has every replica make the checksum of its base right after one entry, and says where that stands once it is
-    /// applied here.
-    pub(crate) async fn audit(&self) -> Result<LogPosition, Error> {
-        let (answer, received) = oneshot::channel();
-        self.queue(Proposal::Audit { answer })?;
-        received.await.unwrap_or_else(|_| Err(stopped()))
+        self.queued(Proposal::Entry { body, answer }, received)
     }
 
     fn queued(
         &self,
         proposal: Proposal,
-        received: oneshot::Receiver<Result<(), Error>>,
-    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        received: oneshot::Receiver<Result<LogPosition, Error>>,
+    ) -> impl Future<Output = Result<LogPosition, Error>> + Send + use<> {
         let queued = self.queue(proposal);
         async move {
             queued?;
@@ -351,7 +325,6 @@ struct Answers {
     /// In the order of the entry's operations.
     operations: Vec<oneshot::Sender<Result<Written, Error>>>,
     others: Vec<Done>,
-    audit: Option<oneshot::Sender<Result<LogPosition, Error>>>,
 }
 
 impl Answers {
@@ -359,14 +332,12 @@ impl Answers {
         for (answer, reply) in self.operations.into_iter().zip(appended.applied.replies) {
             drop(answer.send(Ok(Written { reply, at: appended.at, stamp })));
         }
-        self.others.into_iter().for_each(|answer| drop(answer.send(Ok(()))));
-        self.audit.into_iter().for_each(|answer| drop(answer.send(Ok(appended.at))));
+        self.others.into_iter().for_each(|answer| drop(answer.send(Ok(appended.at))));
     }
 
     fn fail(self, error: &Error) {
         self.operations.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
         self.others.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
-        self.audit.into_iter().for_each(|answer| drop(answer.send(Err(error.clone()))));
     }
 }
 
@@ -409,21 +380,11 @@ fn gather(
                 write.segments.extend(segments);
                 answers.others.push(answer);
             }
-            Proposal::Origins { body, answer } if is_first => {
+            Proposal::Entry { body, answer } if is_first => {
                 answers.others.push(answer);
                 return Batch { body, answers };
             }
-            Proposal::Sweep { sweep, answer } if is_first => {
-                answers.others.push(answer);
-                return Batch { body: Body::Sweep(sweep), answers };
-            }
-            Proposal::Audit { answer } if is_first => {
-                answers.audit = Some(answer);
-                let body = Body::Audit(Audit { format: AUDIT_FORMAT });
-                return Batch { body, answers };
-            }
-            alone
-            @ (Proposal::Origins { .. } | Proposal::Sweep { .. } | Proposal::Audit { .. }) => {
+            alone @ Proposal::Entry { .. } => {
                 *held = Some(alone);
                 break;
             }
@@ -438,12 +399,9 @@ impl Proposal {
     fn fail(self, error: &Error) {
         match self {
             Self::Operation { answer, .. } => drop(answer.send(Err(error.clone()))),
-            Self::Fold { answer, .. }
-            | Self::Origins { answer, .. }
-            | Self::Sweep { answer, .. } => {
+            Self::Fold { answer, .. } | Self::Entry { answer, .. } => {
                 drop(answer.send(Err(error.clone())));
             }
-            Self::Audit { answer } => drop(answer.send(Err(error.clone()))),
         }
     }
 
@@ -452,7 +410,7 @@ impl Proposal {
         match self {
             Self::Operation { operation, .. } => operation.size(),
             Self::Fold { segments, .. } => segments.iter().map(Segment::size).sum(),
-            Self::Origins { .. } | Self::Sweep { .. } | Self::Audit { .. } => 0,
+            Self::Entry { .. } => 0,
         }
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use latitude_consensus::LeaderToken;
+use latitude_consensus::{LeaderToken, LogPosition};
 use latitude_probe::InjectedBug;
 use latitude_range::{Body, FoldCursor, Origin, OriginState, Segment};
 use latitude_types::{Error, NodeId, OriginTimestamps, RangeId, Reason, Timestamp};
@@ -77,8 +77,8 @@ struct Folds {
 enum Settled {
     /// The deltas of a busy range have gathered long enough.
     Gathered,
-    Fold(RangeId, Result<(), Error>),
-    Origins(RangeId, Result<(), Error>),
+    Fold(RangeId, Result<LogPosition, Error>),
+    Origins(RangeId, Result<LogPosition, Error>),
 }
 
 impl Streams {
@@ -224,7 +224,7 @@ impl Folds {
         }
         if let Some(change) = change.filter(|_| may_propose && !self.changing) {
             self.changing = true;
-            let changed = handle.proposer.change_origins(change);
+            let changed = handle.proposer.propose_entry(change);
             settling.push(async move { Settled::Origins(range, changed.await) }.boxed());
         }
         self.needs.retain(|need| !need.queued.is_closed());

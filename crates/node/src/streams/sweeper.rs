@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use latitude_consensus::LeaderToken;
-use latitude_range::{Looked, Reader, Sweep, SweepCursor, Sweeping};
+use latitude_range::{Body, Looked, Reader, Sweep, SweepCursor, Sweeping};
 use latitude_types::{OriginTimestamps, RangeId, Timestamp};
 use tokio::time::{sleep, timeout};
 
@@ -145,10 +145,10 @@ impl Sweeps {
                     return None;
                 }
                 let (range, looked) = (handle.id(), Box::new(looked));
-                let swept = timeout(PATIENCE, handle.proposer.sweep(sweep));
+                let swept = timeout(PATIENCE, handle.proposer.propose_entry(Body::Sweep(sweep)));
                 Some(Box::pin(async move {
                     match swept.await {
-                        Ok(Ok(())) => return Settled::Swept(looked),
+                        Ok(Ok(_)) => return Settled::Swept(looked),
                         Ok(Err(error)) => {
                             tracing::debug!(%range, %error, "a sweep was not applied")
                         }

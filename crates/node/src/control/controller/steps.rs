@@ -77,7 +77,7 @@ impl Context<'_> {
                     kv.streams.stop_in_place(handle.id(), origin.admission(), at);
                     return None;
                 }
-                let sealed = handle.proposer.change_origins(Body::Seal(origin.admission()));
+                let sealed = handle.proposer.propose_entry(Body::Seal(origin.admission()));
                 (Work::Log, async move { outcome(sealed.await) }.boxed())
             }
             Step::Finish => (Work::Record, self.write(|record, members| record.finish(members))),
@@ -121,9 +121,9 @@ impl Context<'_> {
     }
 }
 
-fn outcome<E: std::fmt::Display>(result: Result<(), E>) -> Outcome {
+fn outcome<T, E: std::fmt::Display>(result: Result<T, E>) -> Outcome {
     match result {
-        Ok(()) => Outcome::Done,
+        Ok(_) => Outcome::Done,
         Err(error) => Outcome::Failed(error.to_string()),
     }
 }
@@ -159,5 +159,10 @@ async fn admit(
             return Err(error.to_string());
         }
     }
-    handle.proposer.change_origins(Body::Admit(node)).await.map_err(|error| error.to_string())
+    handle
+        .proposer
+        .propose_entry(Body::Admit(node))
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }
