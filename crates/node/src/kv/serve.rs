@@ -54,7 +54,7 @@ pub(crate) async fn serve(
     }
     let serving = Serving { kv, handle, request, started };
     let served = match request.plan.route {
-        Route::ThroughLog => serving.write().await,
+        Route::ThroughLog => serving.log_write().await,
         Route::ReadIndex => serving.strict_read().await,
         Route::ClosedTime => serving.sequential_read().await,
         Route::LocalWrite => serving.local_write().await,

@@ -1,4 +1,5 @@
-//! Writes at a replica of this node.
+//! The steps that every write shares. [`log`] proposes it to the range's Raft log, and [`local`] stores it in this
+//! node's stream. [`acks`] then waits for the replicas that the client requires.
 
 mod acks;
 mod local;
@@ -8,9 +9,51 @@ use latitude_probe::Mark;
 use latitude_range::{Done, Op, ValueType};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
-use latitude_types::{Error, RangeId, Reason};
+use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
 
 use crate::cluster::Cluster;
+use crate::host::clock::in_time;
+use crate::kv::request::WriteId;
+use crate::kv::serve::Serving;
+use crate::kv::write_ids::OwnId;
+
+/// A write that this node has accepted, with its operation id.
+struct Accepted<'a> {
+    key: &'a Key,
+    op: &'a Op,
+    /// The siblings that the client has read.
+    context: &'a [OperationId],
+    id: WriteId,
+    /// Set if this node made the id. The id stays reserved until this is dropped.
+    _own_id: Option<OwnId<'a>>,
+}
+
+impl Accepted<'_> {
+    /// The time that the clock must reach before it timestamps the write: the births of its id and of its context.
+    fn latest_birth(&self) -> Timestamp {
+        self.context.iter().map(|named| named.birth).fold(self.id.id.birth, Timestamp::max)
+    }
+}
+
+impl<'a> Serving<'a> {
+    /// Checks that this node can take the write, and gives it an id of this kind if it has none.
+    async fn accept_write(&self, kind: OperationKind) -> Result<Accepted<'a>, Error> {
+        let Self { kv, handle, request, .. } = *self;
+        let Some((key, op, context)) = request.operation.as_write() else {
+            return Err(Error::new(Reason::Internal, "a read was planned as a write"));
+        };
+        may_write(&kv.cluster, handle.id(), op)?;
+        self.check_ack_replicas()?;
+        let (id, own_id) = match request.id {
+            Some(id) => (id, None),
+            None => {
+                let own_id = in_time(self.give_up_at(), OwnId::make(kv, kind)).await?;
+                (own_id.id, Some(own_id))
+            }
+        };
+        Ok(Accepted { key, op, context, id, _own_id: own_id })
+    }
+}
 
 /// Whether the node takes this write now.
 fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {

@@ -12,10 +12,10 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
-use super::{ends_what_it_saw, may_write, result_of};
+use super::{Accepted, ends_what_it_saw, result_of};
 use crate::host::clock::in_time;
+use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::write_ids::OwnId;
 use crate::streams::Draft;
 
 /// The most a local write may name of what it ends. It must fit into a message: an id has about thirty bytes.
@@ -55,29 +55,13 @@ impl Found {
 impl Serving<'_> {
     pub(crate) async fn local_write(&self) -> Result<Answer, Error> {
         let Self { kv, handle, request, .. } = *self;
-        let Some((key, op, context)) = request.operation.as_write() else {
-            return Err(Error::new(Reason::Internal, "a read was planned as a write"));
-        };
-        may_write(&kv.cluster, handle.id(), op)?;
-        self.check_ack_replicas()?;
-        let own_id = match request.id {
-            Some(_) => None,
-            None => {
-                let made = OwnId::make(kv, OperationKind::Local);
-                Some(in_time(self.give_up_at(), made).await?)
-            }
-        };
-        let id = match (&own_id, &request.id) {
-            (Some(own), _) => own.id.id,
-            (None, Some(id)) => id.id,
-            (None, None) => return Err(Error::new(Reason::Internal, "a write without an id")),
-        };
+        let write = self.accept_write(OperationKind::Local).await?;
+        let Accepted { key, op, context, id: WriteId { id, .. }, .. } = write;
         let origin = self.own_origin(self.soon()).await?;
         // An origin timestamp is above the birth and above the admission: the node that gives it has merged both.
-        // What a context names was born before it was read.
-        let births = context.iter().map(|named| named.birth);
+
         let admitted = async {
-            kv.host.clock.admit(births.fold(id.birth, Timestamp::max)).await?;
+            kv.host.clock.admit(write.latest_birth()).await?;
             kv.host.clock.merge(origin.admitted.time).await
         };
         in_time(self.give_up_at(), admitted).await?;

@@ -6,17 +6,14 @@ use std::time::Duration;
 use latitude_probe::InjectedBug;
 use latitude_range::{Operation as LogOperation, Reader};
 use latitude_rpc::pb::v1;
-use latitude_types::{
-    Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason, Timestamp,
-};
+use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason};
 use tokio::time::timeout_at;
 
-use super::{ends_what_it_saw, may_write, result_of, version_of};
+use super::{Accepted, ends_what_it_saw, result_of, version_of};
 use crate::host::clock::in_time;
 use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
-use crate::kv::write_ids::OwnId;
 use crate::replica::handle::Replica;
 use crate::replica::proposer::Written;
 
@@ -24,25 +21,10 @@ use crate::replica::proposer::Written;
 const UNANSWERED_MAX: u64 = 1 << 16;
 
 impl Serving<'_> {
-    pub(crate) async fn write(&self) -> Result<Answer, Error> {
+    pub(crate) async fn log_write(&self) -> Result<Answer, Error> {
         let Self { kv, handle, request, .. } = *self;
-        let Some((key, op, context)) = request.operation.as_write() else {
-            return Err(Error::new(Reason::Internal, "a read was planned as a write"));
-        };
-        may_write(&kv.cluster, handle.id(), op)?;
-        self.check_ack_replicas()?;
-        let own_id = match request.id {
-            Some(_) => None,
-            None => {
-                let made = OwnId::make(kv, OperationKind::Log);
-                Some(in_time(self.give_up_at(), made).await?)
-            }
-        };
-        let WriteId { id, answered_below } = match (&own_id, request.id) {
-            (Some(own), _) => own.id,
-            (None, Some(id)) => id,
-            (None, None) => return Err(Error::new(Reason::Internal, "a write without an id")),
-        };
+        let write = self.accept_write(OperationKind::Log).await?;
+        let Accepted { key, op, context, id: WriteId { id, answered_below }, .. } = write;
         if id.sequence - answered_below > UNANSWERED_MAX {
             return Err(Error::new(
             Reason::TooManyRequests,
@@ -53,10 +35,7 @@ impl Serving<'_> {
         )
         .retry_after(Duration::from_millis(100)));
         }
-        // What a context names was born before it was read.
-        let births = context.iter().map(|named| named.birth);
-        let admitted = kv.host.clock.admit(births.fold(id.birth, Timestamp::max));
-        in_time(self.give_up_at(), admitted).await?;
+        in_time(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
         let mut need =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
         if let Some(session) =
