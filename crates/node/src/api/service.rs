@@ -1,6 +1,7 @@
 //! The gRPC services of a node, and the server that runs them beside the HTTP paths.
 
 mod data;
+mod exchange;
 mod limits;
 mod middleware;
 mod operators;

@@ -1,0 +1,273 @@
+//! Serves the multiplexed stream of one peer: frames of messages arrive, and each reply leaves when it is ready.
+//!
+//! [`Peer::dispatch`] has one function for each message kind.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use latitude_clock::{Judge, Reading};
+use latitude_rpc::pb::peer::{self as pb, Frame, Message, MessageKind};
+use latitude_types::{Generation, NodeId, RangeId, Timestamp};
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::time::{Instant, sleep_until};
+use tonic::{Status, Streaming};
+
+use crate::admin::audit;
+use crate::auth::{Auth, limiter};
+use crate::cluster::incarnations;
+use crate::cluster::peers::CLOCK_REFUSED;
+use crate::control::{Control, health, loads, members};
+use crate::host::frames::first_of;
+use crate::replica::closed_timestamps;
+use crate::streams;
+
+/// The node at the other end of a stream, with the layers that handle its messages.
+pub(super) struct Peer {
+    pub(super) id: NodeId,
+    pub(super) auth: Arc<Auth>,
+    pub(super) control: Arc<Control>,
+}
+
+/// The fields that a reply repeats from its request.
+#[derive(Clone, Copy)]
+struct Call {
+    number: u64,
+    kind: MessageKind,
+    range: RangeId,
+    generation: Generation,
+}
+
+/// The reply to a message, or the work that produces it.
+enum Reply {
+    Ready(Message),
+    /// Polled before the next message is dispatched: the first poll takes its place in a queue.
+    InOrder(BoxFuture<'static, Message>),
+    Later(BoxFuture<'static, Message>),
+}
+
+impl Peer {
+    /// Serves the stream until the peer closes it or is refused.
+    pub(super) async fn serve(
+        self,
+        mut incoming: Streaming<Frame>,
+        frames: mpsc::Sender<Result<Frame, Status>>,
+    ) {
+        let (from, cluster) = (self.id, &self.control.cluster);
+        let mut in_hand: FuturesUnordered<BoxFuture<'static, Message>> = FuturesUnordered::new();
+        let mut ready: Vec<Message> = Vec::new();
+        let mut open = true;
+        let mut spoke = Instant::now();
+        let speaks_within = cluster.peers.silence_max() / 2;
+        loop {
+            while let Some(Some(message)) = in_hand.next().now_or_never() {
+                ready.push(message);
+            }
+            tokio::select! {
+                biased;
+                permit = frames.reserve(), if !ready.is_empty() => match permit {
+                    Ok(permit) => {
+                        permit.send(Ok(cluster.peers.frame(first_of(&mut ready))));
+                        spoke = Instant::now();
+                    }
+                    Err(_) => return,
+                },
+                Some(message) = in_hand.next(), if !in_hand.is_empty() => ready.push(message),
+                frame = incoming.next(), if open => match frame {
+                    Some(Ok(frame)) => {
+                        let heard = match cluster.catalog.current().is_gone(from) {
+                            true => Err(incarnations::has_left(from)),
+                            false => cluster.incarnations.hear(from, &frame),
+                        };
+                        if let Err(why) = heard {
+                            drop(frames.send(Err(Status::permission_denied(why))).await);
+                            return;
+                        }
+                        self.take_frame(frame, &mut in_hand, &mut ready).await;
+                    }
+                    Some(Err(_)) | None => open = false,
+                },
+                // What takes long (a snapshot is installed) is under way: a peer that hears nothing would give it up, and
+                // ask for it again.
+                () = sleep_until(spoke + speaks_within), if !in_hand.is_empty() => {
+                    match frames.try_send(Ok(cluster.peers.frame(Vec::new()))) {
+                        Err(TrySendError::Closed(_)) => return,
+                        // With so many to be sent nothing need be said.
+                        Ok(()) | Err(TrySendError::Full(_)) => spoke = Instant::now(),
+                    }
+                }
+                else => return,
+            }
+        }
+    }
+
+    /// Dispatches a frame's messages in order. A frame that is refused for its clock has no effect (INV-2).
+    async fn take_frame(
+        &self,
+        frame: Frame,
+        in_hand: &mut FuturesUnordered<BoxFuture<'static, Message>>,
+        ready: &mut Vec<Message>,
+    ) {
+        let Control { host, cluster, .. } = &*self.control;
+        cluster.peers.spoke(self.id);
+        let reading = Reading { physical_us: frame.physical_us, clock: Timestamp(frame.clock) };
+        let verdict = host.clock.receive(reading).await;
+        cluster.peers.observe_refusal(self.id, Judge::Us, verdict.is_err());
+        let refusal = verdict.err().map(|refusal| format!("{CLOCK_REFUSED}{refusal}"));
+        for message in frame.messages {
+            let call = Call::of(&message);
+            let reply = match &refusal {
+                Some(refusal) => Reply::Ready(call.failure(refusal)),
+                None => self.dispatch(call, message.body),
+            };
+            match reply {
+                Reply::Ready(message) => ready.push(message),
+                Reply::InOrder(mut work) => match futures::poll!(&mut work) {
+                    Poll::Ready(message) => ready.push(message),
+                    Poll::Pending => in_hand.push(work),
+                },
+                Reply::Later(work) => in_hand.push(work),
+            }
+        }
+    }
+
+    fn dispatch(&self, call: Call, body: Bytes) -> Reply {
+        match call.kind {
+            MessageKind::Unspecified => self.raft(call, &body),
+            MessageKind::Ping => self.ping(call, &body),
+            MessageKind::Close => self.close(call),
+            MessageKind::Pull => self.pull(call, body),
+            MessageKind::Nudge => self.nudge(call, body),
+            MessageKind::Audit => self.audit(call, body),
+            MessageKind::Member => self.member(call),
+            MessageKind::Load => self.load(call),
+            MessageKind::Tokens => self.tokens(call, body),
+            MessageKind::Health => self.health(call, body),
+        }
+    }
+
+    fn raft(&self, call: Call, body: &Bytes) -> Reply {
+        match self.control.replicas.registry.dispatch(self.id, call.range, call.generation, body) {
+            Ok(handled) => Reply::InOrder(
+                handled
+                    .map(move |result| match result {
+                        Ok(body) => call.success(body),
+                        Err(error) => call.failure(error),
+                    })
+                    .boxed(),
+            ),
+            Err(error) => Reply::Ready(call.failure(error)),
+        }
+    }
+
+    fn ping(&self, call: Call, body: &Bytes) -> Reply {
+        Reply::Ready(call.success(self.control.cluster.peers.pong(!body.is_empty())))
+    }
+
+    fn close(&self, call: Call) -> Reply {
+        let replicas = Arc::clone(&self.control.replicas);
+        // Reads on the peer wait until it has applied the log up to the closed timestamp.
+        if let Some(replica) = replicas.get(call.range) {
+            replica.group.hurry();
+        }
+        Reply::Later(Box::pin(async move {
+            let closed = closed_timestamps::close_here(&replicas, call.range).await;
+            call.outcome(closed.map(|(at, time)| pb::Closed {
+                term: at.term,
+                index: at.index,
+                time: time.0,
+            }))
+        }))
+    }
+
+    fn pull(&self, call: Call, body: Bytes) -> Reply {
+        // The stream of a copied store may lack writes, and the peer would not notice the gap.
+        if let Some(why) = self.control.cluster.incarnations.trial() {
+            return Reply::Ready(call.failure(why));
+        }
+        let (streams, from) = (self.control.streams.clone(), self.id);
+        match pb::Pull::decode(body) {
+            Ok(pull) => Reply::InOrder(Box::pin(async move {
+                call.encoded(&streams::serve_pull(&streams, from, pull).await)
+            })),
+            Err(error) => Reply::Ready(call.failure(error)),
+        }
+    }
+
+    fn nudge(&self, call: Call, body: Bytes) -> Reply {
+        // A nudge that cannot be decoded counts as one without a number.
+        let number = pb::Nudge::decode(body).map_or(0, |nudge| nudge.number);
+        self.control.streams.nudged(self.id, number);
+        Reply::Ready(call.success(Bytes::new()))
+    }
+
+    fn audit(&self, call: Call, body: Bytes) -> Reply {
+        let replicas = Arc::clone(&self.control.replicas);
+        Reply::Later(Box::pin(async move {
+            call.outcome(audit::answer(&replicas, call.range, body).await)
+        }))
+    }
+
+    fn member(&self, call: Call) -> Reply {
+        let kv = Arc::clone(&self.control.kv);
+        Reply::Later(Box::pin(async move {
+            call.outcome(members::answer(&kv, call.range, call.generation).await)
+        }))
+    }
+
+    fn load(&self, call: Call) -> Reply {
+        Reply::Ready(call.encoded(&loads::own(&self.control.kv)))
+    }
+
+    fn tokens(&self, call: Call, body: Bytes) -> Reply {
+        Reply::Ready(call.outcome(limiter::answer(&self.auth, body)))
+    }
+
+    fn health(&self, call: Call, body: Bytes) -> Reply {
+        let request = pb::HealthRequest::decode(body).unwrap_or_default();
+        Reply::Ready(call.encoded(&health::report(&self.control.replicas, request)))
+    }
+}
+
+impl Call {
+    fn of(message: &Message) -> Self {
+        Self {
+            number: message.call,
+            kind: message.kind(),
+            range: RangeId(message.range_id),
+            generation: Generation(message.generation),
+        }
+    }
+
+    fn outcome(self, result: Result<impl prost::Message, impl Display>) -> Message {
+        match result {
+            Ok(reply) => self.encoded(&reply),
+            Err(error) => self.failure(error),
+        }
+    }
+
+    fn encoded(self, reply: &impl prost::Message) -> Message {
+        self.success(reply.encode_to_vec().into())
+    }
+
+    fn success(self, body: Bytes) -> Message {
+        Message {
+            call: self.number,
+            range_id: self.range.0,
+            generation: self.generation.0,
+            kind: self.kind as i32,
+            body,
+            failure: String::new(),
+        }
+    }
+
+    fn failure(self, error: impl Display) -> Message {
+        Message { failure: error.to_string(), ..self.success(Bytes::new()) }
+    }
+}
