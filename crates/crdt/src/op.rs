@@ -128,11 +128,6 @@ impl From<OpError> for Error {
 }
 
 impl Op {
-    /// Whether the reply depends on the key's previous value.
-    pub fn tells_what_it_found(&self) -> bool {
-        self.traits().reads_value()
-    }
-
     /// The operation's name in error messages.
     pub fn name(&self) -> &'static str {
         self.traits().name

@@ -19,7 +19,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use latitude_rpc::pb::v1::command::Operation;
+use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1::{self, reply};
 use latitude_types::Error;
 use prost::Message;
@@ -109,11 +109,11 @@ impl Unsent {
     }
 
     fn expected(&self, command: &v1::Command) -> Option<&Expected> {
-        match command.operation {
-            Some(Operation::Scan(_)) => Some(&self.scans),
-            Some(Operation::Get(_)) => Some(&self.gets),
-            // What a write answers is short.
-            _ => None,
+        match command.operation.as_ref()?.traits().class {
+            OperationClass::Scan => Some(&self.scans),
+            OperationClass::Get => Some(&self.gets),
+            // The reply to a write is short.
+            OperationClass::Write => None,
         }
     }
 
@@ -230,6 +230,8 @@ impl HttpBody for HeldBody {
 
 #[cfg(test)]
 mod tests {
+    use v1::command::Operation;
+
     use super::*;
 
     const MIB: usize = 1 << 20;

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use latitude_directory::Right;
-use latitude_range::Op;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Reason};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -162,10 +161,7 @@ impl Gateway {
 fn rights(operation: &Operation) -> &'static [Right] {
     match operation {
         Operation::Get { .. } | Operation::Scan(_) => &[Right::Read],
-        Operation::Write {
-            op: Op::CompareAndSet { .. } | Op::Add { .. } | Op::AddWithin { .. },
-            ..
-        } => &[Right::Write, Right::Read],
+        Operation::Write { op, .. } if op.traits().reads_value() => &[Right::Write, Right::Read],
         Operation::Write { .. } => &[Right::Write],
     }
 }

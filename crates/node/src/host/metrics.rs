@@ -10,7 +10,6 @@ use latitude_consensus::Group;
 use latitude_directory::CHANGES_LEVEL;
 use latitude_rpc::FromWire;
 use latitude_rpc::pb::v1;
-use latitude_rpc::pb::v1::command::Operation;
 use latitude_types::{Level, RangeId};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -60,22 +59,7 @@ pub(crate) struct Asked {
 
 impl Asked {
     pub(crate) fn of(command: &v1::Command) -> Self {
-        let operation = match &command.operation {
-            Some(Operation::Get(_)) => "get",
-            Some(Operation::Scan(_)) => "scan",
-            Some(Operation::Put(_)) => "put",
-            Some(Operation::Delete(_)) => "delete",
-            Some(Operation::CompareAndSet(_)) => "compare_and_set",
-            Some(Operation::CounterAdd(_)) => "counter_add",
-            Some(Operation::CounterReset(_)) => "counter_reset",
-            Some(Operation::SetAdd(_)) => "set_add",
-            Some(Operation::SetRemove(_)) => "set_remove",
-            Some(Operation::MapPut(_)) => "map_put",
-            Some(Operation::MapRemove(_)) => "map_remove",
-            Some(Operation::FlagEnable(_)) => "flag_enable",
-            Some(Operation::FlagDisable(_)) => "flag_disable",
-            None => "none",
-        };
+        let operation = command.operation.as_ref().map_or("none", |op| op.traits().name);
         Self { operation, level: Option::<Level>::from_wire(command.level).unwrap_or_default() }
     }
 

@@ -83,7 +83,7 @@ impl Serving<'_> {
     pub(crate) fn base(&self) -> Base<'_> {
         self.handle.group.base(match &self.request.operation {
             Operation::Get { key } => Some(key),
-            _ => None,
+            Operation::Scan(_) | Operation::Write { .. } => None,
         })
     }
 

@@ -117,8 +117,7 @@ impl Operation {
     fn level_class(&self, value_type: ValueType) -> levels::Operation {
         match self {
             Self::Get { .. } | Self::Scan(_) => levels::Operation::Read,
-            // It fits the type, so what speaks against a local write is that it is checked in the log.
-            Self::Write { op, .. } if op.check(value_type, OperationKind::Local).is_err() => {
+            Self::Write { op, .. } if op.traits().log_only.contains(&value_type) => {
                 levels::Operation::ConditionalWrite
             }
             Self::Write { .. } => levels::Operation::Write,

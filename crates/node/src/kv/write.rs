@@ -6,7 +6,7 @@ mod local;
 mod log;
 
 use latitude_probe::Mark;
-use latitude_range::{Done, Op, ValueType};
+use latitude_range::{Done, Op, Returns};
 use latitude_rpc::ToWire;
 use latitude_rpc::pb::v1;
 use latitude_types::{Error, Key, OperationId, OperationKind, RangeId, Reason, Timestamp};
@@ -58,7 +58,7 @@ impl<'a> Serving<'a> {
 /// Whether the node takes this write now.
 fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
     // What makes room goes on, and so does the meta range: keyspaces are dropped there.
-    if cluster.host.is_disk_full() && range != RangeId::META && !removes(op) {
+    if cluster.host.is_disk_full() && range != RangeId::META && !op.traits().frees_space {
         Mark::DiskFull.hit();
         return Err(Error::new(
             Reason::DiskFull,
@@ -76,29 +76,6 @@ fn may_write(cluster: &Cluster, range: RangeId, op: &Op) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether the operation only takes something away.
-fn removes(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Delete
-            | Op::SetRemove { .. }
-            | Op::MapRemove { .. }
-            | Op::Disable
-            | Op::CompareAndSet { new_value: None, .. }
-    )
-}
-
-/// Whether an operation ends what its session saw. In the log it does not name it, so all of that must be folded ahead
-/// of it (pitfall B9); a local one names what is here.
-fn ends_what_it_saw(value_type: ValueType, op: &Op) -> bool {
-    // A register's delete wins by its commit timestamp, in every order of folds.
-    value_type != ValueType::Register
-        && matches!(
-            op,
-            Op::Delete | Op::Reset | Op::SetRemove { .. } | Op::MapRemove { .. } | Op::Disable
-        )
-}
-
 /// The version written, or the one found instead.
 fn version_of(done: &Done) -> Option<v1::Version> {
     match done {
@@ -112,12 +89,12 @@ fn version_of(done: &Done) -> Option<v1::Version> {
 fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
     use v1::reply::Result;
     let version = version_of(done);
-    match op {
-        Op::CompareAndSet { .. } => {
+    match op.traits().returns {
+        Returns::Comparison => {
             let applied = matches!(done, Done::Written { .. });
             Result::CompareAndSet(v1::CompareAndSetResult { applied, version })
         }
-        Op::Add { .. } | Op::AddWithin { .. } => {
+        Returns::Sum => {
             let (applied, sum) = match done {
                 Done::OutOfBounds { found } => (false, Some(*found)),
                 Done::Added { sum, .. } => (true, Some(*sum)),
@@ -126,6 +103,6 @@ fn result_of(op: &Op, done: &Done) -> v1::reply::Result {
             };
             Result::CounterAdd(v1::CounterAddResult { applied, version, sum })
         }
-        _ => Result::Write(v1::WriteResult { version }),
+        Returns::Version => Result::Write(v1::WriteResult { version }),
     }
 }

@@ -66,7 +66,7 @@ impl Serving<'_> {
         let here = &self.kv.streams;
         let shown_to = match self.request.operation {
             Operation::Scan(_) => here.readable(self.handle.id()),
-            _ => OriginTimestamps::default(),
+            Operation::Get { .. } | Operation::Write { .. } => OriginTimestamps::default(),
         };
         let shown = here.causal_look(self.handle.id(), &span);
         let standing = Standing::Causal;

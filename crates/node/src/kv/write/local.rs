@@ -12,7 +12,7 @@ use latitude_types::{
 };
 use tokio::time::Instant;
 
-use super::{Accepted, ends_what_it_saw, result_of};
+use super::{Accepted, result_of};
 use crate::host::clock::in_time;
 use crate::kv::request::WriteId;
 use crate::kv::serve::{Answer, Serving, internal};
@@ -211,7 +211,7 @@ impl Serving<'_> {
     fn ends_what_is_here(&self, op: &Op, has_context: bool) -> bool {
         let value_type = self.handle.record.value_type;
         let names_itself = value_type == ValueType::Siblings && has_context;
-        !names_itself && ends_what_it_saw(value_type, op)
+        !names_itself && op.traits().removes_observed.contains(&value_type)
     }
 
     /// This node as an active origin of the range. A replica is admitted soon after it came, unless a member is silent:

@@ -9,7 +9,7 @@ use latitude_rpc::pb::v1;
 use latitude_types::{Dependencies, Error, Key, OperationKind, OriginTimestamps, Reason};
 use tokio::time::timeout_at;
 
-use super::{Accepted, ends_what_it_saw, result_of, version_of};
+use super::{Accepted, result_of, version_of};
 use crate::host::clock::in_time;
 use crate::kv::read::capped_to_wire;
 use crate::kv::request::WriteId;
@@ -38,9 +38,10 @@ impl Serving<'_> {
         in_time(self.give_up_at(), kv.host.clock.admit(write.latest_birth())).await?;
         let mut need =
             request.session.as_ref().map_or_else(OriginTimestamps::default, |s| s.own().clone());
-        if let Some(session) =
-            request.session.as_ref().filter(|_| ends_what_it_saw(handle.record.value_type, op))
-        {
+        // A log write does not name the values that it removes, so all that its session saw must be folded first
+        // (pitfall B9).
+        let removes_observed = op.traits().removes_observed.contains(&handle.record.value_type);
+        if let Some(session) = request.session.as_ref().filter(|_| removes_observed) {
             need.join(&kv.streams.all_it_may_have_seen(&session.past().seen));
             let origins = Arc::clone(&handle.group.origins().borrow());
             let own = handle.group.replica().node;
@@ -79,7 +80,7 @@ impl Serving<'_> {
         let done = reply.result.map_err(latitude_range::Refusal::into_error)?;
         let result = result_of(op, &done);
         // Of a later copy it is not known any more; what is there now follows it, unless it was overwritten.
-        let follows = match reply.duplicate && op.tells_what_it_found() {
+        let follows = match reply.duplicate && op.traits().reads_value() {
             true => self.row_past(key)?,
             false => reply.follows,
         };
