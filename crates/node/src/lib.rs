@@ -32,6 +32,8 @@ mod control;
 mod fuzz;
 mod host;
 mod kv;
+#[cfg(test)]
+mod layers;
 mod node;
 mod replica;
 mod streams;
