@@ -12,7 +12,6 @@ use std::time::Duration;
 use latitude_clock::HybridClock;
 use latitude_consensus::{Committer, Failpoints, Snapshots};
 use latitude_directory::Address;
-use latitude_rpc::net;
 use latitude_storage::{Batch, Engine};
 use latitude_types::StoreId;
 use parking_lot::Mutex;

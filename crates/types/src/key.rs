@@ -194,7 +194,6 @@ impl fmt::Debug for KeySpan {
     }
 }
 
-
 /// Where among the ranges a request begins.
 #[derive(Clone, Copy, Debug)]
 pub enum RoutingKey<'a> {

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use self::placement::{nodes_with_load, place_on_live};
 use crate::cluster::Cluster;
 use crate::control::records::first_generation;
-use crate::kv::meta::{self, allocate};
+use crate::kv::meta::{self, Record, allocate};
 use crate::kv::probe::wait_until_served;
 use crate::kv::{Kv, lookup, values};
 

@@ -21,7 +21,6 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use latitude_rpc::OperationClass;
 use latitude_rpc::pb::v1::{self, reply};
-use latitude_types::Error;
 use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::timeout;

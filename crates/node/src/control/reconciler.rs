@@ -16,7 +16,6 @@ mod rebuild;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use latitude_consensus::{Bases, Birth, CHILD_GENERATION, Creation, Group};
 use latitude_directory::{Directory, RangeRecord};
 use latitude_range::RangeMeta;

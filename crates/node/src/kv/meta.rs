@@ -304,7 +304,7 @@ pub(crate) async fn execute_on_meta(kv: &Kv, command: v1::Command) -> Result<v1:
     loop {
         let result = route(kv, &command, &request, &keyspace, started).await;
         let error = match result {
-            Ok(v1::Reply { result: Some(v1::reply::Result::Error(wire)), .. }) => {
+            Ok(v1::Reply { result: Some(reply::Result::Error(wire)), .. }) => {
                 Error::from_wire(wire)?
             }
             Ok(reply) => return Ok(reply),

@@ -40,11 +40,7 @@ struct Logs<'a> {
 
 impl<'a> Logs<'a> {
     fn here(replicas: &'a Replicas) -> Self {
-        Self {
-            replicas: replicas,
-            directory: replicas.cluster.catalog.current(),
-            all: OnceCell::new(),
-        }
+        Self { replicas, directory: replicas.cluster.catalog.current(), all: OnceCell::new() }
     }
 
     fn are_met(&self, past: &Dependencies) -> bool {

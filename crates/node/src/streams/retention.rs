@@ -20,7 +20,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -331,6 +330,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use latitude_storage::key::Span;
     use latitude_storage::memory::{MemoryDisk, MemoryEngine};
     use latitude_storage::{Damage, Done, Engine, Result, Rows, Scan, SetName, Staging, View};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::Stream;
 use latitude_rpc::pb::peer::peer_server::Peer;
-use latitude_rpc::pb::peer::{self as pb, Frame, Greeting, Message};
+use latitude_rpc::pb::peer::{self as pb, Frame, Greeting};
 use latitude_rpc::pb::v1;
 use latitude_types::{ClusterId, Error, KeyspaceId, NodeId, Reason, StoreId};
 use prost::Message as _;

@@ -330,6 +330,7 @@ impl CallsUnderWay {
 #[cfg(test)]
 mod tests {
     use latitude_rpc::MESSAGE_LEN_MAX;
+    use prost::Message;
 
     use super::*;
 

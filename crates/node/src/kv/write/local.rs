@@ -268,7 +268,7 @@ fn no_origin(why: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use latitude_range::RangeMeta;
-    use latitude_types::KeyspaceId;
+    use latitude_types::{KeyspaceId, RangeId};
 
     use super::*;
 
