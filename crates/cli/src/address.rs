@@ -1,4 +1,4 @@
-//! Where a node is: its `host:port`, and the names of its region and zone.
+//! Node addresses (`host:port`), and the names of regions and zones.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 pub struct Address(String);
 
 impl Address {
-    /// Where a node listens, and a client looks, unless told otherwise.
+    /// The default address for nodes and clients.
     pub const DEFAULT: &str = "127.0.0.1:7400";
 
-    /// As `host:port`.
+    /// The address as `host:port`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether its host stands for every address of this machine.
+    /// Whether the host is a wildcard such as `0.0.0.0`.
     pub fn is_wildcard(&self) -> bool {
         let (host, _) = self.split();
         let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
@@ -50,7 +50,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A text was not an address.
+/// The error for an invalid address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not an address: write HOST:PORT, like 127.0.0.1:7400 or [::1]:7400{hint}",
@@ -72,7 +72,7 @@ impl FromStr for Address {
                         && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
                 }
             };
-            // `parse` alone would take "+7400", and "07400" would not be found equal to "7400".
+            // `parse` alone would accept "+7400" and "07400", which do not compare equal to "7400".
             host_fits && port.parse::<u16>().is_ok_and(|number| number.to_string() == port)
         });
         valid.then(|| Self(text.to_string())).ok_or_else(|| ParseAddressError(text.to_string()))
@@ -97,7 +97,7 @@ impl fmt::Display for PlaceName {
     }
 }
 
-/// A text was not the name of a region or a zone.
+/// The error for an invalid region or zone name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a name of a region or zone: use 1 to 64 letters, digits, '-', '_' and '.'")]
 pub struct ParsePlaceNameError(String);
@@ -112,7 +112,7 @@ impl FromStr for PlaceName {
     }
 }
 
-/// What serde needs to check a string as it reads it.
+/// Implements the conversions with which serde validates a string.
 macro_rules! as_string {
     ($name:ident, $error:ident) => {
         impl TryFrom<String> for $name {
@@ -134,7 +134,7 @@ macro_rules! as_string {
 as_string!(Address, ParseAddressError);
 as_string!(PlaceName, ParsePlaceNameError);
 
-/// `REGION=VALUE`, as the flags that say something of one region take it.
+/// Parses `REGION=VALUE`, the form of per-region flags.
 pub fn by_region<T: FromStr>(text: &str) -> Result<(PlaceName, T), String>
 where
     T::Err: fmt::Display,

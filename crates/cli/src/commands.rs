@@ -36,49 +36,49 @@ use crate::grammar::environment;
 use crate::output::{Format, Output};
 use crate::waiting;
 
-/// The commands.
+/// Every command except `start`.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Form a cluster from a node and the nodes in its --join list
+    /// Initialize a cluster from a node and its --join list
     ///
-    /// Run it once, against any of the nodes, when all are started. Safe to repeat: a repetition
-    /// finishes what an interrupted one began.
+    /// Run it once, against any node, after all nodes have started. It is safe to repeat: a second run
+    /// completes an interrupted one.
     #[command(after_help = init::EXAMPLES)]
     Init(init::InitArgs),
-    /// What asks a running cluster.
+    /// The commands that also work in the shell.
     #[command(flatten)]
     Ask(Ask),
-    /// Type commands and read answers: with history, completion, and a level and a keyspace that stay
+    /// Start an interactive shell with history and completion
     #[command(after_help = shell::EXAMPLES)]
     Shell(shell::ShellArgs),
-    /// Watch nodes, regions, hot ranges and keys, and moves; q or Ctrl-C quits
+    /// Show a live view of nodes, regions, hot ranges, hot keys and replica moves
     #[command(after_help = top::EXAMPLES)]
     Top(top::TopArgs),
-    /// Measure a cluster: throughput, latency, and what an operation costs the nodes
+    /// Benchmark a cluster: throughput, latency and CPU time per operation
     #[command(after_help = bench::EXAMPLES)]
     Bench(Box<bench::BenchArgs>),
-    /// Make certificates for nodes and clients
+    /// Create, list and revoke TLS certificates
     #[command(after_help = certs::EXAMPLES)]
     Certs(certs::CertsArgs),
-    /// Look into the tokens of sessions
+    /// Inspect and merge session tokens
     #[command(after_help = session::EXAMPLES)]
     Session(session::SessionArgs),
-    /// Print the script that completes `latitude` commands in a shell
+    /// Print a completion script for bash, zsh, fish or another shell
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
-        /// The shell.
+        /// The shell to generate the script for
         #[arg(value_name = "SHELL")]
         shell: clap_complete::Shell,
     },
     /// Print the version
     Version,
-    /// What the exit codes mean, for scripts
+    /// Explain the exit codes
     #[command(long_about = Exit::MEANING)]
     ExitCodes,
 }
 
 impl Command {
-    /// How the command's answers and errors are to be printed.
+    /// The output format for results and errors.
     pub fn format(&self) -> Format {
         match self {
             Self::Init(args) => args.output.output,
@@ -94,50 +94,50 @@ impl Command {
     }
 }
 
-/// The commands that ask a running cluster, on the command line and in the shell.
+/// The commands that send requests to a cluster, on the command line and in the shell.
 #[derive(Subcommand, Debug)]
 #[command(mut_subcommands(environment::without_empty_variables))]
 pub enum Ask {
-    /// Read keys
+    /// Read one or more keys
     #[command(after_help = get::EXAMPLES)]
     Get(get::GetArgs),
-    /// Write a key, in the place of any old value
+    /// Write a key
     #[command(after_help = put::EXAMPLES)]
     Put(put::PutArgs),
     /// Delete keys, by name or by prefix
     #[command(after_help = delete::EXAMPLES)]
     Delete(delete::DeleteArgs),
-    /// Write or remove a key if it holds what is expected (compare and set)
+    /// Write or delete a key if it has the expected value (compare-and-set)
     #[command(after_help = cas::EXAMPLES)]
     Cas(cas::CasArgs),
-    /// Read keys in order
+    /// Read a span of keys in order
     #[command(after_help = scan::EXAMPLES)]
     Scan(scan::ScanArgs),
-    /// Add to a counter
+    /// Add to a counter, or subtract from it
     #[command(after_help = add::EXAMPLES)]
     Add(add::AddArgs),
-    /// Set a counter to zero
+    /// Reset a counter to zero
     #[command(after_help = reset::EXAMPLES)]
     Reset(reset::ResetArgs),
-    /// Add elements to a set or remove them from it
+    /// Add or remove elements of a set
     #[command(after_help = set::EXAMPLES)]
     Set(set::SetArgs),
-    /// Write a field of a map or remove it
+    /// Write or remove a field of a map
     #[command(after_help = map::EXAMPLES)]
     Map(map::MapArgs),
     /// Turn a flag on or off
     #[command(after_help = flag::EXAMPLES)]
     Flag(flag::FlagArgs),
-    /// Take tokens of a rate limit that all clients share
+    /// Take tokens from a rate limit that all clients share
     #[command(after_help = limit::EXAMPLES)]
     Limit(limit::LimitArgs),
-    /// Write the rows of a file
+    /// Import rows from a CSV, TSV or JSON file
     #[command(after_help = import::EXAMPLES, mut_arg("timeout", patient), mut_arg("cert_key", import::beside_columns))]
     Import(Box<import::ImportArgs>),
-    /// Write every row to a file, in the order of the keys
+    /// Export rows to a CSV, TSV or JSON Lines file
     #[command(after_help = export::EXAMPLES, mut_arg("timeout", patient))]
     Export(Box<export::ExportArgs>),
-    /// Look after a cluster: keyspaces, nodes, ranges, leaders
+    /// Manage a cluster: status, keyspaces, nodes, ranges and users
     #[command(after_help = admin::EXAMPLES)]
     Admin(admin::AdminArgs),
 }
@@ -148,7 +148,7 @@ impl Ask {
         matches!(self, Self::Get(_) | Self::Scan(_) | Self::Export(_))
     }
 
-    /// How the command's answers and errors are to be printed.
+    /// The output format for results and errors.
     pub(crate) fn format(&self) -> Format {
         match self {
             Self::Get(args) => args.data.output.output,
@@ -205,7 +205,7 @@ pub fn run(
     }
 }
 
-/// Runs a command that asks a running cluster. If it has to wait, a person is told what for.
+/// Runs a command against a cluster. If the command is slow, prints the reason on stderr.
 pub(crate) async fn ask(
     command: Ask,
     context: &Context,
@@ -247,19 +247,19 @@ async fn answer(command: Ask, context: &Context, output: &mut Output<'_>) -> Res
 /// Waits for Ctrl-C.
 async fn interrupted() {
     if tokio::signal::ctrl_c().await.is_err() {
-        // Without a handler Ctrl-C ends the process, as everywhere else.
+        // Without a handler, Ctrl-C kills the process as usual.
         std::future::pending::<()>().await;
     }
 }
 
-/// Runs a command that talks to a cluster, on this thread.
+/// Runs an asynchronous command on this thread.
 fn wait_for(command: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| anyhow::anyhow!("the runtime cannot be started: {error}"))?;
     let done = runtime.block_on(command);
-    // A thread that waits for stdin would hold the process until a person typed a line.
+    // A thread that is blocked on stdin would keep the process alive until the user typed a line.
     runtime.shutdown_background();
     done
 }

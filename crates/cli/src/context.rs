@@ -14,24 +14,24 @@ use crate::failure::Failure;
 use crate::flags::tls::TlsArgs;
 use crate::flags::{ConnectArgs, KeyspaceArgs, seeds};
 
-/// What commands share.
+/// The state that commands share.
 #[derive(Debug, Default)]
 pub(crate) struct Context {
-    /// The clients in use. Few: a shell's own, and one for each line that names other nodes.
+    /// The clients in use: the shell's own, and one for each other set of connection flags.
     clients: RefCell<Vec<(Target, Client)>>,
-    /// What earlier commands have seen and done, and on the cluster of which nodes.
+    /// The shell's session, and the `--to` addresses that it applies to.
     session: RefCell<Option<(Vec<Address>, Session)>>,
-    /// Each command is a session of its own.
+    /// Whether commands run without a session.
     without_session: Cell<bool>,
-    /// The words of the command that runs, as they were typed.
+    /// The words of the current command, as typed.
     typed: RefCell<Vec<String>>,
-    /// The unknown regions that were reported.
+    /// The unknown regions that have been reported.
     warned: RefCell<BTreeSet<PlaceName>>,
-    /// Whether stdin is something else than a command's data.
+    /// Whether stdin carries the shell's commands, so that a command cannot read data from it.
     stdin_taken: bool,
 }
 
-/// What makes two clients the same.
+/// The connection settings that identify a client.
 #[derive(Debug, PartialEq, Eq)]
 struct Target {
     to: Vec<Address>,
@@ -41,7 +41,7 @@ struct Target {
 }
 
 impl Context {
-    /// The context of the command that this process was started for.
+    /// The context for the command line of this process.
     pub(crate) fn of_command_line() -> Self {
         let context = Self::default();
         let arguments = std::env::args_os().skip(1);
@@ -50,27 +50,27 @@ impl Context {
         context
     }
 
-    /// The context of a shell, whose stdin is its lines.
+    /// The context for a shell, which reads its commands from stdin.
     pub(crate) fn of_shell() -> Self {
         Self { stdin_taken: true, ..Self::default() }
     }
 
-    /// Whether the command is a line of a shell.
+    /// Whether the command runs in a shell.
     pub(crate) fn is_of_shell(&self) -> bool {
         self.stdin_taken
     }
 
-    /// The command that runs now was typed like this.
+    /// Records the words of the current command.
     pub(crate) fn set_typed(&self, words: Vec<String>) {
         *self.typed.borrow_mut() = words;
     }
 
-    /// The words of the command that runs, to show what to type instead.
+    /// The words of the current command, for suggesting a corrected one.
     pub(crate) fn typed(&self) -> Vec<String> {
         self.typed.borrow().clone()
     }
 
-    /// A client of these nodes: the one used before, if there is one.
+    /// Returns a client for these flags, and reuses an earlier one if possible.
     ///
     /// # Errors
     /// If its certificates cannot be used.
@@ -91,8 +91,8 @@ impl Context {
         Ok(client)
     }
 
-    /// Warnings about each `--region` in which no node runs, once for each. A client learns the regions from its first
-    /// data request, so this costs no request.
+    /// Returns one warning for each `--region` that has no node. A client learns the regions from its first
+    /// data request, so this needs no extra request.
     pub(crate) fn region_warnings(&self) -> Vec<String> {
         let warning = |(target, client): &(Target, Client)| {
             let (region, known) = (target.region.as_ref()?, client.known_regions());
@@ -107,7 +107,7 @@ impl Context {
         self.clients.borrow().iter().filter_map(warning).collect()
     }
 
-    /// Waits until a request has to wait before it is tried again, and says why.
+    /// Resolves when a request backs off before a retry, with the error that caused the retry.
     pub(crate) async fn hindered(&self) -> Error {
         let clients: Vec<Client> =
             self.clients.borrow().iter().map(|(_, client)| client.clone()).collect();
@@ -118,25 +118,25 @@ impl Context {
         }
     }
 
-    /// From now on commands that ask these nodes are part of the session. Those that ask others are not:
-    /// they may be of another cluster, whose answers would break it.
+    /// Uses `session` for all later commands to these addresses. Commands to other addresses do not use it:
+    /// they may reach another cluster, whose replies would invalidate the session.
     pub(crate) fn begin_session(&self, to: Vec<Address>, session: Session) {
         *self.session.borrow_mut() = Some((to, session));
         self.without_session.set(false);
     }
 
-    /// From now on each command is a session of its own.
+    /// Runs all later commands without a session.
     pub(crate) fn end_session(&self) {
         *self.session.borrow_mut() = None;
         self.without_session.set(true);
     }
 
-    /// The session commands are part of.
+    /// The current session.
     pub(crate) fn session(&self) -> Option<Session> {
         self.session.borrow().as_ref().map(|(_, session)| session.clone())
     }
 
-    /// A keyspace, at the level asked for, in the session.
+    /// Returns a keyspace handle with the requested level and the current session.
     ///
     /// # Errors
     /// If the client's certificates cannot be used.
@@ -152,15 +152,15 @@ impl Context {
         Ok(match &*self.session.borrow() {
             Some((to, session)) if *to == connect.to => keyspace.with_session(session.clone()),
             None if self.without_session.get() => keyspace.without_session(),
-            // Those that ask the same other nodes are one session, their client's.
+            // Commands to other addresses share the default session of their client.
             _ => keyspace,
         })
     }
 
-    /// Says that the command is about to read stdin; on a terminal also to the person there.
+    /// Must be called before a command reads data from stdin. On a terminal, prints how to end the input.
     ///
     /// # Errors
-    /// In a shell: what a command took from its stdin would be missing among its lines.
+    /// In a shell, where the command would consume the following lines.
     pub(crate) fn take_stdin(&self) -> Result<(), Failure> {
         if self.stdin_taken {
             let message = "- is stdin, which in a shell is its commands: name a file".to_string();
@@ -168,7 +168,7 @@ impl Context {
         }
         let (mut stderr, is_typed) = (std::io::stderr(), std::io::stdin().is_terminal());
         if is_typed {
-            // Nothing is left to be told that stderr is gone.
+            // A failure to write to stderr cannot be reported.
             let _ = writeln!(
                 stderr,
                 "reading what you type: Ctrl-D at the beginning of a line ends it"

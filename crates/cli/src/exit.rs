@@ -1,27 +1,27 @@
-//! What the exit codes mean. Scripts rely on them: they change only with a major version.
+//! The exit codes. Scripts rely on them, so they change only with a major version.
 
 use latitude_types::{Error, Kind};
 
-/// How a command ended.
+/// The exit code of a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
-    /// Done.
+    /// The command succeeded.
     Success = 0,
-    /// The request was served, and the answer is no: the key does not exist, the condition did not hold, replicas
-    /// differ.
+    /// The request was served with a negative result: the key does not exist, the condition failed, or
+    /// replicas differ.
     No = 1,
-    /// The request can never succeed as it is.
+    /// The request cannot succeed without a change.
     Refused = 2,
-    /// It cannot be served now, and it certainly had no effect.
+    /// The request cannot be served now, and had no effect.
     Unavailable = 3,
-    /// A write may have happened, or may yet.
+    /// A write may have been applied, or may still be.
     OutcomeUnknown = 4,
-    /// A fault of ours or of this machine.
+    /// An internal error, or a failure of this machine.
     Fault = 5,
 }
 
 impl Exit {
-    /// The same as `latitude help exit-codes` says it.
+    /// The text of `latitude help exit-codes`.
     pub const MEANING: &str = "\
 The exit code says what a script may do next:
 
@@ -37,8 +37,8 @@ The exit code says what a script may do next:
 
 With --output json, the error on stderr says the same in its fields `reason` and `outcome`.";
 
-    /// The exit of a request that failed with `error`. Whether a write may have happened comes first:
-    /// a script must know that for every reason.
+    /// The exit code for a failed request. An unknown outcome overrides the reason, because a script must
+    /// always detect it.
     pub fn of(error: &Error) -> Self {
         if error.may_have_applied() {
             return Self::OutcomeUnknown;

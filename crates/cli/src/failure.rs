@@ -1,4 +1,4 @@
-//! Why a command failed, said to a person or a script: the reason, a sentence, what to do next.
+//! The errors of commands, printed as text or JSON with a reason, a message and a hint.
 
 use std::io;
 
@@ -9,24 +9,24 @@ use crate::exit::Exit;
 use crate::message::hide_passwords;
 use crate::output::{Format, Output};
 
-/// Why a command failed.
+/// The error of a command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The cluster or the client library refused or lost the request.
+    /// A request failed, in the cluster or in the client library.
     #[error(transparent)]
     Request(#[from] Error),
-    /// The command line asks for something that makes no sense.
+    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The same, where it is known what to write instead.
+    /// The command line is invalid, and the correction is known.
     #[error("{message}")]
     Advised {
-        /// What makes no sense.
+        /// The problem.
         message: String,
-        /// What to do.
+        /// The remedy.
         hint: String,
     },
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
     /// The node of `latitude start` did not start, or stopped with an error.
@@ -37,10 +37,10 @@ pub enum Failure {
         /// The remedy, if one is known.
         hint: Option<&'static str>,
     },
-    /// The output cannot be written.
+    /// Writing the output failed.
     #[error("the output cannot be written: {0}")]
     Output(#[from] io::Error),
-    /// Something of this machine failed.
+    /// Any other local failure.
     #[error("{}", with_causes(.0))]
     Other(#[from] anyhow::Error),
 }
@@ -51,13 +51,13 @@ impl Failure {
         match self {
             Self::Request(error) => Exit::of(error),
             Self::Usage(_) | Self::Advised { .. } | Self::Config(_) => Exit::Refused,
-            // The reader of our output wanted no more of it (`latitude scan | head`).
+            // The reader closed the pipe, as in `latitude scan | head`.
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
             Self::Output(_) | Self::Node { .. } | Self::Other(_) => Exit::Fault,
         }
     }
 
-    /// Prints the failure to stderr and says how the command ends.
+    /// Prints the failure to stderr, and returns the exit code.
     pub fn report(&self, output: &mut Output<'_>) -> Exit {
         let exit = self.exit();
         if exit != Exit::Success {
@@ -65,7 +65,7 @@ impl Failure {
                 Format::Text => self.text(),
                 Format::Json => self.json().to_string(),
             };
-            // Nothing is left to be told that stderr is gone.
+            // A failure to write to stderr cannot be reported.
             let _ = output.error_line(&line);
         }
         exit
@@ -135,7 +135,7 @@ impl Failure {
         json!({ "error": error })
     }
 
-    /// What to do next, where there is more to say than the message does.
+    /// The remedy, if the message does not already contain it.
     fn hint(&self) -> Option<String> {
         let error = match self {
             Self::Request(error) => error,
@@ -149,14 +149,14 @@ impl Failure {
             );
         }
         let hint = match error.reason {
-            // The message says what to do about the certificates.
+            // A TLS error already contains its remedy.
             Reason::Unreachable if is_about_tls(&error.message) => return None,
             Reason::Unreachable => {
                 "is a node running there? name others with --to, or start one with `latitude start`"
             }
             Reason::NotInitialized => "make the cluster with `latitude init`, once, on any node",
             Reason::KeyspaceUnknown => {
-                // The message has the name as it was asked for, in quotation marks.
+                // The message quotes the name of the keyspace.
                 let name = error.message.split('"').nth(1).unwrap_or("NAME");
                 return Some(format!(
                     "see what exists with `latitude admin keyspace list`, or make it with `latitude admin keyspace create {name}`"
@@ -201,7 +201,7 @@ fn is_about_tls(message: &str) -> bool {
     message.contains("certificate") || message.contains("TLS")
 }
 
-/// An error and its causes, but for those that it has told itself.
+/// Formats an error with its causes, except those that its message already contains.
 fn with_causes(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {

@@ -18,16 +18,15 @@ use crate::address::{Address, PlaceName};
 use crate::output::Format;
 use crate::units::duration;
 
-/// Which nodes to ask, and for how long.
+/// The connection flags.
 #[derive(Args, Debug)]
 pub(crate) struct ConnectArgs {
-    /// Nodes to ask, by comma or repeated; one that answers is enough
+    /// The nodes to connect to; comma-separated or repeated. One reachable node is enough
     #[arg(long, value_name = "ADDR", env = "LATITUDE_TO", default_value = Address::DEFAULT, value_delimiter = ',', help_heading = "Connection", global = true)]
     pub to: Vec<Address>,
-    /// A URL in the place of flags.
     #[command(flatten)]
     pub url: UrlArg,
-    /// The region this command runs in: it decides by which addresses nodes are reached
+    /// The region of this client. It selects the addresses at which nodes are reached
     #[arg(
         long,
         value_name = "REGION",
@@ -36,18 +35,17 @@ pub(crate) struct ConnectArgs {
         global = true
     )]
     pub region: Option<PlaceName>,
-    /// How long to wait for an answer, retries included
+    /// The timeout of each request, including retries
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Connection", global = true)]
     pub timeout: Duration,
-    /// How to prove who asks.
     #[command(flatten)]
     pub tls: TlsArgs,
 }
 
-/// How to print.
+/// The output flags.
 #[derive(Args, Debug)]
 pub(crate) struct OutputArgs {
-    /// How to print answers and errors
+    /// The format of results and errors
     #[arg(
         long,
         value_name = "FORMAT",
@@ -58,23 +56,23 @@ pub(crate) struct OutputArgs {
     pub output: Format,
 }
 
-/// Which keys, and at which level.
+/// The flags for the keyspace and the consistency level.
 #[derive(Args, Debug)]
 pub(crate) struct KeyspaceArgs {
-    /// The keyspace the keys are in
+    /// The keyspace to use
     #[arg(long, short, value_name = "NAME", env = "LATITUDE_KEYSPACE", default_value = "default")]
     pub keyspace: String,
-    /// The consistency asked for, strongest first [default: the keyspace's]
+    /// The consistency level, listed from strongest to weakest [default: the keyspace's default level]
     #[arg(long, short, value_name = "LEVEL", value_parser = level())]
     pub level: Option<Level>,
 }
 
-/// A command of many requests outlives a node that restarts.
+/// Raises the default timeout, so that a long-running command survives the restart of a node.
 pub(crate) fn patient(timeout: clap::Arg) -> clap::Arg {
     timeout.default_value("60s")
 }
 
-/// Reads a level by its name, and tells help and completions the names there are.
+/// Parses a level by name, and lists the names for help and completions.
 pub(crate) fn level() -> impl TypedValueParser<Value = Level> {
     PossibleValuesParser::new(Level::ALL.map(Level::name))
         .map(|name| name.parse().expect("a possible value is the name of a level"))

@@ -1,4 +1,4 @@
-//! Values as people write them in files and on command lines.
+//! Fuzzes the parsers for values in files and on command lines.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -9,7 +9,7 @@ use crate::address::{Address, PlaceName, by_region};
 use crate::text;
 use crate::units::{ByteCount, Millis, duration};
 
-/// Whether it is such a value, which is then printed as one that is the same.
+/// Whether `text` parses as a `T`. If so, asserts that the value survives printing and parsing.
 fn is<T: FromStr + Display + PartialEq + Debug>(text: &str) -> bool {
     let Ok(value) = text.parse::<T>() else { return false };
     assert_eq!(value.to_string().parse().ok(), Some(value), "{text}");

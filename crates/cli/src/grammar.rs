@@ -1,4 +1,4 @@
-//! The top of the command line, and its parser.
+//! The root of the command line, and its parser.
 
 pub(crate) mod environment;
 pub(crate) mod tips;
@@ -14,7 +14,7 @@ use crate::flags::receipt::join_receipt;
 use crate::flags::url::parse_with_url;
 use crate::message;
 
-/// A geo-replicated key-value database whose every request names its consistency.
+/// A geo-replicated key-value database with a consistency level for each request
 #[derive(Parser, Debug)]
 #[command(name = "latitude", version, max_term_width = 100, after_help = EXAMPLES)]
 #[command(mut_subcommands(environment::without_empty_variables))]
@@ -45,14 +45,14 @@ pub fn parse<C: Subcommand>() -> Result<C, Exit> {
         Ok(cli) => Ok(cli.command),
         Err(error) => {
             let error = with_tip(error, &Cli::<C>::command(), words.get(1..).unwrap_or_default());
-            // Help goes to stdout and is a success; whether it can be printed changes neither.
+            // Help goes to stdout and counts as success. A failure to print does not change the exit code.
             let _ = print_parser_error(&error);
             Err(if error.use_stderr() { Exit::Refused } else { Exit::Success })
         }
     }
 }
 
-/// Prints an error or help of the parser. It keeps its colours unless it quotes a password.
+/// Prints a parser error or help text. It keeps its colours unless it contains a password.
 fn print_parser_error(error: &clap::Error) -> std::io::Result<()> {
     match message::of_parser(error) {
         text if text == error.render().to_string() => error.print(),

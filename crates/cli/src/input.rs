@@ -53,7 +53,8 @@ pub(crate) struct Lines<R> {
 }
 
 impl<R: Read + Unpin> Lines<R> {
-    /// Waits for the first line, which shows the encoding and the line end. A line may have `limit` bytes.
+    /// Waits for the first line, to detect the encoding and the line ending. `limit` is the maximum line
+    /// length in bytes.
     pub(crate) fn open(reader: R, limit: usize) -> io::Result<Self> {
         Ok(Self { pieces: ready(Pieces::lines(decode(reader)?, limit))?, limit })
     }

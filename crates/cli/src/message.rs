@@ -1,5 +1,5 @@
-//! Makes messages safe to show: they quote files, keys and arguments, which can hold passwords, terminal control
-//! sequences, or megabytes of text.
+//! Makes messages safe to print. They quote files, keys and arguments, which can contain passwords, terminal
+//! control sequences, or megabytes of text.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 

@@ -1,5 +1,5 @@
-//! Where commands print: answers on stdout, everything said about them on stderr, each as text or as
-//! JSON. Writers are handed in, so that a test reads what a person would.
+//! The output of commands: results on stdout, notes and errors on stderr, as text or JSON. The writers are
+//! passed in, so that tests can capture them.
 
 pub(crate) mod grid;
 pub(crate) mod human;
@@ -17,17 +17,17 @@ use serde::Serialize;
 
 use crate::message::{hide_passwords, printable};
 
-/// How answers and errors are printed.
+/// The format of results and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum Format {
-    /// For people, and for scripts that want one value.
+    /// Plain text.
     #[default]
     Text,
     /// One JSON object per line.
     Json,
 }
 
-/// A pair of writers and how to write to them.
+/// The writers for stdout and stderr, and the output format.
 pub struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
@@ -41,38 +41,38 @@ impl fmt::Debug for Output<'_> {
 }
 
 impl<'a> Output<'a> {
-    /// An output that prints answers to `out` and the rest to `err`.
+    /// Creates an output that prints results to `out` and everything else to `err`.
     pub fn new(format: Format, out: &'a mut dyn Write, err: &'a mut dyn Write) -> Self {
         Self { format, out, err }
     }
 
-    /// The same writers, written to in another format.
+    /// Borrows the same writers with another format.
     pub fn of(&mut self, format: Format) -> Output<'_> {
         Output { format, out: &mut *self.out, err: &mut *self.err }
     }
 
-    /// How it prints.
+    /// The output format.
     pub fn format(&self) -> Format {
         self.format
     }
 
-    /// Prints bytes of an answer as they are.
+    /// Prints bytes unchanged on stdout.
     pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.out.write_all(bytes)
     }
 
-    /// Prints a line of an answer.
+    /// Prints a line on stdout.
     pub fn line(&mut self, line: &str) -> io::Result<()> {
         writeln!(self.out, "{line}")
     }
 
-    /// Prints an answer as one line of JSON.
+    /// Prints one line of JSON on stdout.
     pub fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
         serde_json::to_writer(&mut *self.out, value)?;
         writeln!(self.out)
     }
 
-    /// Says something about an answer, on stderr.
+    /// Prints a note on stderr.
     pub fn note(&mut self, note: &str) -> io::Result<()> {
         match self.format {
             Format::Text => self.error_line(note),
@@ -84,8 +84,8 @@ impl<'a> Output<'a> {
 
     /// Prints a line on stderr, in every format. Text is made [`printable`].
     pub fn error_line(&mut self, line: &str) -> io::Result<()> {
-        // On a terminal, what was printed first stands first. If stdout is gone the next flush says so;
-        // that must not keep an error from being printed.
+        // Flush stdout first, to keep the order on a terminal. A failure must not suppress the error; the
+        // next flush reports it.
         let _ = self.out.flush();
         match self.format {
             Format::Text => writeln!(self.err, "{}", printable(line)),
@@ -93,7 +93,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Hands everything printed so far to the operating system.
+    /// Flushes both writers.
     pub fn flush(&mut self) -> io::Result<()> {
         self.out.flush()?;
         self.err.flush()

@@ -1,4 +1,4 @@
-//! Reading passwords, without showing them.
+//! Reads passwords without echoing them.
 
 use std::io::{IsTerminal, stderr, stdin};
 
@@ -6,10 +6,10 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::Lines;
 
-/// More than any password has.
+/// The maximum length of a password line, in bytes.
 const LINE_MAX: usize = 4096;
 
-/// Asks for the password of the user that logs in.
+/// Prompts for a user's login password.
 pub(crate) fn of(user: &str) -> Result<String, Failure> {
     if !stdin().is_terminal() && !stderr().is_terminal() {
         return Err(Failure::Usage(format!(
@@ -19,7 +19,7 @@ pub(crate) fn of(user: &str) -> Result<String, Failure> {
     ask(&format!("Password of {user}: "))
 }
 
-/// A new password: asked for twice on a terminal, else the first line of stdin.
+/// Reads a new password: with two prompts on a terminal, otherwise from the first line of stdin.
 pub(crate) fn new(user: &str, context: &Context) -> Result<String, Failure> {
     let password = if stdin().is_terminal() {
         let password = ask(&format!("New password of {user}: "))?;

@@ -1,16 +1,18 @@
-//! Rows of a file: what `export` writes, and what `import` reads, from people's programs too.
+//! The file formats of `export` and `import`. `import` also reads the files of other programs.
 //!
 //! ```text
-//!   tsv     key<TAB>value       \\ \t \n \r, and \xNN for control characters and bytes that are no UTF-8
-//!   jsonl   {"key":"…","value":"…"}     `key_base64`, `value_base64` for what is no UTF-8
-//!   csv     key,value           a line of names first, cells in quotes where they need them; text only
+//!   tsv     key<TAB>value       \\ \t \n \r, and \xNN for control characters and invalid UTF-8
+//!   jsonl   {"key":"…","value":"…"}     `key_base64` and `value_base64` for invalid UTF-8
+//!   csv     key,value           a header first, cells quoted where necessary; text only
 //!
-//!   file ─▶ source (UTF-8) ─▶ pieces (cut: where rows end) ─▶ parser (table │ jsonl │ tsv) ─▶ key, value
+//!   file ─▶ source (UTF-8) ─▶ pieces (one per row) ─▶ parser (table │ jsonl │ tsv) ─▶ key, value
 //! ```
 //!
-//! Invariants: what is written is a line, but for line ends in a CSV's quotes, and reads back as the same
-//! value; equal rows are equal lines, so equal contents are equal files. What is no row says what is wrong
-//! with it. However long a line is, one row's worth of it is in memory.
+//! Invariants:
+//! - A written row is one line, except for newlines in quoted CSV cells, and it reads back as the same value.
+//! - Equal rows give equal lines, so equal contents give equal files.
+//! - A malformed line gives an error that names the problem.
+//! - Memory holds at most the size of one row, however long a line is.
 
 mod cut;
 mod doubt;
@@ -37,27 +39,26 @@ pub(crate) use source::Source;
 pub(crate) use table::NoTable;
 pub(crate) use value::{Value, ValueType};
 
-/// The largest value a keyspace can be made for, in bytes.
+/// The largest value limit that a keyspace can have, in bytes.
 pub(crate) const VALUE_LEN_MAX: usize = 8 << 20;
 
-/// A line longer than this holds no row: the longest way to write a byte takes six characters (`\u0000`
-/// in JSON).
+/// The maximum length of a valid line. The longest encoding of a byte has six characters (`\u0000` in JSON).
 pub(crate) const LINE_LEN_MAX: usize = 6 * (KEY_LEN_MAX + VALUE_LEN_MAX) + 4096;
 
-/// How rows are written in a file.
+/// A file format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub(crate) enum RowFormat {
-    /// `key<TAB>value`, with escapes.
+    /// `key<TAB>value`, with backslash escapes.
     Tsv,
-    /// One JSON object to a line; also read: an array of them.
+    /// One JSON object per line; import also accepts an array of objects.
     #[value(alias = "json", alias = "ndjson")]
     Jsonl,
-    /// A table, as spreadsheets save it.
+    /// Comma-separated values with a header, as saved by spreadsheets.
     Csv,
 }
 
 impl RowFormat {
-    /// The format a file's extension stands for.
+    /// Infers the format from a file's extension.
     pub(crate) fn of_path(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "tsv" | "tab" => Some(Self::Tsv),
@@ -67,7 +68,7 @@ impl RowFormat {
         }
     }
 
-    /// What stands above the rows.
+    /// The header that precedes the rows.
     pub(crate) fn above(self) -> &'static [u8] {
         match self {
             Self::Csv => b"key,value\n",
@@ -75,10 +76,10 @@ impl RowFormat {
         }
     }
 
-    /// Appends a row as a line, line end included.
+    /// Appends a row as a line, including the newline.
     ///
     /// # Errors
-    /// If the format has no way to write it: CSV holds only text.
+    /// If the format cannot represent the row: CSV holds only text.
     pub(crate) fn write(self, key: &[u8], value: &Value, to: &mut Vec<u8>) -> Result<(), Damage> {
         match self {
             Self::Tsv => tsv::write(key, &value.cell(), to),
@@ -93,26 +94,26 @@ impl RowFormat {
     }
 }
 
-/// Which columns of a table, or fields of JSON objects, make a row.
+/// The table columns or JSON fields that form a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Columns {
-    /// Holds the key.
+    /// The column of the key.
     pub key: String,
-    /// Holds the value; `None`: all of them together are the value.
+    /// The column of the value. `None`: the whole row is the value.
     pub value: Option<String>,
 }
 
-/// As `export` names them.
+/// The names that `export` writes.
 impl Default for Columns {
     fn default() -> Self {
         Self { key: "key".to_string(), value: Some("value".to_string()) }
     }
 }
 
-/// Why something is no row.
+/// The reason why a line is not a valid row.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Damage {
-    /// It is longer than a row can be.
+    /// The line exceeds [`LINE_LEN_MAX`].
     #[error(
         "the row is longer than {LINE_LEN_MAX} bytes, which none is: is a line end or a quote missing?"
     )]
@@ -120,7 +121,7 @@ pub(crate) enum Damage {
     /// The file ends before the row does.
     #[error("the file ends in the middle: it was cut off, or a closing bracket is missing")]
     CutOff,
-    /// A quote is opened, and the file ends.
+    /// The file ends inside a quoted cell.
     #[error("a quote is opened in this row and never closed")]
     QuoteOpen,
     /// A closing quote is followed by more text in its cell.
@@ -135,7 +136,7 @@ pub(crate) enum Damage {
     /// The row repeats the column names.
     #[error("this row repeats the header, as in files that were joined: remove it")]
     RepeatedHeader,
-    /// It is not text.
+    /// The line is not valid UTF-8.
     #[error(
         "byte {at} of the line is no UTF-8: name the file's encoding with --encoding, like windows-1252{}",
         match .format {
@@ -145,9 +146,9 @@ pub(crate) enum Damage {
         }
     )]
     NotUtf8 {
-        /// Where, counted from 1.
+        /// The position of the invalid byte, from 1.
         at: usize,
-        /// The format the line should have.
+        /// The format of the file.
         format: RowFormat,
     },
     /// There is no tab between key and value.
@@ -159,18 +160,18 @@ pub(crate) enum Damage {
          columns, name the key column with --key-column"
     )]
     TwoTabs,
-    /// There is a line end that ends no line: the file has those of two systems.
+    /// The line contains a carriage return, as in a file with mixed line endings.
     #[error(
         "there is a carriage return within the line: write \\r, or in CSV put quotes around the cell"
     )]
     CarriageReturn,
-    /// A backslash begins nothing that is known.
+    /// A backslash starts an unknown escape.
     #[error("{found:?} is no escape: there are \\\\, \\t, \\n, \\r and \\xNN")]
     Escape {
-        /// The backslash and what follows.
+        /// The backslash and the characters after it.
         found: String,
     },
-    /// It has more cells than there are columns, or fewer.
+    /// The number of cells differs from the number of columns.
     #[error(
         "it has {found} cells, and there are {columns} columns: {}",
         match .found {
@@ -179,45 +180,40 @@ pub(crate) enum Damage {
         }
     )]
     Cells {
-        /// Cells there are.
         found: usize,
-        /// Columns there are.
         columns: usize,
     },
-    /// It is not a JSON object with the right fields.
+    /// The line is not a valid JSON object.
     #[error("not a row in JSON: {0}")]
     Json(String),
-    /// A field is missing, or there twice: as it is and in base64.
+    /// A field is missing, or present both as text and as base64.
     #[error(
         "write one of {name:?} and \"{name}_base64\", or name the field of the keys with --key-column, and that of the values \
          with --value"
     )]
     Field {
-        /// Its name.
         name: String,
     },
-    /// There is nothing where something must be.
+    /// A required field is `null`.
     #[error("{name} is null: leave the row out, or write \"\" for a value of no bytes")]
     Null {
-        /// Where.
         name: String,
     },
-    /// A field that should be base64 is not.
+    /// A `_base64` field is not valid base64.
     #[error("{name:?} is not base64: {why}")]
     Base64 {
-        /// Its name.
         name: String,
-        /// What the decoder says.
+        /// The decoder's message.
         why: String,
     },
-    /// The value is none of the keyspace's type.
+    /// The value does not match the keyspace's type.
     #[error("{found} is no value of a {wanted}: write {shape}")]
     Value {
         /// The keyspace's type.
         wanted: &'static str,
-        /// How values of it are written.
+        /// The syntax of that type's values.
         shape: &'static str,
-        /// What is there.
+        /// An excerpt of the value.
         found: String,
     },
     /// The row was exported from a keyspace of another type.
@@ -227,21 +223,20 @@ pub(crate) enum Damage {
     Type {
         /// The row's type.
         found: &'static str,
-        /// The keyspace's.
+        /// The keyspace's type.
         wanted: &'static str,
     },
-    /// Another row has its key.
+    /// An earlier row has the same key.
     #[error("the key {key} was in line {first} already: is another column the key?")]
     KeyTwice {
-        /// The key.
         key: String,
-        /// The first line that has it.
+        /// The first line with this key.
         first: u64,
     },
 }
 
 impl Damage {
-    /// Stable and for machines, like the reasons of errors.
+    /// A stable, machine-readable name, like the reason of an error.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::TooLong => "LINE_TOO_LONG",
@@ -263,7 +258,7 @@ impl Damage {
     }
 }
 
-/// A line as text.
+/// Validates a line as UTF-8.
 fn text(line: &[u8], format: RowFormat) -> Result<&str, Damage> {
     std::str::from_utf8(line)
         .map_err(|error| Damage::NotUtf8 { at: error.valid_up_to() + 1, format })
@@ -278,7 +273,7 @@ mod tests {
 
     const FORMATS: [RowFormat; 3] = [RowFormat::Tsv, RowFormat::Jsonl, RowFormat::Csv];
 
-    /// The rows of a file, or what is wrong with the first that is none, and its line.
+    /// Parses a file. Returns its rows, or the line number and the error of the first malformed row.
     pub(super) async fn rows(
         file: &[u8],
         format: RowFormat,
@@ -288,7 +283,7 @@ mod tests {
         let columns = columns
             .map(|(key, value)| Columns { key: key.into(), value: value.map(ToString::to_string) });
         let layout = Layout { format, columns, separator: None };
-        // Little at once, so that everything is cut somewhere.
+        // A tiny buffer makes reads end in the middle of rows.
         let file = tokio::io::BufReader::with_capacity(7, file);
         let source = Source::open(file, None).await.map_err(|error| error.to_string())?;
         let opened = Parser::open(source, layout).await;
@@ -354,7 +349,7 @@ mod tests {
         }
     }
 
-    /// Bytes in which everything that is written in its own way is frequent.
+    /// Byte strings in which the characters that need escapes are frequent.
     fn bytes() -> impl Strategy<Value = Bytes> {
         let odd = prop::sample::select(b"\\\t\n\r\0x4\"{},;'=- \x7f\x80\xc3\xa9\xff".to_vec());
         prop_oneof![
@@ -365,7 +360,7 @@ mod tests {
         .prop_map(Bytes::from)
     }
 
-    /// Values of every type, as `export` gets them.
+    /// Values of every type, as `export` receives them.
     fn value() -> impl Strategy<Value = Value> {
         let some = || prop::collection::btree_set(bytes(), 1..4);
         prop_oneof![
@@ -404,7 +399,7 @@ mod tests {
             for format in FORMATS {
                 let file = [if above { format.above() } else { b"" }, &file].concat();
                 for (key, value) in wait(rows(&file, format, None, ValueType::Register)).unwrap_or_default() {
-                    // What is taken for a row is one.
+                    // Every accepted row survives a round trip.
                     let mut again = format.above().to_vec();
                     format.write(&key, &value, &mut again).unwrap();
                     if !key.is_empty() {

@@ -1,12 +1,12 @@
-//! A session in a file: its token in base64, on one line.
+//! Stores a session in a file: its token in base64, on one line.
 //!
 //! ```text
-//!   command a ── reads ── asks ── lock │ read again, join, write beside, rename │ unlock
-//!   command b ──── reads ── asks ────────────────────────────────────── lock │ ...
+//!   command a ── read ── request ── lock │ read again, merge, write a temporary file, rename │ unlock
+//!   command b ──── read ── request ──────────────────────────────────────────────────── lock │ ...
 //! ```
 //!
-//! Invariants: the file holds a whole token or nothing at any moment, also if a command is killed; what any of the
-//! commands that share it has seen stays in it.
+//! Invariants: the file is always empty or holds a complete token, even if a command is killed. The token
+//! covers the operations of all commands that share the file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -20,29 +20,28 @@ use latitude_types::{Error, Reason};
 use crate::failure::Failure;
 use crate::input;
 
-/// More than any token has in base64.
+/// The size limit of the file, which exceeds any token in base64.
 const FILE_LEN_MAX: usize = 128 * 1024;
-/// Only for its owner: a holder of the token can hold up the session's operations, and cannot read data.
+/// Only the owner has access. Anyone with the token can delay the session's operations, but cannot read data.
 const MODE: u32 = 0o600;
 
-/// A session kept in a file.
+/// A session that is stored in a file.
 #[derive(Debug)]
 pub(crate) struct SessionFile {
     path: PathBuf,
     session: Session,
-    /// What the file held when it was last read or written here.
+    /// The token that this process last read from the file or wrote to it.
     kept: Option<String>,
 }
 
 impl SessionFile {
-    /// Reads the session. A file that does not exist, or is empty, begins one; it is made when there is
-    /// something to keep.
+    /// Reads the session. A missing or empty file starts a new one. The file is created on the first save.
     ///
     /// # Errors
-    /// A usage error if the file cannot be read or could not be made; [`Reason::TokenInvalid`] if what it
-    /// holds is no token.
+    /// A usage error if the file cannot be read or its directory is missing; [`Reason::TokenInvalid`] if it
+    /// does not contain a token.
     pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
-        // A link is followed once and for all: what is renamed takes the place of what it leads to.
+        // Resolve a symbolic link once, so that the rename replaces its target.
         let path = match fs::canonicalize(path) {
             Ok(path) => path,
             Err(_) => path.to_path_buf(),
@@ -51,11 +50,11 @@ impl SessionFile {
             Failure::Usage(format!("the session file {} cannot be used: {why}", path.display()))
         };
         match fs::metadata(&path) {
-            // It would be replaced by a file.
+            // A save would replace it with a regular file.
             Ok(found) if !found.is_file() => return Err(wrong(&"it is no regular file")),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Better now than after a write.
+                // Fail now instead of after a write has been applied.
                 if !directory(&path).is_dir() {
                     return Err(wrong(&"its directory does not exist"));
                 }
@@ -70,15 +69,14 @@ impl SessionFile {
         Ok(Self { kept: session.token(), path, session })
     }
 
-    /// The session.
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
-    /// Keeps what the session knows now, together with what others have put into the file since.
+    /// Saves the session, merged with any updates that other commands have written to the file.
     ///
     /// # Errors
-    /// What was asked was answered all the same; the error says so, and what to do with the token.
+    /// If the file cannot be updated. The message states that the request succeeded, and includes the token.
     pub(crate) fn save(&mut self) -> Result<(), Failure> {
         let token = self.session.token();
         if token == self.kept && self.session.check().is_ok() {
@@ -94,7 +92,7 @@ impl SessionFile {
         Ok(())
     }
 
-    /// Gives what the file holds then.
+    /// Merges the file's token into the session and replaces the file. Returns the merged token.
     fn join_and_replace(&self) -> anyhow::Result<Option<String>> {
         self.session.check()?;
         let mut locked = lock(&self.path)?;
@@ -106,7 +104,7 @@ impl SessionFile {
     }
 }
 
-/// A session given as a file or as its token.
+/// Loads a session from a file name or a token.
 ///
 /// # Errors
 /// [`Reason::TokenInvalid`] if it is neither.
@@ -121,7 +119,7 @@ pub(crate) fn session_of(text: &str) -> Result<Session, Failure> {
     })
 }
 
-/// The session in a file that must exist.
+/// Loads the session from a file that must exist.
 ///
 /// # Errors
 /// A usage error if the file cannot be read; [`Reason::TokenInvalid`] if it holds no token.
@@ -131,7 +129,7 @@ pub(crate) fn load(path: &Path) -> Result<Session, Failure> {
     read(&mut file, path)
 }
 
-/// The directory a file is in.
+/// The parent directory of a file.
 fn directory(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent,
@@ -154,14 +152,14 @@ fn read(file: &mut File, path: &Path) -> Result<Session, Failure> {
     Session::from_token(text.trim()).map_err(|error| wrong(&error.message))
 }
 
-/// The file, locked against all others who save; made if need be.
+/// Opens or creates the file, and locks it against concurrent saves.
 fn lock(path: &Path) -> io::Result<File> {
     loop {
         let mut options = OpenOptions::new();
         let file =
             options.read(true).write(true).create(true).truncate(false).mode(MODE).open(path)?;
         file.lock()?;
-        // The last holder of the lock has put another file in its place.
+        // The previous holder of the lock may have replaced the file.
         let held = file.metadata()?;
         match fs::metadata(path) {
             Ok(now) if (now.dev(), now.ino()) == (held.dev(), held.ino()) => return Ok(file),
@@ -172,13 +170,13 @@ fn lock(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Puts a file with this line in the place of another, at one moment. Not synced: after a power cut an
-/// older session is as good as the operations that are forgotten with it.
+/// Atomically replaces the file with this line. It does not sync: after a power failure, the session only
+/// loses its most recent operations.
 fn replace(path: &Path, line: &str) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let beside = directory(path).join(format!(".{name}.{}", std::process::id()));
-    // One that a process of the same number has left when it was killed. The name is ours alone, because
-    // we hold the lock.
+    // A killed process with the same pid may have left this file. The lock guarantees that no other process
+    // uses it.
     let _ = fs::remove_file(&beside);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&beside)?;
     let written = writeln!(file, "{line}").and_then(|()| fs::rename(&beside, path));
@@ -201,7 +199,7 @@ mod tests {
     use crate::exit::Exit;
     use crate::text::to_base64;
 
-    /// A session that has met an entry of this range.
+    /// A session that has observed an entry of this range.
     fn met(range: u64) -> Session {
         let mut token = Token::new(ClusterIdentity { id: ClusterId([7; 16]), incarnation: 1 });
         let stamp = CommitTimestamp { time: Timestamp::from_ms(1000 + range), node: NodeId(1) };
@@ -292,7 +290,7 @@ mod tests {
         let path = directory.path().join("mine");
         let mut file = SessionFile::open(&path).unwrap();
         file.session().join(&met(4)).unwrap();
-        // Another command's, written over it.
+        // Another program overwrites the file.
         fs::write(&path, "a shopping list").unwrap();
         let failure = file.save().unwrap_err();
         assert_eq!(failure.exit(), Exit::Fault);

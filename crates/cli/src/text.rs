@@ -1,4 +1,4 @@
-//! Keys, values, versions and ids as they are written on a command line and printed on a terminal.
+//! Parses and formats keys, values, versions and IDs for the command line.
 
 use std::fmt::Write;
 
@@ -8,12 +8,12 @@ use bytes::Bytes;
 use latitude_types::{ClientId, Error, Key, NodeId, RangeId, Reason, Timestamp, WriteTime, Writer};
 use time::{Duration, OffsetDateTime};
 
-/// Bytes given as text or as hexadecimal digits.
+/// Parses bytes from text or hexadecimal.
 pub(crate) fn bytes(text: &str, hex: bool) -> Result<Bytes, Error> {
     if hex { from_hex(text) } else { Ok(Bytes::copy_from_slice(text.as_bytes())) }
 }
 
-/// A key given as text or as hexadecimal digits.
+/// Parses and validates a key from text or hexadecimal.
 pub(crate) fn key(text: &str, hex: bool) -> Result<Bytes, Error> {
     let bytes = bytes(text, hex)?;
     Key::new(&bytes)?;
@@ -29,8 +29,8 @@ fn from_hex(text: &str) -> Result<Bytes, Error> {
     })
 }
 
-/// Bytes on one line: UTF-8 as it is, but for backslash (`\\`), tab (`\t`), line ends (`\n`, `\r`),
-/// other control characters and bytes that are no UTF-8 (`\x` and two digits for each byte).
+/// Escapes bytes onto one line. UTF-8 stays unchanged, except for backslash (`\\`), tab (`\t`), newline
+/// (`\n`) and carriage return (`\r`). Other control characters and invalid bytes become `\xNN`.
 pub(crate) fn one_line(bytes: &[u8]) -> String {
     let mut line = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -58,12 +58,12 @@ fn escape(bytes: &[u8], line: &mut String) {
     }
 }
 
-/// Bytes in base64, for what JSON cannot hold.
+/// Encodes bytes that JSON cannot hold as text.
 pub(crate) fn to_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
-/// The context of siblings as it is printed: base64.
+/// Parses a siblings context from base64.
 pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
     BASE64
         .decode(text)
@@ -71,7 +71,7 @@ pub(crate) fn parse_context(text: &str) -> Result<Bytes, String> {
         .map_err(|error| format!("{text:?} is no context ({error}): give it as `get` printed it"))
 }
 
-/// A time of the Unix epoch, in UTC, as RFC 3339 writes it: `2024-01-01T00:00:00.070Z`.
+/// Formats a Unix time as RFC 3339 in UTC: `2024-01-01T00:00:00.070Z`.
 pub(crate) fn date(unix_ms: u64) -> String {
     let since_epoch = Duration::milliseconds(unix_ms.try_into().unwrap_or(i64::MAX));
     let utc = OffsetDateTime::UNIX_EPOCH.saturating_add(since_epoch);
@@ -80,7 +80,7 @@ pub(crate) fn date(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// A version as it is printed: `TIME@nNODE#PLACE` of a log write, `TIME@CLIENT#SEQUENCE` of a local one.
+/// Parses a version: `TIME@nNODE#PLACE` for a log write, `TIME@CLIENT#SEQUENCE` for a local write.
 pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
     let parse = || {
         let (time, rest) = text.split_once('@')?;
@@ -89,7 +89,7 @@ pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
         let (ms, counter) = (ms.parse().ok()?, counter.parse().ok()?);
         let least = Timestamp::from_ms(ms);
         let time = Timestamp(least.0.checked_add(counter)?);
-        // Refuses milliseconds or a counter that do not fit their bits.
+        // Reject milliseconds or a counter that overflow their bits.
         if time.ms() != ms || u64::from(time.counter()) != counter {
             return None;
         }
@@ -104,7 +104,7 @@ pub(crate) fn parse_version(text: &str) -> Result<WriteTime, String> {
     })
 }
 
-/// A range as it is printed (`r7`, or `r7e1` with its epoch), or its number.
+/// Parses a range ID: `r7`, `r7e1` (with an epoch) or `7`.
 pub(crate) fn parse_range(text: &str) -> Result<RangeId, String> {
     let number = text.strip_prefix('r').unwrap_or(text);
     let number = match number.split_once('e') {
@@ -115,7 +115,7 @@ pub(crate) fn parse_range(text: &str) -> Result<RangeId, String> {
     number.map(RangeId).map_err(|_| format!("{text:?} is not a range: write its number, like r7"))
 }
 
-/// A node as it is printed (`n2`), or its number.
+/// Parses a node ID: `n2` or `2`.
 pub(crate) fn parse_node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
     number.map(NodeId).map_err(|_| format!("{text:?} is not a node: write its number, like n2"))

@@ -1,4 +1,4 @@
-//! Sizes and durations as people write them: `256MiB`, `500ms`.
+//! Parses and formats sizes and durations, such as `256MiB` and `500ms`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,17 +11,17 @@ use serde::de::{Deserialize, Deserializer, Visitor};
 pub struct ByteCount(pub u64);
 
 impl ByteCount {
-    /// So many mebibytes.
+    /// A size of `count` mebibytes.
     pub const fn mib(count: u64) -> Self {
         Self(count << 20)
     }
 
-    /// Largest first, so that printing finds the largest that divides.
+    /// Largest first, so that formatting finds the largest unit that divides the size.
     const UNITS: [(&str, u64); 5] =
         [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 }
 
-/// The largest unit that leaves no remainder, so that what is printed parses back to the same number.
+/// Uses the largest unit that leaves no remainder, so that the text parses back to the same number.
 impl fmt::Display for ByteCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let fits = |(_, size): &&(&str, u64)| self.0 != 0 && self.0.is_multiple_of(*size);
@@ -32,7 +32,7 @@ impl fmt::Display for ByteCount {
     }
 }
 
-/// A text was not a size.
+/// The error for an invalid size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a size: write a whole number of bytes, or one with KiB, MiB, GiB or TiB, like 256MiB"
@@ -59,24 +59,24 @@ impl FromStr for ByteCount {
 pub struct Millis(pub Duration);
 
 impl Millis {
-    /// So many milliseconds.
+    /// A duration of `ms` milliseconds.
     pub const fn new(ms: u64) -> Self {
         Self(Duration::from_millis(ms))
     }
 
-    /// Milliseconds.
+    /// The duration in milliseconds.
     pub const fn ms(self) -> u64 {
-        // A day of milliseconds fits many times over.
+        // A day in milliseconds easily fits.
         self.0.as_millis() as u64
     }
 
-    /// So many times as long.
+    /// Multiplies the duration.
     #[must_use]
     pub const fn times(self, factor: u64) -> Self {
         Self::new(self.ms() * factor)
     }
 
-    /// A day.
+    /// The longest duration: one day.
     pub const MAX: Self = Self::new(24 * 60 * 60 * 1000);
     const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 }
@@ -92,7 +92,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// A text was not a duration.
+/// The error for an invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a duration: write a number with ms, s, m or h, like 500ms, of at most 24h")]
 pub struct ParseDurationError(String);
@@ -113,7 +113,7 @@ impl FromStr for Millis {
     }
 }
 
-/// A duration whose unit must be written: where a bare number could be taken for seconds.
+/// Parses a duration that must have a unit, for flags where a bare number could be mistaken for seconds.
 pub fn duration(text: &str) -> Result<Duration, ParseDurationError> {
     let (_, unit) = split(text);
     if unit.is_empty() {
@@ -122,14 +122,14 @@ pub fn duration(text: &str) -> Result<Duration, ParseDurationError> {
     text.parse::<Millis>().map(|millis| millis.0)
 }
 
-/// The digits at the front, and the rest without the spaces between.
+/// Splits text into its leading digits and its unit.
 fn split(text: &str) -> (&str, &str) {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     (number, unit.trim_start())
 }
 
-/// From a string as above, or a whole number.
+/// Implements `Deserialize` from a string or an integer, and `Serialize` to a string.
 macro_rules! deserialize_from_text_or_number {
     ($name:ident, $expecting:literal) => {
         impl<'de> Deserialize<'de> for $name {

@@ -1,4 +1,4 @@
-//! What a command waits for, said once on stderr when it takes long.
+//! Prints once, on stderr, why a slow command is waiting.
 
 use std::io::Write;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::message::printable;
 use crate::output::Format;
 
-/// After so long a person wonders. A request to where nothing listens has failed by then, and says so itself.
+/// The delay before the notice. A request to a closed port has failed with its own error by then.
 const UNTOLD: Duration = Duration::from_millis(1500);
 
-/// Runs a command. If it takes long, `say` is told once why, as soon as that is known.
+/// Runs a command. If it is slow, calls `notify` once, as soon as the reason is known.
 pub(crate) async fn told<T>(
     command: impl Future<Output = T>,
     why: impl Future<Output = String>,
@@ -31,7 +31,7 @@ pub(crate) async fn told<T>(
     command.await
 }
 
-/// Why a command takes long: what it is there to wait for, or else what stands in the way of its requests.
+/// The reason why a command is slow: `known`, or else the error that makes its requests retry.
 pub(crate) async fn why(known: Option<&'static str>, context: &Context) -> String {
     match known {
         Some(known) => known.to_string(),
@@ -39,11 +39,11 @@ pub(crate) async fn why(known: Option<&'static str>, context: &Context) -> Strin
     }
 }
 
-/// Tells a person. Not through the command's output, which the command is using; and programs, which read JSON, do not
-/// wonder.
+/// Prints the notice, except with JSON output. It writes directly to stderr, because the command has borrowed
+/// the `Output`.
 pub(crate) fn say(why: &str, format: Format) {
     if format == Format::Text {
-        // Nothing is left to be told that stderr is gone.
+        // A failure to write to stderr cannot be reported.
         let _ = writeln!(std::io::stderr(), "waiting: {}", printable(why));
     }
 }

@@ -23,7 +23,7 @@ use telemetry::{LogFilter, LogFormat};
 #[derive(Subcommand, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a process has one")]
 enum Command {
-    /// Run a node of a cluster, until Ctrl-C or SIGTERM
+    /// Start a node, and run it until Ctrl-C or SIGTERM
     #[command(after_help = START_EXAMPLES)]
     Start(Box<StartFlags>),
     #[command(flatten)]
@@ -128,7 +128,8 @@ mod tests {
             let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let joined = text.replace("\\\n", " ");
             for line in joined.lines().map(str::trim).filter(|line| line.starts_with("latitude ")) {
-                // What a shell would take away: comments after two spaces, redirections, pipes.
+                // Remove the parts that are not arguments: descriptions after two spaces, redirections and
+                // pipes.
                 let end = ["  ", " > ", " | ", " < "].iter().filter_map(|s| line.find(s)).min();
                 into.push(line[..end.unwrap_or(line.len())].to_string());
             }

@@ -1,11 +1,11 @@
-//! The binary `latitude`: see the library beside it.
+//! The entry point of `latitude`. The code is in `lib.rs`.
 
 const _: () = assert!(
     !latitude_probe::PLANTED,
     "this program holds real data: it is not built with injected bugs"
 );
 
-/// Buffers are mostly freed by another thread than the one that filled them, which is slow with glibc's allocator.
+/// Most buffers are allocated on one thread and freed on another, which is slow with glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

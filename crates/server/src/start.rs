@@ -122,7 +122,7 @@ async fn serve(options: StartOptions, engine: &mut Option<Arc<dyn Engine>>) -> a
             "the store is stalled, so the process kills itself: all that was acknowledged is on the disk"
         );
         crate::telemetry::flush();
-        // Threads still wait inside the store, and an ordinary end would wait for them.
+        // Threads are blocked inside the store, and a normal exit would wait for them.
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)?;
     }
     tracing::info!("stopped");
@@ -238,7 +238,7 @@ fn region(options: &StartOptions, engine: &dyn Engine, store: StoreId) -> String
     }
 }
 
-/// Runs a call that may block for long. The other tasks of its thread move to another thread.
+/// Runs a call that may block for a long time. The other tasks of its thread move to another thread.
 fn aside(run: &mut dyn FnMut()) {
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
     match flavor {

@@ -131,8 +131,8 @@ pub(crate) fn flush() {
     }
 }
 
-/// From here on, a panic on any thread is logged and kills the process. Otherwise tokio would end only the task, and
-/// the node would run on without it. The store recovers as after any crash.
+/// Makes a panic on any thread log its message and abort the process. Otherwise tokio would end only the
+/// task, and the node would continue without it. The store recovers as after any crash.
 pub(crate) fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let reason = panic.payload_as_str().unwrap_or("no message");
@@ -180,7 +180,7 @@ mod tests {
         }
     }
 
-    /// The library panics on it.
+    /// `EnvFilter` panics on this input.
     #[test]
     fn letters_that_no_part_has_in_its_name_are_refused() {
         let text = "\u{2028}in1Fo.laTi0ud\u{1f}née=debug";

@@ -1,4 +1,4 @@
-//! The binary as a script sees it: what it prints where, and how it exits.
+//! Tests the binary as a script uses it: stdout, stderr and exit codes.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::Command;
 /// Nothing listens on port 1 of a machine that runs tests.
 const NO_NODE: &str = "127.0.0.1:1";
 
-/// Exit code, stdout, stderr.
+/// Runs the binary. Returns the exit code, stdout and stderr.
 fn latitude(arguments: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
     for name in ["LATITUDE_TO", "LATITUDE_LOG", "LATITUDE_REGION", "LATITUDE_KEYSPACE"] {
@@ -178,7 +178,7 @@ fn an_export_that_fails_leaves_no_file() {
 #[test]
 fn a_killed_export_leaves_no_file() {
     let dir = tempfile::tempdir().expect("a directory can be made");
-    // It accepts the connection and never answers, so the export waits with its file open.
+    // The listener accepts the connection and never replies, so the export waits with its file open.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let to = silent.local_addr().expect("it has an address").to_string();
     let mut command = Command::new(env!("CARGO_BIN_EXE_latitude"));
@@ -258,7 +258,7 @@ fn the_key_of_an_import_is_a_column_or_a_tls_key() {
     std::fs::write(at("rows.tsv"), "a\t1\n").expect("the file can be written");
     let tls =
         format!("--to {NO_NODE} --timeout 100ms --ca certs/ca.crt --cert certs/client.root.crt");
-    // Exit code 3: the file and the key were accepted, and no node answered.
+    // Exit code 3: the file and the key were accepted, and the node was unreachable.
     for (line, code) in [
         ("import rows.tsv", 2),
         ("import rows.tsv --key moved", 3),
@@ -273,7 +273,7 @@ fn the_key_of_an_import_is_a_column_or_a_tls_key() {
     }
 }
 
-/// A session that has stood at 1300 of cluster 07…07: the layout of version 1 never changes.
+/// A session token of cluster 07…07 with its clock at 1300. The layout of version 1 never changes.
 const TOKEN: &str =
     "AQcHBwcHBwcHBwcHBwcHBwcBFAUAAAAAAAAB6AcCAAABBAEB6AcCAAABAwGwCQAAq0fAxK7kxRLsCPJDn4gxdQ==";
 

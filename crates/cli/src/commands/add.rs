@@ -29,19 +29,17 @@ pub struct AddArgs {
     /// The key of a counter, 1 to 4096 bytes
     #[arg(value_name = "KEY")]
     key: String,
-    /// How much to add; negative to take away
+    /// The amount to add; a negative amount subtracts
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     amount: i64,
-    /// Only if the sum is not less afterwards; goes through the log
+    /// Add only if the new sum is at least SUM. Always writes through the Raft log
     #[arg(long, value_name = "SUM", allow_negative_numbers = true)]
     min: Option<i64>,
-    /// Only if the sum is not more afterwards; goes through the log
+    /// Add only if the new sum is at most SUM. Always writes through the Raft log
     #[arg(long, value_name = "SUM", allow_negative_numbers = true)]
     max: Option<i64>,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
@@ -89,7 +87,7 @@ fn print_added(
     print_receipt(answer, args.receipt, output)
 }
 
-/// How an add went.
+/// The outcome of an add as JSON.
 fn add_json(form: KeyForm, key: &[u8], outcome: &AddOutcome) -> Json {
     let mut object = Map::new();
     form.put_into(&mut object, key);

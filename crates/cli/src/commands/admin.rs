@@ -47,66 +47,70 @@ Examples:
 /// The arguments of `latitude admin`.
 #[derive(Args, Debug)]
 pub struct AdminArgs {
-    /// What to do.
     #[command(subcommand)]
     pub(crate) command: AdminCommand,
-    /// How to print.
     #[command(flatten)]
     pub(crate) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     pub(crate) connect: ConnectArgs,
 }
 
-/// What an operator does.
+/// The subcommands of `latitude admin`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AdminCommand {
     /// Show cluster health and the details of one node
     ///
-    /// Healthy means that no node reports a fault, and every range has a steady leader and its full number of live,
-    /// caught-up and undamaged replicas. Exits with 1 otherwise. Of several nodes named with --to it asks the first
-    /// that answers or, with --region, one in that region.
+    /// The cluster is healthy if no node reports a fault, and every range has a stable leader and its full
+    /// number of live, caught-up and undamaged replicas. Otherwise the command exits with 1. If --to lists
+    /// several nodes, the details are those of the first reachable one or, with --region, of a node in that
+    /// region.
     Status(status::StatusArgs),
-    /// Every node of the cluster, as the one asked sees them
+    /// List the nodes of the cluster, as seen by the contacted node
     Nodes,
-    /// The ranges keys are cut into, with their replicas and leaders
+    /// List the ranges with their key spans, replicas and leaders
+    ///
+    /// r7e2 is range 7 at epoch 2. n1g3 is the replica on node 1, of generation 3.
     Ranges(ranges::RangesArgs),
-    /// Local writes that are not in the log yet, at each node, and what holds them back
+    /// List the local writes that are not in the Raft log yet, and the reason
+    ///
+    /// Local writes are causal and eventual writes. One node, their origin, accepts them, and the range's
+    /// leader later folds them into the Raft log.
     Deltas(deltas::DeltasArgs),
-    /// Compare what the replicas of each range hold, at one place in its log
+    /// Compare the replicas of each range by checksum, at the same log index
     ///
     /// Exits with 1 if replicas differ, and with 3 if some could not be compared.
     Audit(audit::AuditArgs),
-    /// The nodes that take local writes, range by range, and how far what they took is in the log
+    /// List the nodes that accept local (causal and eventual) writes, and how far these are folded into the
+    /// Raft log
     Origins(origins::OriginsArgs),
-    /// Have a node stop taking local writes, and wait until all it took is in the log
+    /// Stop a node from accepting local writes, and wait until its writes are in the Raft log
     ///
-    /// Before a node is taken away: no request waits for a sealed node. Its clients' local
-    /// writes go to the nearest other node. Safe to repeat; a seal that is not done in time goes on
-    /// by itself, and `latitude admin admit` undoes it.
+    /// Seal a node before you take it offline: no request waits for a sealed node, and its clients send their
+    /// local (causal and eventual) writes to the nearest other node. The command is safe to repeat. If it
+    /// times out, sealing continues in the background. `latitude admin admit` reverses it.
     Seal(origins::SetOriginArgs),
-    /// Have a node that was sealed take local writes again
+    /// Let a sealed node accept local writes again
     Admit(origins::SetOriginArgs),
-    /// Make, list and drop keyspaces
+    /// Create, change, list and drop keyspaces
     #[command(subcommand)]
     Keyspace(keyspace::KeyspaceCommand),
-    /// Make, change and drop users
+    /// Create, change, list and drop users
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Make and drop roles: what users may do
+    /// Create, list and drop roles, which grant permissions to users
     #[command(subcommand)]
     Role(role::RoleCommand),
-    /// The busiest ranges, and hot keys
+    /// List the busiest ranges and the hot keys
     ///
-    /// A key is named only to a user who may read it.
+    /// A key is shown only to users who may read it.
     Hot(hot::HotArgs),
-    /// Where a range is, why there, and what would improve it
+    /// Explain the placement of a range, and how to improve it
     ExplainRange(explain_range::ExplainRangeArgs),
-    /// Replicas that move, and those that have moved lately
+    /// List current and recent replica moves
     Moves,
-    /// What would move now, or if nodes came or left
+    /// Preview replica moves, now or after adding or removing nodes
     ///
-    /// Changes nothing.
+    /// This is a dry run: it changes nothing.
     Plan(plan::PlanArgs),
     /// Split a range, or move its replicas and its leader
     #[command(subcommand)]
@@ -114,13 +118,13 @@ pub(crate) enum AdminCommand {
     /// Remove a node from the cluster, or check whether it can be stopped
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Pause or resume the moves and splits that the cluster makes by itself
+    /// Pause or resume automatic replica moves and range splits
     #[command(subcommand)]
     Rebalancer(rebalancer::RebalancerCommand),
-    /// The same as `range transfer-leader`
+    /// Alias of `range transfer-leader`
     #[command(hide = true)]
     TransferLeader(range::TransferLeaderArgs),
-    /// The same as `range move`
+    /// Alias of `range move`
     #[command(hide = true)]
     MoveReplica(range::MoveReplicaArgs),
 }

@@ -56,91 +56,90 @@ Examples:
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BenchArgs {
-    /// A measurement with flags of its own.
     #[command(subcommand)]
     command: Option<BenchCommand>,
-    /// Nodes of a running cluster to put under load, instead of one of its own
+    /// Benchmark the running cluster at these addresses instead of starting a temporary one
     #[arg(long, value_name = "ADDR", value_delimiter = ',', conflicts_with = "idle_ranges")]
     to: Vec<Address>,
-    /// What clients ask: put, get, a (half of each), b (95 % gets), mixed (60 % get, 25 % put, 10 %
-    /// compare-and-set, 5 % delete)
+    /// Workloads to run: put, get, a (50% gets, 50% puts), b (95% gets), mixed (60% get, 25% put, 10%
+    /// compare-and-set, 5% delete)
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "put,get", value_parser = workload())]
     workload: Vec<Workload>,
-    /// How many clients ask at once
+    /// Number of concurrent clients
     #[arg(long, value_name = "COUNT", value_delimiter = ',', default_value = "1,16,64", value_parser = value_parser!(u32).range(1..=10_000))]
     clients: Vec<u32>,
-    /// How many connections the clients share; those to a cluster of its own are of its regions in turn
+    /// Number of connections that the clients share. In a temporary cluster, they are assigned to regions
+    /// round-robin
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// How long a round counts
+    /// Measured duration of each round
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// How long a round runs before it counts
+    /// Warm-up time before each round
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     warm_up: Duration,
-    /// How often to repeat everything
+    /// Number of rounds
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Bytes of a value
+    /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 1000, value_parser = value_parser!(u32).range(..=8 << 20))]
     value_size: u32,
-    /// How many keys there are; all are written first
+    /// Number of keys. All are written before the first round
     #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
-    /// How keys are chosen [default: zipfian for a and b, else uniform]
+    /// Key distribution [default: zipfian for a and b, else uniform]
     #[arg(long, value_name = "NAME", value_parser = distribution())]
     distribution: Option<Distribution>,
-    /// The keyspace; made if there is none of this name
+    /// Keyspace to use; created if it does not exist
     #[arg(long, short, value_name = "NAME", default_value = "bench")]
     keyspace: String,
-    /// Into how many ranges to cut the keyspace when it is made
+    /// Number of ranges, if the keyspace is created
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     ranges: u32,
-    /// The consistency asked for
+    /// Consistency levels to measure
     #[arg(long, short, value_name = "LEVEL", value_delimiter = ',', default_value = "strict", value_parser = level())]
     level: Vec<Level>,
-    /// Whether each client is a session
+    /// Whether each client uses a session
     #[arg(long, value_name = "YES|NO", value_delimiter = ',', default_value = "no", value_parser = yes_or_no())]
     session: Vec<bool>,
-    /// How much answers tell of how they were served
+    /// Receipt detail to request with each operation
     #[arg(long, value_name = "DETAIL", value_delimiter = ',', default_value = "short")]
     receipt: Vec<ReceiptArg>,
-    /// Makes the choice of keys repeatable
+    /// Random seed for the choice of keys
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     seed: u64,
-    /// Instead of load: what nodes cost that hold so many idle ranges
+    /// Instead of running a workload, measure the resource usage of nodes with this many idle ranges
     #[arg(long, value_name = "COUNT", value_delimiter = ',', value_parser = value_parser!(u32).range(..=3_844))]
     idle_ranges: Vec<u32>,
-    /// How long nodes with idle ranges are watched
+    /// Duration of the --idle-ranges measurement
     #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
     idle_window: Duration,
-    /// Instead of load: what COUNT causal and eventual operations one after another cost each of three regions, side by
-    /// side and 80, 150 and 220 ms apart; how soon writes are folded, and how long sessions' tokens are
+    /// Instead of running a workload, time COUNT consecutive causal and eventual operations from each of
+    /// three regions, without delay and with round trips of 80, 150 and 220 ms. Also reports the time until
+    /// writes are folded, and the size of session tokens
     #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1000", value_parser = value_parser!(u32).range(1..=1_000_000), conflicts_with_all = ["to", "idle_ranges"])]
     wide_area: Option<u32>,
-    /// How many nodes its own cluster has
+    /// Number of nodes in the temporary cluster
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = value_parser!(u32).range(1..=9), conflicts_with = "to")]
     nodes: u32,
-    /// Below which directory its own cluster stores; on the disk that is to be measured [default: the
-    /// system's for temporary files]
+    /// Parent directory for the temporary cluster's stores; choose the disk to measure [default: the system's
+    /// temporary directory]
     #[arg(long, value_name = "DIR", conflicts_with = "to")]
     dir: Option<PathBuf>,
-    /// The programs whose clusters to compare, round by round: builds of Latitude, `etcd`, `redis-server` [default: this
-    /// one]
+    /// Binaries to compare in alternating rounds: builds of Latitude, `etcd` or `redis-server` [default: this
+    /// program]
     #[arg(long, value_name = "FILE", value_delimiter = ',', conflicts_with = "to")]
     binary: Vec<PathBuf>,
-    /// Compare with a second cluster of its own that speaks TLS, round by round
+    /// Also measure a second temporary cluster that uses TLS, in alternating rounds
     #[arg(long, conflicts_with_all = ["to", "idle_ranges", "wide_area"])]
     with_tls: bool,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// How to prove who asks, with --to.
     #[command(flatten)]
     tls: TlsArgs,
 }
 
-/// The measurements that have flags of their own.
+/// The subcommands of `latitude bench`.
 #[derive(Subcommand, Debug)]
 enum BenchCommand {
     /// Run YCSB's core workloads A to F, in a closed or an open loop
@@ -166,10 +165,11 @@ fn distribution() -> impl TypedValueParser<Value = Distribution> {
     })
 }
 
-/// Measures until it is done or told to stop. Either way its own cluster ends, and is removed.
+/// Runs the benchmark until it completes or a signal stops it. In both cases the temporary cluster is
+/// removed.
 pub(super) async fn run(args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
     let mut terminate = signal(SignalKind::terminate())?;
-    // A handler would undo `nohup`.
+    // Installing a handler would defeat `nohup`.
     let hangup = (!ignores_hangups()).then(|| signal(SignalKind::hangup())).transpose()?;
     let hung_up = async {
         match hangup {
@@ -185,7 +185,7 @@ pub(super) async fn run(args: BenchArgs, output: &mut Output<'_>) -> Result<Exit
     }
 }
 
-/// Whether the process was started with SIGHUP ignored, or the system does not tell.
+/// Whether the process was started with SIGHUP ignored. Returns `true` if that cannot be determined.
 fn ignores_hangups() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -207,7 +207,7 @@ async fn measure(mut args: BenchArgs, output: &mut Output<'_>) -> Result<Exit, F
         return Ok(Exit::Success);
     }
     let options = options(args)?;
-    // The measurement is good even if its progress cannot be shown.
+    // The measurement is valid even if its progress cannot be printed.
     let mut say = |what: &str| drop(output.note(what));
     let report = latitude_bench::run(&options, &mut say).await?;
     output.line(&report.render(style))?;

@@ -41,25 +41,23 @@ pub struct CasArgs {
     /// The new value; - reads it from stdin
     #[arg(value_name = "NEW")]
     new: Option<OsString>,
-    /// Expect the key to hold this value
+    /// Expect the key to have this value
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     expect: Option<OsString>,
     /// Expect the key not to exist
     #[arg(long)]
     expect_absent: bool,
-    /// Expect the key to hold the value of this version, as `put` and `get --receipt` print it
+    /// Expect the key to have this version, as printed by `put` or `get --receipt`
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     expect_version: Option<WriteTime>,
     /// Read the new value from this file
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Remove the key instead of writing a new value
+    /// Delete the key instead of writing a new value
     #[arg(long)]
     delete: bool,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
@@ -73,10 +71,10 @@ pub(super) async fn run(
     let expected = match (args.expect, args.expect_version) {
         (Some(value), _) => Expected::Value(value.into_vec().into()),
         (None, Some(version)) => Expected::Version(version),
-        // The command line demands one of the three.
+        // Clap requires one of the three `--expect` flags.
         (None, None) => Expected::Absent,
     };
-    // `--delete` excludes the other two, so that nothing to write means it.
+    // `--delete` conflicts with NEW and `--file`, so `None` means delete.
     let new = value(args.new.as_deref(), args.file.as_deref(), context)?;
     let mut session = InSession::of(&args.data.session)?;
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
@@ -107,7 +105,7 @@ pub(super) async fn run(
     Ok(if answer.value.is_applied() { Exit::Success } else { Exit::No })
 }
 
-/// How a conditional write went: the version written, or the one found instead.
+/// The outcome of a compare-and-set as JSON, with the version that was written or found.
 fn cas_json(form: KeyForm, key: &Bytes, outcome: &CasOutcome) -> Json {
     let mut object = Map::new();
     form.put_into(&mut object, key);

@@ -39,7 +39,6 @@ Examples:
 /// The arguments of `latitude certs`.
 #[derive(Args, Debug)]
 pub struct CertsArgs {
-    /// What to do.
     #[command(subcommand)]
     command: CertsCommand,
     /// The directory of the certificate authority
@@ -47,43 +46,42 @@ pub struct CertsArgs {
     certs: PathBuf,
 }
 
-/// What is done with certificates.
+/// The subcommands of `latitude certs`.
 #[derive(Subcommand, Debug)]
 enum CertsCommand {
-    /// Make a certificate authority: ca.crt, and ca.key, which signs all other certificates
+    /// Create a certificate authority: ca.crt, and ca.key, which signs all other certificates
     Init,
-    /// Make a certificate for a node: node.crt and node.key
+    /// Create a node certificate: node.crt and node.key
     Node(NodeCertArgs),
-    /// Make a certificate for a client: client.NAME.crt and client.NAME.key
+    /// Create a client certificate: client.NAME.crt and client.NAME.key
     ///
-    /// `root` may do everything. Any other name needs a user, see `latitude help admin user`.
+    /// `root` has all permissions. Any other name needs a user: see `latitude help admin user`.
     Client(ClientCertArgs),
     /// Revoke certificates by adding them to ca.crl
     ///
     /// Copy ca.crl next to the ca.crt of every node. Within two seconds, the node refuses the certificates and closes
     /// their connections. Revoke a certificate before you replace its file with --overwrite.
     Revoke {
-        /// The file of a certificate, or the name of a client
+        /// A certificate file, or the name of a client
         #[arg(value_name = "CERT", required_unless_present = "serial")]
         certificates: Vec<PathBuf>,
         /// Revoke the certificate with this serial number, in hexadecimal
         #[arg(long, value_name = "HEX")]
         serial: Vec<String>,
     },
-    /// List certificates with their names and the end of their validity
+    /// List certificates with their names and expiry dates
     List,
 }
 
 /// The arguments of `latitude certs node`.
 #[derive(Args, Debug)]
 struct NodeCertArgs {
-    /// Names and addresses by which others reach the node; localhost is always among them
+    /// The node's host names and IP addresses. localhost is always included
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
     /// The common name, as in `latitude start --node-cert-name`
     #[arg(long, value_name = "NAME", default_value = latitude_tls::Options::NODE_NAME)]
     node_cert_name: String,
-    /// How and where to write it.
     #[command(flatten)]
     issue: IssueArgs,
 }
@@ -94,21 +92,20 @@ struct ClientCertArgs {
     /// The name of the client
     #[arg(value_name = "NAME")]
     name: String,
-    /// How and where to write it.
     #[command(flatten)]
     issue: IssueArgs,
 }
 
-/// How and where to write a certificate.
+/// The flags for issuing a certificate.
 #[derive(Args, Debug)]
 struct IssueArgs {
     /// Write into DIR, with copies of ca.crt and ca.crl [default: the authority's directory]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// How long it is valid
+    /// The validity period
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
-    /// Replace a certificate that exists
+    /// Replace an existing certificate
     #[arg(long)]
     overwrite: bool,
 }
@@ -159,14 +156,15 @@ fn node(dir: &Path, args: &NodeCertArgs, output: &mut Output<'_>) -> Result<(), 
     issue(dir, &args.issue, "node", &pair, output)
 }
 
-/// A host as a certificate has it: without the brackets of an IPv6 address, or the final dot of a name.
+/// Normalizes a host for a certificate: removes the brackets of an IPv6 address, or the trailing dot of a
+/// name.
 fn host(text: &str) -> Result<String, Failure> {
     let in_brackets = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let host = in_brackets.or(text.strip_suffix('.')).unwrap_or(text);
     if is_host(host) {
         return Ok(host.to_owned());
     }
-    // It may be a URL with a password.
+    // The text may be a URL with a password.
     let shown = text.rsplit('@').next().unwrap_or_default();
     Err(Failure::Advised {
         message: format!("{shown:?} cannot be in a certificate: it matches no address that a client dials"),
@@ -225,8 +223,8 @@ fn issue(
     Ok(())
 }
 
-/// Copies ca.crt and ca.crl from `dir` to `out`. A ca.crt that has these authorities already is kept: it may be the
-/// same file under another path, or also trust a second authority while the cluster changes over.
+/// Copies ca.crt and ca.crl from `dir` to `out`. Keeps a ca.crt that already contains these authorities: it
+/// may be the same file under another path, or also trust a second authority during a rotation.
 fn share_authority(dir: &Path, out: &Path) -> Result<(), Failure> {
     let (source, copy) = (dir.join(AUTHORITY.0), out.join(AUTHORITY.0));
     let (ours, theirs) = (certificates(&source)?, certificates(&copy).unwrap_or_default());
@@ -317,7 +315,7 @@ fn key_of(dir: &Path) -> io::Result<String> {
     crate::input::text_file(&dir.join(AUTHORITY.1), 1 << 20)
 }
 
-/// Where a certificate and its key are written.
+/// The paths of a certificate and its key.
 struct Files {
     certificate: PathBuf,
     key: PathBuf,
@@ -335,7 +333,7 @@ impl Files {
     }
 }
 
-/// Writes a file beside its place and moves it there, so that a node never reads half of it.
+/// Writes a temporary file and renames it, so that a node never reads a partial file.
 fn write(path: &Path, text: &str, mode: u32, overwrite: bool) -> anyhow::Result<()> {
     let failed = || format!("{} cannot be written", path.display());
     if let Some(dir) = path.parent() {

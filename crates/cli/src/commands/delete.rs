@@ -35,16 +35,14 @@ pub struct DeleteArgs {
     /// Delete every key that starts with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["keys", "context", "receipt"])]
     prefix: Option<String>,
-    /// Do not ask for confirmation of --prefix
+    /// Skip the confirmation prompt of --prefix
     #[arg(long, short)]
     yes: bool,
-    /// Siblings of one key: remove those that were read, whose context `get` printed
+    /// For siblings: delete only the values that `get` returned with this context
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<Bytes>,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
@@ -67,7 +65,7 @@ pub(super) async fn run(
         let message = "a context is that of one key: remove one at a time".to_string();
         return Err(Failure::Usage(message));
     }
-    // One after the other, so that a failure leaves no doubt about the others.
+    // Delete one key at a time, so that after a failure the state of the other keys is known.
     for key in keys {
         let deleted = match &args.context {
             Some(context) => keyspace.delete_siblings(&key, context.clone()).await,

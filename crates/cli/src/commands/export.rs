@@ -42,31 +42,28 @@ Examples:
 /// The arguments of `latitude export`.
 #[derive(Args, Debug)]
 pub struct ExportArgs {
-    /// Only keys that begin with this
+    /// Export only keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
     prefix: Option<String>,
-    /// The first key, included
+    /// Start at this key (inclusive)
     #[arg(long, value_name = "KEY")]
     start: Option<String>,
-    /// The last key, excluded
+    /// Stop before this key (exclusive)
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// --prefix, --start and --end are given as hexadecimal digits
+    /// Read --prefix, --start and --end as hexadecimal
     #[arg(long)]
     hex: bool,
     /// The file to write; - is stdout
     #[arg(long, short, value_name = "FILE", default_value = "-")]
     out: PathBuf,
-    /// How rows are written [default: by the file's extension, .csv, .tsv or .jsonl; tsv on stdout]
+    /// The file format [default: from the extension .csv, .tsv or .jsonl; tsv on stdout]
     #[arg(long, value_name = "FORMAT")]
     format: Option<RowFormat>,
-    /// What to read.
     #[command(flatten)]
     at: KeyspaceArgs,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     connect: ConnectArgs,
 }

@@ -21,26 +21,24 @@ Examples:
 /// The arguments of `latitude flag`.
 #[derive(Args, Debug)]
 pub struct FlagArgs {
-    /// What to do
+    /// The operation
     #[arg(value_name = "ACTION")]
     action: FlagAction,
     /// The key of a flag, 1 to 4096 bytes
     #[arg(value_name = "KEY")]
     key: String,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
 
-/// What is done with a flag.
+/// The operations on a flag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum FlagAction {
-    /// Turn it on.
+    /// Turn the flag on.
     Enable,
-    /// Turn it off.
+    /// Turn the flag off.
     Disable,
 }
 

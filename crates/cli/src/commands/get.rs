@@ -43,22 +43,20 @@ pub struct GetArgs {
     /// The keys, 1 to 4096 bytes each
     #[arg(value_name = "KEY", required = true)]
     pub(crate) keys: Vec<String>,
-    /// Print the value's bytes and nothing else: no line end
+    /// Print the exact bytes of the value, without a trailing newline
     #[arg(long)]
     raw: bool,
-    /// Write the value's bytes to this file; - is stdout. If there is no value, the file stays as it is
+    /// Write the exact bytes of the value to this file; - is stdout. If the key does not exist, the file is
+    /// unchanged
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// What the reads demand.
     #[command(flatten)]
     freshness: FreshnessFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(crate) data: DataArgs,
 }
 
-/// Reads in flight at once when several keys are asked for: hides the round trip, and is far below what
-/// one node takes.
+/// The maximum number of concurrent reads. It hides the round trip, and is far below a node's request limit.
 const GETS_IN_FLIGHT: usize = 64;
 
 pub(super) async fn run(
@@ -98,7 +96,7 @@ pub(super) async fn run(
     while let Some((key, answer)) = answers.next().await {
         let answer = answer.inspect_err(|_| {
             if !alone {
-                // The failure itself is printed by the caller, and is what counts.
+                // The caller prints the failure itself, which matters more than this note.
                 let _ = output.note(&format!("failed at key {}", form.line(&key)));
             }
         })?;
@@ -115,7 +113,8 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// Writes a value to a file or to stdout, byte for byte. If there is none, the file stays as it is.
+/// Writes the exact bytes of a value to a file or to stdout. If the key does not exist, the file is
+/// unchanged.
 fn give_bytes(
     key: &Bytes,
     answer: &Answer<Held>,
@@ -143,7 +142,7 @@ fn give_bytes(
     print_receipt(answer, receipt, output)
 }
 
-/// The bytes of a value that is one.
+/// The bytes of a single value. Returns `None` for a set, a map or several siblings.
 fn bytes_of(value: &TypedValue) -> Option<Bytes> {
     match value {
         TypedValue::Register(value) => value.clone(),

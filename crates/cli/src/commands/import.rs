@@ -75,55 +75,53 @@ pub struct ImportArgs {
     /// The file to read; - reads stdin
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// How rows are written in the file [default: by its extension, .csv, .tsv or .jsonl]
+    /// The file format [default: from the extension .csv, .tsv or .jsonl]
     #[arg(long, value_name = "FORMAT")]
     format: Option<RowFormat>,
     /// The column or field that holds the keys [default: key]
     #[arg(long, value_name = "COLUMN")]
     key_column: Option<String>,
-    /// Same as --tls-key if it names a private key file or --key-column is given, else same as --key-column
+    /// Alias of --key-column. It means --tls-key instead if it names a private key file, or if --key-column
+    /// is also given
     #[arg(long, value_name = "COLUMN|FILE")]
     key: Option<String>,
-    /// The column or field that holds the values [default: with --key-column the whole row, else value]
+    /// The column or field that holds the values [default: the whole row with --key-column, else `value`]
     #[arg(long, value_name = "COLUMN")]
     value: Option<String>,
-    /// What separates the cells of a table: one character, or tab [default: as the column names show]
+    /// The cell separator: one character, or `tab` [default: detected from the header]
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     separator: Option<u8>,
-    /// The file's encoding, like windows-1252 [default: what its byte-order mark says, else UTF-8]
+    /// The file's encoding, such as windows-1252 [default: from the byte-order mark, else UTF-8]
     #[arg(long, value_name = "ENCODING", value_parser = encoding)]
     encoding: Option<&'static Encoding>,
-    /// How many rows are under way at once
+    /// The maximum number of rows in flight
     #[arg(long, value_name = "N", default_value = "64")]
     concurrency: NonZeroUsize,
-    /// What to do when a row cannot be written. What would befall every row, such as a keyspace that
-    /// does not exist, always stops
+    /// The action when a row fails. An error that affects every row, such as a missing keyspace, always stops
+    /// the import
     #[arg(long, value_name = "WHAT", default_value = "stop")]
     on_error: OnError,
-    /// Write the lines that failed to this file, as they are
+    /// Copy the lines that failed to this file
     #[arg(long, value_name = "FILE")]
     rejects: Option<PathBuf>,
-    /// Where to write.
     #[command(flatten)]
     at: KeyspaceArgs,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// What to do when a row cannot be written.
+/// The action when a row fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum OnError {
-    /// Read no more lines; finish those under way.
+    /// Stop reading, and finish the rows in flight.
     Stop,
-    /// Go on with the next line.
+    /// Continue with the next line.
     Continue,
 }
 
-/// One character of ASCII, or the name of the one that cannot be typed.
+/// Parses a separator: one ASCII character, or `tab`.
 fn separator(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
@@ -133,14 +131,15 @@ fn separator(text: &str) -> Result<u8, String> {
     }
 }
 
-/// An encoding by any of its usual names.
+/// Parses an encoding by any of its standard labels.
 fn encoding(label: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(|| {
         "there are windows-1252, iso-8859-2, shift_jis, gb18030 and others".to_string()
     })
 }
 
-/// `import --key` can name a column, so the TLS key has only its other names there. `--cert-key` is a released name.
+/// In `import`, `--key` can name a column, so the TLS key flag becomes `--tls-key`. `--cert-key` is a
+/// released alias.
 pub(super) fn beside_columns(key: clap::Arg) -> clap::Arg {
     key.long("tls-key").alias(None).alias("cert-key")
 }
@@ -186,14 +185,14 @@ pub(super) async fn run(
     let mut keyspace =
         context.keyspace(&args.at, &args.connect)?.with_receipt(ReceiptDetail::None).pinned();
     let value_type = value_type(&keyspace).await?;
-    // A row as a whole is an object.
+    // A whole row is an object, which only a register or a map can store.
     if whole_rows && !matches!(value_type, ValueType::Register | ValueType::Map) {
         let name = value_type.name();
         let message =
             format!("a whole row is no value of a {name}: say which column is, with --value");
         return Err(Failure::Usage(message));
     }
-    // What a repetition must find again is written where all look.
+    // A repeated import must see the writes of the previous one, so these types default to strict.
     if value_type != ValueType::Register && args.at.level.is_none() {
         keyspace = keyspace.with_level(Level::Strict);
     }
@@ -211,7 +210,7 @@ pub(super) async fn run(
     let put = |key, value| writer.write(key, value);
     let mut done = tokio::select! {
         done = pipeline::run(&mut pieces, options, put, &mut tally) => done,
-        // A shell cancels its commands itself.
+        // The shell handles Ctrl-C itself.
         () = interrupted(), if !context.is_of_shell() => Err(Broken::Interrupted),
     };
     drop(progress);
@@ -219,7 +218,7 @@ pub(super) async fn run(
         done = done.and(rejects.flush().map_err(Broken::Rejects));
     }
 
-    // Also when it broke: what was written by then is written.
+    // Print the summary even after an abort, because the rows written so far remain.
     match output.format() {
         Format::Text => output.line(&printable(&tally.text(&name)))?,
         Format::Json => output.json(&tally.json())?,
@@ -272,8 +271,8 @@ fn resolve_key(args: &mut ImportArgs) {
     }
 }
 
-/// The type of the keyspace's values. Fails if the keyspace does not exist. If the cluster does not answer, the first
-/// row reports that.
+/// The type of the keyspace's values. Fails if the keyspace does not exist. If the cluster is unreachable,
+/// the first row reports that.
 async fn value_type(keyspace: &Keyspace) -> Result<ValueType, Failure> {
     // This comes first: it pins the keyspace, and a node that does not know the name refreshes its directory.
     require_keyspace(keyspace).await?;
@@ -290,7 +289,7 @@ async fn value_type(keyspace: &Keyspace) -> Result<ValueType, Failure> {
     })
 }
 
-/// The file to read, and its size if it has one.
+/// Opens the input, and returns its size if it is a regular file.
 async fn open(
     path: &Path,
     context: &Context,
@@ -309,7 +308,7 @@ async fn open(
     Ok((Box::new(file), found.is_file().then_some(found.len())))
 }
 
-/// The file for rejected lines.
+/// Creates the file for rejected lines.
 fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
     let file = File::create(path).map_err(|error| {
         Failure::Usage(format!("{} cannot be written: {error}", path.display()))
@@ -317,7 +316,7 @@ fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
     Ok(BufWriter::new(file))
 }
 
-/// A file whose name does not say how its rows are written.
+/// The error for a file whose format cannot be inferred from its name.
 pub(super) fn format_unknown(file: &Path) -> Failure {
     let workbook = ["xlsx", "xls", "ods", "numbers"];
     let extension = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();

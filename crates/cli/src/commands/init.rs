@@ -25,19 +25,16 @@ Examples:
 /// The arguments of `latitude init`.
 #[derive(Args, Debug)]
 pub struct InitArgs {
-    /// A node of the cluster to be
+    /// The address of any node of the new cluster
     #[arg(long, value_name = "ADDR", env = "LATITUDE_TO", default_value = Address::DEFAULT, value_delimiter = ',')]
     to: Vec<Address>,
-    /// A URL in the place of flags.
     #[command(flatten)]
     url: UrlArg,
     /// How long to wait for the other nodes
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     wait: Duration,
-    /// How to prove who asks.
     #[command(flatten)]
     tls: TlsArgs,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
 }
@@ -54,7 +51,7 @@ pub(super) async fn run(args: InitArgs, output: &mut Output<'_>) -> Result<Exit,
     Ok(Exit::Success)
 }
 
-/// What `latitude init` says when it is done.
+/// The result of `latitude init` as text.
 fn cluster_made(reply: &InitReply) -> String {
     let id = hex::encode(&reply.cluster_id);
     let first = match (reply.created, reply.nodes.len()) {
@@ -65,7 +62,7 @@ fn cluster_made(reply: &InitReply) -> String {
     format!("{first}\n{}", nodes_table(&reply.nodes))
 }
 
-/// What `latitude init` says when it is done, as JSON.
+/// The result of `latitude init` as JSON.
 fn cluster_made_json(reply: &InitReply) -> Json {
     json!({
         "cluster": hex::encode(&reply.cluster_id),

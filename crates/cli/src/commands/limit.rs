@@ -23,10 +23,9 @@ Examples:
 /// The arguments of `latitude limit`.
 #[derive(Args, Debug)]
 pub struct LimitArgs {
-    /// What to do.
     #[command(subcommand)]
     command: LimitCommand,
-    /// The keyspace of the limit; the user needs the right to write the key there
+    /// The keyspace of the limit. The user needs write permission for KEY in it
     #[arg(
         long,
         short,
@@ -36,18 +35,16 @@ pub struct LimitArgs {
         global = true
     )]
     keyspace: String,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// What is done with a limit.
+/// The subcommands of `latitude limit`.
 #[derive(Subcommand, Debug)]
 enum LimitCommand {
-    /// Take tokens, if the limit has them
+    /// Take tokens if enough are available
     #[command(after_help = EXAMPLES)]
     Take(TakeArgs),
 }
@@ -58,13 +55,13 @@ struct TakeArgs {
     /// The name of the limit
     #[arg(value_name = "KEY")]
     name: String,
-    /// How fast tokens come back, like 100/s or 5/15m
+    /// The refill rate, such as 100/s or 5/15m
     #[arg(long, value_name = "RATE", value_parser = rate)]
     rate: Rate,
-    /// The most tokens that are saved up [default: the count of --rate]
+    /// The capacity of the bucket [default: the count in --rate]
     #[arg(long, value_name = "COUNT")]
     burst: Option<u64>,
-    /// How many tokens to take: all or none
+    /// The number of tokens to take. The command takes all of them or none
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
     tokens: u64,
 }
@@ -96,7 +93,7 @@ pub(super) async fn run(
     Ok(if allowed { Exit::Success } else { Exit::No })
 }
 
-/// A rate whose burst is its count.
+/// Parses a rate. Its burst equals its count.
 fn rate(text: &str) -> Result<Rate, String> {
     let malformed =
         || "write COUNT/TIME with a time of up to 24h, like 100/s, 5/15m or 10MiB/s".to_string();
@@ -107,7 +104,7 @@ fn rate(text: &str) -> Result<Rate, String> {
     Rate::new(count, period, count).map_err(|error| error.message)
 }
 
-/// A rate, or `none`.
+/// Parses a rate, or `none`.
 pub(super) fn rate_or_none(text: &str) -> Result<wire::Rate, String> {
     if text == "none" { Ok(wire::Rate::default()) } else { rate(text).map(Into::into) }
 }

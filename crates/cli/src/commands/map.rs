@@ -24,7 +24,7 @@ Examples:
 /// The arguments of `latitude map`.
 #[derive(Args, Debug)]
 pub struct MapArgs {
-    /// What to do
+    /// The operation
     #[arg(value_name = "ACTION")]
     action: MapAction,
     /// The key of a map, 1 to 4096 bytes
@@ -36,20 +36,18 @@ pub struct MapArgs {
     /// The value to put; - reads it from stdin
     #[arg(value_name = "VALUE", required_if_eq("action", "put"))]
     value: Option<OsString>,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
 
-/// What is done with a field of a map.
+/// The operations on a field of a map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum MapAction {
-    /// Write it, in the place of any old value.
+    /// Write the field, replacing any old value.
     Put,
-    /// Remove it, whether or not it exists.
+    /// Remove the field if it exists.
     Remove,
 }
 

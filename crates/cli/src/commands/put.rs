@@ -37,13 +37,11 @@ pub struct PutArgs {
     /// Read the value from this file
     #[arg(long, short, value_name = "FILE", conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Siblings: write in the place of those that were read, whose context `get` printed
+    /// For siblings: replace the values that `get` returned with this context
     #[arg(long, value_name = "CONTEXT", value_parser = parse_context)]
     context: Option<Bytes>,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }

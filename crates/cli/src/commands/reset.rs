@@ -23,10 +23,8 @@ pub struct ResetArgs {
     /// The key of a counter, 1 to 4096 bytes
     #[arg(value_name = "KEY")]
     key: String,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }

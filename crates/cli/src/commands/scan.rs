@@ -27,38 +27,36 @@ Examples:
 /// The arguments of `latitude scan`.
 #[derive(Args, Debug)]
 pub struct ScanArgs {
-    /// Only keys that begin with this
+    /// Read only keys with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
     prefix: Option<String>,
-    /// The first key, included
+    /// Start at this key (inclusive)
     #[arg(long, value_name = "KEY")]
     start: Option<String>,
-    /// The last key, excluded
+    /// Stop before this key (exclusive)
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// At most so many keys
+    /// The maximum number of keys to read
     #[arg(long, short = 'n', value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Every key, however many
+    /// Read all keys, without a limit
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// From the last key down
+    /// Read in descending order
     #[arg(long)]
     reverse: bool,
-    /// Without the values
+    /// Print keys without their values
     #[arg(long)]
     keys_only: bool,
-    /// What the reads demand.
     #[command(flatten)]
     freshness: FreshnessFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
 
-/// Rows asked for at once: many, so that a long scan takes few round trips.
+/// The rows per page. It is large, so that a long scan needs few round trips.
 pub(super) const PAGE_ROWS: u64 = 10_000;
-/// A page ends when it has so many bytes, so that it fits in memory with rows of any size.
+/// The bytes per page, so that a page fits in memory with rows of any size.
 pub(super) const PAGE_BYTES: usize = 8 << 20;
 
 pub(super) async fn run(
@@ -71,7 +69,7 @@ pub(super) async fn run(
     let keyspace =
         session.on(fresh(keyspace(&args.data, context)?, &args.freshness), &args.data.session);
     let mut next = Some(span(&args)?);
-    // How many rows are still wanted; `--all` wants more than there can be.
+    // The number of rows still to read.
     let mut left = if args.all { u64::MAX } else { args.limit };
     while let Some(scan) = next.take().filter(|_| left > 0) {
         let answer =
@@ -91,7 +89,7 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-/// What to scan.
+/// Builds the scan from the arguments.
 fn span(args: &ScanArgs) -> Result<Scan, Failure> {
     let [prefix, start, end] = [&args.prefix, &args.start, &args.end].map(Option::as_deref);
     let mut scan = span_of(prefix, start, end, args.data.hex)?;
@@ -130,7 +128,7 @@ fn print_row(
     Ok(())
 }
 
-/// A page's receipt stands beside its rows, on stderr also in JSON: it belongs to none of them.
+/// Prints a page's receipt on stderr, also as JSON, because it belongs to no single row.
 fn print_page_receipt<T>(
     answer: &Answer<T>,
     receipt: ReceiptArg,

@@ -29,28 +29,26 @@ Examples:
 /// The arguments of `latitude session`.
 #[derive(Args, Debug)]
 pub struct SessionArgs {
-    /// What to do.
     #[command(subcommand)]
     command: SessionCommand,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
 }
 
-/// The commands on sessions. None of them asks a cluster.
+/// The subcommands of `latitude session`. None of them contacts a cluster.
 #[derive(Subcommand, Debug)]
 enum SessionCommand {
-    /// Print what a session has seen and done
+    /// Decode a session token and print its timestamps and dependencies
     #[command(after_help = SHOW_EXAMPLES)]
     Show {
-        /// The session: a file, or its token
+        /// A session file or a token
         #[arg(value_name = "FILE|TOKEN", allow_hyphen_values = true)]
         session: String,
     },
-    /// Print the token of a session that knows what any of these does
+    /// Merge sessions, and print a token that covers all their reads and writes
     #[command(after_help = JOIN_EXAMPLES)]
     Join {
-        /// The sessions: files, or tokens
+        /// Session files or tokens
         #[arg(value_name = "FILE|TOKEN", required = true, allow_hyphen_values = true)]
         sessions: Vec<String>,
     },
@@ -92,7 +90,7 @@ pub(super) fn run(args: &SessionArgs, output: &mut Output<'_>) -> Result<Exit, F
     Ok(Exit::Success)
 }
 
-/// What a session knows; `None` if that is nothing.
+/// Decodes the session's token. Returns `None` for an empty session.
 fn known(session: &Session) -> Result<Option<Token>, Failure> {
     let Some(text) = session.token() else { return Ok(None) };
     let bytes = BASE64
@@ -101,7 +99,7 @@ fn known(session: &Session) -> Result<Option<Token>, Failure> {
     Ok(Some(Token::decode(&bytes)?))
 }
 
-/// What a session has seen and done: as an aligned block.
+/// A token as an aligned block of text.
 fn session_text(token: &Token) -> String {
     let past = token.past();
     let mut block = String::new();
@@ -124,7 +122,7 @@ fn session_text(token: &Token) -> String {
     block
 }
 
-/// The same for machines.
+/// A token as JSON.
 fn session_json(token: &Token) -> Json {
     let past = token.past();
     let log: Vec<_> = past

@@ -21,7 +21,7 @@ Examples:
 /// The arguments of `latitude set`.
 #[derive(Args, Debug)]
 pub struct SetArgs {
-    /// What to do
+    /// The operation
     #[arg(value_name = "ACTION")]
     action: SetAction,
     /// The key of a set, 1 to 4096 bytes
@@ -30,20 +30,18 @@ pub struct SetArgs {
     /// The elements, 1 to 4096 bytes each
     #[arg(value_name = "ELEMENT", required = true)]
     elements: Vec<String>,
-    /// What the write demands.
     #[command(flatten)]
     durability: DurabilityFlags,
-    /// What every command on data takes.
     #[command(flatten)]
     pub(super) data: DataArgs,
 }
 
-/// What is done with elements of a set.
+/// The operations on elements of a set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum SetAction {
-    /// Have them in the set.
+    /// Add the elements.
     Add,
-    /// Have them in the set no more.
+    /// Remove the elements.
     Remove,
 }
 
@@ -57,7 +55,7 @@ pub(super) async fn run(
     let keyspace = durable(keyspace(&args.data, context)?, &args.durability);
     let keyspace = session.on(keyspace, &args.data.session);
     let alone = args.elements.len() == 1;
-    // One after the other, so that a failure leaves no doubt about the others.
+    // Write one element at a time, so that after a failure the state of the other elements is known.
     for element in &args.elements {
         let written = match args.action {
             SetAction::Add => keyspace.set_add(&key, element).await,

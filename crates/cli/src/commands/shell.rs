@@ -1,14 +1,13 @@
-//! `latitude shell`: runs commands line by line, and keeps a state between them.
+//! `latitude shell`: runs commands line by line, and keeps state between them.
 //!
 //! ```text
-//!   terminal ─▶ terminal (prompt, history, completion) ─┐
-//!                                                       ├─▶ line (words ─▶ clap) ─▶ commands ─▶ output
-//!   stdin, if it is none ───────────────────────────────┘     ▲
-//!                                                       state: what flags are unless the line says
+//!   terminal (prompt, history, completion) ─┐
+//!                                           ├─▶ line (words ─▶ clap) ─▶ commands ─▶ output
+//!   stdin, if it is not a terminal ─────────┘     ▲
+//!                                               state: the defaults of flags
 //! ```
 //!
-//! A line has the grammar of the command line: the same parsers read it. The state is nothing but other
-//! defaults for its flags.
+//! Lines use the same parsers as the command line. The state only changes the defaults of their flags.
 
 mod completion;
 #[cfg(test)]
@@ -63,36 +62,33 @@ Examples:
 /// The arguments of `latitude shell`.
 #[derive(Args, Debug)]
 pub struct ShellArgs {
-    /// Stop at the first line that fails, if stdin or stdout is no terminal
+    /// In a script, stop at the first line that fails
     #[arg(long)]
     stop_on_error: bool,
-    /// Make each line a session of its own: it waits for nothing that earlier ones have done, and may miss it
+    /// Run each line without a session: it does not wait for earlier writes, and may not see them
     #[arg(long)]
     no_session: bool,
-    /// The receipts to print
+    /// Print a receipt that shows how each request was served
     #[arg(long, value_name = "DETAIL", default_value = "none", help_heading = "Output")]
     receipt: ReceiptArg,
-    /// Where to begin.
     #[command(flatten)]
     at: KeyspaceArgs,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// Runs a shell until its lines end.
+/// Runs the shell until its input ends.
 pub(super) fn run(mut args: ShellArgs, output: &mut Output<'_>) -> Result<Exit, Failure> {
-    // Once, and before the prompt has the terminal.
+    // Prompt for the password once, before the line editor takes over the terminal.
     let tls = &mut args.connect.tls;
     if let (Some(user), None) =
         (tls.user.as_ref().filter(|user| !user.is_empty()), &tls.login_password)
     {
         tls.login_password = Some(crate::password::of(user)?);
     }
-    // Not on this thread: connections live on while it waits for a line.
+    // A worker thread keeps connections alive while this thread waits for input.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -119,9 +115,9 @@ struct Shell<'a> {
     runtime: &'a Runtime,
 }
 
-/// What a line came to.
+/// The result of one line.
 enum Done {
-    /// The shell goes on.
+    /// The shell continues.
     Next(Exit),
     Quit,
 }
@@ -133,7 +129,7 @@ impl<'a> Shell<'a> {
         Self { state, context: Rc::new(context), runtime }
     }
 
-    /// Reads lines from a person.
+    /// Reads and runs lines from the terminal.
     fn converse(&mut self, output: &mut Output<'_>) -> Result<Exit, Failure> {
         let lookup =
             completion::Lookup::new(self.runtime.handle().clone(), Rc::clone(&self.context));
@@ -183,9 +179,9 @@ impl<'a> Shell<'a> {
                     exit
                 }
             };
-            // What was answered is there before the next line is run, also if that one fails.
+            // Flush each line's output before the next line runs, which may fail.
             output.flush()?;
-            // "No" is an answer.
+            // Exit code 1 is a negative result, not a failure.
             if !matches!(exit, Exit::Success | Exit::No) {
                 if first_failure == Exit::Success {
                     first_failure = exit;
@@ -235,7 +231,7 @@ impl<'a> Shell<'a> {
                         })?;
                         Exit::Success
                     }
-                    // In the format of its own line.
+                    // Report the error in the output format of its own line.
                     Err(failure) if format != self.state.format => failure.report(&mut output),
                     Err(failure) => return Err(failure),
                 }
@@ -295,7 +291,7 @@ mod tests {
     use crate::grammar::Cli;
     use crate::output::Format;
 
-    /// Runs a script without a node: exit, stdout, stderr, and the state it leaves.
+    /// Runs a script without a node. Returns the exit code, stdout, stderr and the final state.
     fn run_script(flags: &str, script: &str) -> (Exit, String, String, State) {
         let line = format!("latitude shell --to 127.0.0.1:1 --timeout 100ms {flags}");
         let command = Cli::try_parse_from(line.split_whitespace()).unwrap().command;

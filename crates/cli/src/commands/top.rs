@@ -29,23 +29,21 @@ Examples:
 /// The arguments of `latitude top`.
 #[derive(Args, Debug)]
 pub struct TopArgs {
-    /// The time between two views, 100ms at least
+    /// The refresh interval, at least 100ms
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     interval: Duration,
-    /// Print so many views one after the other [default: a live one on a terminal, else 1]
+    /// Print N snapshots and exit [default: a live view on a terminal, else 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// How to print.
     #[command(flatten)]
     pub(super) output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
-/// Each view asks every node.
+/// The minimum interval. Every refresh queries every node.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The ranges of a view that is printed, and the most that a screen shows.
+/// The number of ranges to fetch for a printed snapshot, and for the live view.
 const RANGES: (u32, u32) = (20, 200);
 
 const HOME: &str = "\x1b[H";
@@ -87,10 +85,10 @@ pub(super) async fn run(args: TopArgs, output: &mut Output<'_>) -> Result<Exit, 
     Ok(Exit::Success)
 }
 
-/// Draws for ever. After the first view, a failure takes the place of the summary line.
+/// Redraws until it is dropped. After the first view, an error replaces the summary line.
 async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Result<(), Failure> {
     let (mut view, mut trouble) = (look(admin, RANGES.1).await?, None::<String>);
-    // What the screen showed goes to its history.
+    // Push the current screen content into the scrollback.
     output.raw("\n".repeat(Term::stdout().size().0.into()).as_bytes())?;
     loop {
         let (lines, columns) = Term::stdout().size();
@@ -111,7 +109,7 @@ async fn draw(admin: &Admin, interval: Duration, output: &mut Output<'_>) -> Res
     }
 }
 
-/// The load, the moves in progress, and the health of the cluster.
+/// Fetches the load, the moves in progress, and the health of the cluster.
 async fn look(
     admin: &Admin,
     ranges: u32,

@@ -22,17 +22,15 @@ use crate::output::value::KeyForm;
 use crate::rows::VALUE_LEN_MAX;
 use crate::{input, text};
 
-/// What every command on data takes.
+/// The flags of every command that reads or writes keys.
 #[derive(Args, Debug)]
 pub(crate) struct DataArgs {
-    /// Which keys, and at which level.
     #[command(flatten)]
     pub at: KeyspaceArgs,
-    /// Keys are given and printed as hexadecimal digits
+    /// Read and print keys as hexadecimal
     #[arg(long)]
     pub hex: bool,
-    /// Also print, on stderr, how the request was served: level, node, proof, version; with `short`
-    /// on one line
+    /// Print a receipt on stderr that shows how the request was served: level, node, staleness and version
     #[arg(
         long,
         value_name = "DETAIL",
@@ -44,20 +42,17 @@ pub(crate) struct DataArgs {
         help_heading = "Output"
     )]
     pub receipt: ReceiptArg,
-    /// What to go on from.
     #[command(flatten)]
     pub session: Box<SessionFlags>,
-    /// How to print.
     #[command(flatten)]
     pub output: OutputArgs,
-    /// Which nodes to ask.
     #[command(flatten)]
     pub connect: ConnectArgs,
 }
 
 pub(crate) fn keyspace(args: &DataArgs, context: &Context) -> Result<Keyspace, Failure> {
     let receipt = match (args.receipt, args.output.output) {
-        // How fresh an answer is stands in a full one alone.
+        // The one-line form shows the staleness, which only a full receipt contains.
         (ReceiptArg::Short, Format::Text) => ReceiptDetail::Full,
         (receipt, _) => receipt.detail(),
     };
@@ -68,13 +63,13 @@ pub(crate) fn key_form(args: &DataArgs) -> KeyForm {
     if args.hex { KeyForm::Hex } else { KeyForm::Text }
 }
 
-/// All keys, or the first one that is none: nothing is asked before every key is known to be one.
+/// Parses all keys, so that an invalid key fails the command before any request is sent.
 pub(crate) fn keys(texts: &[String], args: &DataArgs) -> Result<Vec<Bytes>, Failure> {
     Ok(texts.iter().map(|text| text::key(text, args.hex)).collect::<Result<_, _>>()?)
 }
 
-/// A value given on the command line, whose bytes need be no text, on stdin (`-`) or in a file; `None` if none of them
-/// is.
+/// Reads a value from an argument (which need not be UTF-8), from stdin (`-`) or from a file. Returns `None`
+/// if none is given.
 pub(crate) fn value(
     text: Option<&OsStr>,
     file: Option<&Path>,
@@ -103,7 +98,7 @@ pub(crate) fn value(
     }
 }
 
-/// The keys of a prefix, or between bounds of which either may be missing.
+/// Builds a scan of a prefix, or between two optional bounds.
 pub(crate) fn span_of(
     prefix: Option<&str>,
     start: Option<&str>,
@@ -114,7 +109,7 @@ pub(crate) fn span_of(
     Ok(match (bound(prefix)?, bound(start)?, bound(end)?) {
         (Some(prefix), ..) => Scan::prefix(prefix),
         (None, None, None) => Scan::all(),
-        // No key is as long as this, so no key is above it.
+        // This bound is longer than any key, so it sorts after all keys.
         (None, Some(start), None) => Scan::span(start, [0xff; KEY_LEN_MAX + 1]),
         (None, start, Some(end)) => Scan::span(start.unwrap_or_default(), end),
     })

@@ -8,24 +8,24 @@ use std::ffi::OsString;
 use clap::ValueEnum;
 use latitude_client::ReceiptDetail;
 
-/// How much to tell of how a request was served.
+/// The level of detail of a printed receipt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum ReceiptArg {
-    /// Nothing.
+    /// No receipt.
     None,
-    /// One line: the level, the node, how fresh.
+    /// One line with the level, the node and the staleness.
     Short,
-    /// Everything the server knows.
+    /// All fields.
     Full,
 }
 
 impl ReceiptArg {
-    /// Whether anything is to be told.
+    /// Whether a receipt is requested.
     pub(crate) fn is_wanted(self) -> bool {
         self != Self::None
     }
 
-    /// As the client takes it.
+    /// The corresponding setting of the client library.
     pub(crate) fn detail(self) -> ReceiptDetail {
         match self {
             Self::None => ReceiptDetail::None,
@@ -35,7 +35,7 @@ impl ReceiptArg {
     }
 }
 
-/// The words of a command line, with `--receipt short` as `--receipt=short`. Behind `--` nothing is a flag.
+/// Rewrites `--receipt short` as `--receipt=short`. Words after `--` are not flags, and stay unchanged.
 pub(crate) fn join_receipt(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let is_detail = |word: &OsString| {
         word.to_str().is_some_and(|word| ReceiptArg::from_str(word, false).is_ok())

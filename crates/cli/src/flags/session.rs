@@ -12,44 +12,44 @@ use crate::failure::Failure;
 use crate::session_file::SessionFile;
 use crate::units::duration;
 
-/// What a command goes on from, and what it may be given instead.
+/// The flags for the session and for fallback levels.
 #[derive(Args, Debug)]
 pub(crate) struct SessionFlags {
-    /// Go on with the session in this file, and keep it there; a file that does not exist begins one
+    /// Continue the session in this file, and update the file. A missing file starts a new session
     #[arg(long, value_name = "FILE", help_heading = "Session")]
     pub session: Option<PathBuf>,
-    /// Go on with the session of this token, as a receipt shows it; kept in no file
+    /// Continue the session of this token, as printed in a receipt. The updated token is not saved
     #[arg(long, value_name = "BASE64", conflicts_with = "session", help_heading = "Session")]
     pub token: Option<String>,
-    /// Take this weaker level instead if the one asked for cannot be served; by comma, in order
+    /// Fall back to these weaker levels if the requested level is unavailable; comma-separated, in order
     #[arg(long, value_name = "LEVEL", value_parser = weaker_level(), value_delimiter = ',', help_heading = "Session")]
     pub accept: Vec<Level>,
 }
 
-/// What a read demands.
+/// The staleness bound of a read.
 #[derive(Args, Debug)]
 pub(crate) struct FreshnessFlags {
-    /// Only an answer that is proved to be no staler than this
+    /// Require a result that is provably no staler than this
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true, help_heading = "Session")]
     pub max_staleness: Option<Duration>,
 }
 
-/// What a write demands.
+/// The durability requirement of a write.
 #[derive(Args, Debug)]
 pub(crate) struct DurabilityFlags {
-    /// Succeed only once so many replicas have it on disk; at strict and sequential a quorum has anyway
+    /// Wait until N replicas have the write on disk. Strict and sequential writes always wait for a quorum
     #[arg(long, value_name = "N", help_heading = "Session")]
     pub ack_replicas: Option<u32>,
 }
 
-/// Strict is weaker than nothing.
+/// Parses a fallback level. Strict cannot be one, because it is the strongest.
 fn weaker_level() -> impl TypedValueParser<Value = Level> {
     let weaker = Level::ALL.into_iter().filter(|level| *level != Level::Strict);
     PossibleValuesParser::new(weaker.map(Level::name))
         .map(|name| name.parse().expect("a possible value is the name of a level"))
 }
 
-/// The session that a command goes on with, if any.
+/// The session of a command, if it has one.
 #[derive(Debug)]
 pub(crate) struct InSession {
     file: Option<SessionFile>,
@@ -57,8 +57,10 @@ pub(crate) struct InSession {
 }
 
 impl InSession {
+    /// Opens the session that the flags name.
+    ///
     /// # Errors
-    /// If what is named is no session.
+    /// If the file or the token is invalid.
     pub(crate) fn of(flags: &SessionFlags) -> Result<Self, Failure> {
         let file = flags.session.as_deref().map(SessionFile::open).transpose()?;
         let session = match (&file, &flags.token) {
@@ -69,7 +71,7 @@ impl InSession {
         Ok(Self { file, session })
     }
 
-    /// The same keyspace, asked as the flags say.
+    /// Applies the session and the fallback levels to a keyspace handle.
     pub(crate) fn on(&self, keyspace: Keyspace, flags: &SessionFlags) -> Keyspace {
         let keyspace = keyspace.with_accept(flags.accept.iter().copied());
         match &self.session {
@@ -78,8 +80,8 @@ impl InSession {
         }
     }
 
-    /// Keeps what the session knows now. To be called before an answer is printed, so that what was seen
-    /// is in the session; the answer is printed all the same.
+    /// Saves the session to its file. Call it before printing a result, so that the file covers everything
+    /// that the user has seen. Print the result even if saving fails.
     pub(crate) fn save(&mut self) -> Result<(), Failure> {
         match &mut self.file {
             Some(file) => file.save(),
@@ -88,7 +90,7 @@ impl InSession {
     }
 }
 
-/// The same keyspace, with what a read demands.
+/// Applies `--max-staleness` to a keyspace handle.
 pub(crate) fn fresh(keyspace: Keyspace, flags: &FreshnessFlags) -> Keyspace {
     match flags.max_staleness {
         Some(staleness) => keyspace.with_max_staleness(staleness),
@@ -96,7 +98,7 @@ pub(crate) fn fresh(keyspace: Keyspace, flags: &FreshnessFlags) -> Keyspace {
     }
 }
 
-/// The keyspace with what a write demands.
+/// Applies `--ack-replicas` to a keyspace handle.
 pub(crate) fn durable(keyspace: Keyspace, flags: &DurabilityFlags) -> Keyspace {
     match flags.ack_replicas {
         Some(replicas) => keyspace.with_ack_replicas(replicas),

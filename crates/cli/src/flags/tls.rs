@@ -1,4 +1,4 @@
-//! The flags by which a client proves its user.
+//! The flags for TLS and authentication.
 
 use std::env;
 use std::path::PathBuf;
@@ -9,10 +9,10 @@ use latitude_client::{Builder, Client, Credentials, Tls};
 use crate::failure::Failure;
 use crate::password;
 
-/// Certificates and credentials, for nodes that speak TLS.
+/// Certificates and credentials, for nodes that use TLS.
 #[derive(Args, Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct TlsArgs {
-    /// The certificate authority of the nodes: connections are encrypted
+    /// Connect with TLS, and verify nodes against this CA certificate
     #[arg(
         long,
         value_name = "FILE",
@@ -21,7 +21,7 @@ pub(crate) struct TlsArgs {
         global = true
     )]
     pub ca: Option<PathBuf>,
-    /// This client's certificate
+    /// Authenticate with this client certificate
     #[arg(
         long,
         value_name = "FILE",
@@ -30,7 +30,7 @@ pub(crate) struct TlsArgs {
         global = true
     )]
     pub cert: Option<PathBuf>,
-    /// The key of the certificate [default: the file beside it that ends in .key]
+    /// The private key of --cert [default: the certificate's path with the extension .key]
     #[arg(
         id = "cert_key",
         long = "key",
@@ -41,8 +41,8 @@ pub(crate) struct TlsArgs {
         global = true
     )]
     pub key: Option<PathBuf>,
-    /// The user to log in as; its password is asked for, or read from LATITUDE_PASSWORD. Without a user, a token in
-    /// LATITUDE_TOKEN logs in
+    /// Log in as this user, with the password from LATITUDE_PASSWORD or a prompt. A password overrides a
+    /// token in LATITUDE_TOKEN
     #[arg(
         long,
         value_name = "USER",
@@ -57,14 +57,14 @@ pub(crate) struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// The settings of a client, with its certificates and credentials.
+    /// Returns a client builder with the certificates and credentials.
     ///
     /// # Errors
     /// If a file cannot be used, or a file or the password is missing.
     pub(crate) fn client(&self) -> Result<Builder, Failure> {
         let builder = self.encrypted()?;
         let given = |text: Option<String>| {
-            // `$(cat FILE)` leaves the carriage return of a Windows line.
+            // `$(cat FILE)` keeps the carriage return of a Windows line ending.
             text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
                 .filter(|text| !text.is_empty())
         };

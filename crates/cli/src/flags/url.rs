@@ -1,5 +1,5 @@
-//! `--url`: its parts become the defaults of other flags. So a flag goes before the URL, and the URL before the
-//! environment.
+//! The flag `--url`, whose parts become the defaults of other flags. A flag overrides the URL, and the URL
+//! overrides the environment.
 
 use std::ffi::OsString;
 
@@ -9,10 +9,10 @@ use latitude_client::Url;
 
 use crate::address::PlaceName;
 
-/// The flag. Commands do not look at it.
+/// The flag `--url`. Only [`parse_with_url`] reads it.
 #[derive(Args, Default, Debug)]
 pub(crate) struct UrlArg {
-    /// Nodes, user, keyspace and level at once: latitude://ada@eu1:7400,us1:7400/orders?level=causal
+    /// Nodes, user, keyspace and level in one URL: latitude://ada@eu1:7400,us1:7400/orders?level=causal
     #[arg(
         long,
         value_name = "URL",
@@ -41,7 +41,7 @@ pub(crate) fn parse_with_url(
     if let Some(Err(error)) = url.region.as_deref().map(str::parse::<PlaceName>) {
         return Err(invalid(format!("the URL cannot be used: {error}")));
     }
-    // Only the flags of the command itself: the --keyspace of `admin role create` means something else.
+    // Skip nested subcommands: the `--keyspace` of `admin role create` has a different meaning.
     let grammar =
         grammar.mut_subcommand(name, |command| command.mut_args(|arg| with_default(arg, &url)));
     grammar.try_get_matches_from(words)

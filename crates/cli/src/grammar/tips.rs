@@ -1,5 +1,5 @@
-//! What was probably meant by a line that cannot be read. Clap knows names that look alike; here are those that mean
-//! the same, and what people are used to from other databases.
+//! Tips for command lines that do not parse. Clap suggests similar spellings; this module adds synonyms and
+//! the commands of other databases.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ use clap::Command;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 
-/// Names for the same thing, ours and those of other programs.
+/// Groups of synonyms: our command names and those of other programs.
 const SAME: [&[&str]; 10] = [
     &["delete", "drop", "del", "rm", "remove"],
     &["scan", "list", "ls", "keys", "show"],
@@ -21,7 +21,7 @@ const SAME: [&[&str]; 10] = [
     &["nodes", "members", "member"],
 ];
 
-/// The error with a tip, if there is one to give. `words` are those that `command` could not read.
+/// Adds a tip to the error if one applies. `words` is the line that `command` failed to parse.
 pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     let said = |kind| match error.get(kind) {
         Some(ContextValue::String(said)) => said.clone(),
@@ -33,7 +33,7 @@ pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) 
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let word = said(ContextKind::InvalidSubcommand);
-            // The command whose own it should have been.
+            // Find the command under which the unknown subcommand was typed.
             let before = words.iter().take_while(|typed| **typed != *word);
             let parent =
                 before.fold(command, |at, typed| at.find_subcommand(&**typed).unwrap_or(at));
@@ -66,7 +66,7 @@ pub(crate) fn with_tip(mut error: Error, command: &Command, words: &[OsString]) 
     error
 }
 
-/// The environment variable that stands in for a flag, of this command or of one below it.
+/// The environment variable of a flag, in this command or any subcommand.
 fn variable(command: &Command, flag: &str) -> Option<String> {
     let mut arguments = command.get_arguments();
     let found = arguments.find(|found| found.get_long() == flag.strip_prefix("--"));
@@ -76,7 +76,7 @@ fn variable(command: &Command, flag: &str) -> Option<String> {
     }
 }
 
-/// The command below `parent` that `word` stands for, as it is typed after it.
+/// The path below `parent` of the subcommand that `word` probably means.
 fn meant(parent: &Command, word: &str) -> Option<String> {
     let is_meant = |name: &str| {
         let is_same = SAME.iter().any(|names| names.contains(&name) && names.contains(&word));
@@ -91,7 +91,7 @@ fn meant(parent: &Command, word: &str) -> Option<String> {
     })
 }
 
-/// The letters of a word, in an order of their own: two that were swapped are what clap does not see in a short one.
+/// The sorted letters of a word. This detects swapped letters, which clap misses in short words.
 fn letters(word: &str) -> Vec<char> {
     let mut letters: Vec<char> = word.chars().collect();
     letters.sort_unstable();
@@ -134,7 +134,7 @@ mod tests {
     fn habits_from_elsewhere_are_answered_with_what_to_type() {
         assert!(told("latitude set greeting hello").contains("`put` writes a value"));
         assert!(told("latitude scan user/").contains("'--prefix user/'"));
-        // What is typed needs no such explanation.
+        // A value from a flag needs no tip about the variable.
         assert!(!told("latitude get k --to nowhere").contains("LATITUDE_TO"));
     }
 }

@@ -1,9 +1,10 @@
-//! A table that fits a width with one line for each row: it cuts long texts, then leaves out columns.
+//! A table with one line per row that fits a given width: it truncates long cells, then drops columns.
 
 use console::{Alignment, Term, measure_text_width, pad_str, truncate_str};
 
 const GAP: &str = "  ";
-/// Texts are cut to the first width before a column is left out, and to the second if that is not enough.
+/// Text is truncated to the first width before any column is dropped, and to the second if that is not
+/// enough.
 const CUTS: (usize, usize) = (24, 8);
 
 /// A column, with its header.
@@ -11,13 +12,13 @@ const CUTS: (usize, usize) = (24, 8);
 pub(crate) enum Column {
     Text(&'static str),
     Number(&'static str),
-    /// A text that is left out if there is no room, the last one first.
+    /// A text column that is dropped if space is short, starting with the last one.
     Extra(&'static str),
 }
 
 pub(crate) struct Grid {
     columns: Vec<Column>,
-    /// The header first.
+    /// The header, then the rows.
     rows: Vec<Vec<String>>,
 }
 
@@ -34,7 +35,7 @@ impl Grid {
         }
     }
 
-    /// The header and the rows; nothing if there is no row.
+    /// The header and the rows; empty if there are no rows.
     pub(crate) fn lines(&self, width: usize) -> Vec<String> {
         let widths = self.widths(width);
         let line = |row: &Vec<String>| {
@@ -73,13 +74,13 @@ impl Grid {
     }
 }
 
-/// The width for tables: that of the terminal. Output for a pipe or a file is never cut.
+/// The width of the terminal. Output to a pipe or a file is never truncated.
 pub(crate) fn terminal_width() -> usize {
     let size = Term::stdout().size_checked().filter(|_| !cfg!(test));
     size.map_or(usize::MAX, |(_, columns)| columns.into())
 }
 
-/// A text of at most so many columns.
+/// Truncates text to `width` terminal columns.
 pub(crate) fn cut(text: &str, width: usize) -> String {
     if measure_text_width(text) <= width {
         text.into()

@@ -1,8 +1,8 @@
-//! Counts, sizes, durations and node ids in short forms for people.
+//! Short, human-readable forms of counts, sizes, durations and node IDs.
 
 use latitude_types::NodeId;
 
-/// A number of things: `1 replica`, `2 replicas`.
+/// A count with its noun: `1 replica`, `2 replicas`.
 pub(crate) fn count(number: u64, of: &str) -> String {
     if number == 1 { format!("1 {of}") } else { format!("{number} {of}s") }
 }
@@ -11,7 +11,7 @@ pub(crate) fn node(id: u32) -> String {
     if id == 0 { "-".into() } else { NodeId(id).to_string() }
 }
 
-/// A size for people: `-` if it is not known.
+/// A size such as `12 MiB`, or `-` if it is unknown.
 pub(crate) fn size(bytes: u64) -> String {
     match bytes {
         0 => "-".into(),
@@ -21,7 +21,7 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
-/// A time for people: `12 s`, `3 min`, `5 h`.
+/// A duration such as `12 s`, `3 min` or `5 h`.
 pub(crate) fn span(ms: u64) -> String {
     match ms / 1000 {
         0..10 => format!("{:.1} s", ms as f64 / 1000.0),

@@ -1,15 +1,15 @@
-//! What a long command shows to a person who waits for it: nothing unless stderr is a terminal.
+//! The progress bar of a long-running command. It is shown only if stderr is a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::Format;
 
-/// A line on the terminal that follows a command. It is gone when this is dropped.
+/// A progress bar, which is cleared when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Follows a command through so many bytes, if that is known. JSON is for programs, which do not wait.
+    /// Creates a bar if the total size is known, and otherwise a spinner. JSON output has neither.
     pub(crate) fn new(total_bytes: Option<u64>, format: Format) -> Self {
         let bar = match (format, total_bytes) {
             (Format::Json, _) => ProgressBar::hidden(),
@@ -23,9 +23,9 @@ impl Progress {
         Self(bar)
     }
 
-    /// The command has come so far.
+    /// Updates the progress.
     pub(crate) fn set(&self, rows: u64, bytes: u64) {
-        // A hidden bar needs no sentence.
+        // Skip the formatting if the bar is hidden.
         if !self.0.is_hidden() {
             self.0.set_position(bytes);
             self.0.set_message(format!("{rows} rows"));

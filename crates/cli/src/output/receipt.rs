@@ -51,7 +51,7 @@ pub(crate) fn print_json<T>(
     Ok(output.json(&object)?)
 }
 
-/// Prints a receipt for people.
+/// Prints a receipt as text on stderr.
 pub(crate) fn print_receipt<T>(
     answer: &Answer<T>,
     receipt: ReceiptArg,
@@ -65,12 +65,12 @@ pub(crate) fn print_receipt<T>(
     Ok(())
 }
 
-/// How an answer came about: as an aligned block, and as JSON.
+/// The full receipt, as an aligned block and as JSON.
 pub(crate) fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
     let mut block = String::new();
     let mut object = Map::new();
     for (name, text, json) in receipt_fields(answer) {
-        // The unit of the JSON field is in its name, that of the text beside the number.
+        // JSON has the unit in the key, and text has it after the number.
         let label = name.trim_end_matches("_us").trim_end_matches("_ms").replace('_', " ");
         block += &format!("{label:<15} {text}\n");
         object.insert(name.to_string(), json);
@@ -79,7 +79,8 @@ pub(crate) fn full_receipt<T>(answer: &Answer<T>) -> (String, Json) {
     (block, Json::Object(object))
 }
 
-/// The same on one line: the level, who served it, and how fresh a read is or on which disks a write.
+/// The one-line receipt: the level, the serving node, and the staleness of a read or the durable replicas of
+/// a write.
 fn receipt_line<T>(answer: &Answer<T>) -> String {
     let Some(receipt) = &answer.receipt else { return "the node gave no receipt".to_string() };
     let level = match (receipt.level_given, receipt.level_asked) {
@@ -103,7 +104,7 @@ fn receipt_line<T>(answer: &Answer<T>) -> String {
     format!("{level} from {} ({}), {how}", receipt.node, receipt.region)
 }
 
-/// How an answer came about: a field, what it says, and the same for machines.
+/// The fields of a receipt: JSON key, text value and JSON value.
 fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
     let mut fields = Vec::new();
     let mut say = |name, text: String, json| fields.push((name, text, json));
@@ -168,7 +169,7 @@ fn receipt_fields<T>(answer: &Answer<T>) -> Vec<(&'static str, String, Json)> {
             let text = format!("{node} took nothing here above {last}");
             say("capped", text, json!({ "node": node, "last": last.to_string() }));
         }
-        // A full receipt has a proof; in a short one the rest would only be what was not said.
+        // Only a full receipt has a proof. In a short one, the remaining fields are unset.
         if receipt.proof.is_some() {
             let staleness = receipt.staleness.map(|staleness| staleness.as_millis() as u64);
             let text = staleness.map_or("not proved".to_string(), |ms| format!("at most {ms} ms"));

@@ -1,4 +1,4 @@
-//! A file that is written whole, or not at all.
+//! Writes an output file atomically.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io::{self, BufWriter, Seek, Write};
@@ -12,21 +12,21 @@ use rustix::fs::{AtFlags, CWD, linkat};
 use super::Output;
 use crate::failure::Failure;
 
-/// Where the answer of a command goes.
+/// The destination of a command's data.
 pub(crate) enum Sink {
-    /// The command's output.
+    /// The command's stdout.
     Stdout,
     /// A file that has no name until it is complete, so that even `kill -9` leaves nothing behind.
     New { file: BufWriter<File>, path: PathBuf },
-    /// What cannot be replaced: a device, a pipe with a name.
+    /// A file that cannot be replaced, such as a device or a named pipe.
     Special { file: BufWriter<File>, path: PathBuf },
 }
 
 impl Sink {
-    /// Refuses what cannot be written before anything is asked. `-` is stdout.
+    /// Opens the destination, so that a bad path fails before any request is sent. `-` is stdout.
     pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
         let refused = |error: io::Error| {
-            // The name that the file has until it is whole says nothing to a person.
+            // Omit the temporary file's name, which means nothing to the user.
             let inner = error.get_ref().and_then(|inner| inner.source()).map(ToString::to_string);
             let why = inner.unwrap_or_else(|| error.to_string());
             Failure::Usage(format!("{}: {why}", cannot_be_written(path)))
@@ -34,7 +34,7 @@ impl Sink {
         if path == Path::new("-") {
             return Ok(Self::Stdout);
         }
-        // A link is followed: what it points at is replaced, not the link.
+        // Follow a symbolic link, so that its target is replaced and the link stays.
         let path = match path.canonicalize() {
             Ok(path) => path,
             Err(error) if error.kind() == io::ErrorKind::NotFound => path.to_path_buf(),
@@ -64,7 +64,7 @@ impl Sink {
         }
     }
 
-    /// All is written: makes them durable, and then shows the file under its name.
+    /// Syncs the file, and then gives it its final name.
     pub(crate) fn finish(self) -> Result<(), Failure> {
         match self {
             Self::Stdout => Ok(()),
@@ -151,7 +151,7 @@ fn cannot_be_written(path: &Path) -> String {
     format!("{} cannot be written", path.display())
 }
 
-/// The directory a file is in.
+/// The parent directory of a file.
 fn directory(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
@@ -199,7 +199,7 @@ mod tests {
     fn a_replaced_file_keeps_its_permissions_also_if_it_must_be_copied() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows.tsv");
-        // A file that had a name and lost it cannot be linked again.
+        // A file that has been unlinked cannot be linked again.
         let unlinked = tempfile::NamedTempFile::new_in(dir.path()).unwrap().into_file();
         for (mut file, mode) in
             [(tempfile::tempfile_in(dir.path()).unwrap(), 0o600), (unlinked, 0o640)]

@@ -12,7 +12,7 @@ pub(crate) fn table<const N: usize>(
 ) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);
-    // On a terminal, cells wrap to its width. The two margins are removed below, so they take no room.
+    // On a terminal, cells wrap to its width. The two margins are removed below, so they take no space.
     if let Some(width) = table.width().filter(|_| !cfg!(test)) {
         table
             .set_content_arrangement(ContentArrangement::Dynamic)
@@ -29,7 +29,7 @@ pub(crate) fn table<const N: usize>(
     lines.join("\n")
 }
 
-/// A table, or an object to a line.
+/// Prints a table, or one JSON object per line.
 pub(crate) fn print_all<T>(
     items: &[T],
     text: fn(&[T]) -> String,

@@ -19,7 +19,7 @@ use serde_json::{Map, Value as Json, json};
 
 use crate::text::{one_line, to_base64};
 
-/// How keys are printed: as they were given.
+/// The form in which keys are printed. It matches the form of the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyForm {
     /// As text.
@@ -29,7 +29,7 @@ pub(crate) enum KeyForm {
 }
 
 impl KeyForm {
-    /// The key on a line.
+    /// Formats a key on one line.
     pub(crate) fn line(self, key: &[u8]) -> String {
         match self {
             Self::Text => one_line(key),
@@ -47,7 +47,7 @@ impl KeyForm {
     }
 }
 
-/// A row of several: `key<TAB>value`, or the key alone.
+/// One row of several: `key<TAB>value`, or only the key.
 pub(crate) fn row_line(form: KeyForm, key: &[u8], value: Option<&[u8]>) -> String {
     match value {
         Some(value) => format!("{}\t{}", form.line(key), one_line(value)),
@@ -55,7 +55,7 @@ pub(crate) fn row_line(form: KeyForm, key: &[u8], value: Option<&[u8]>) -> Strin
     }
 }
 
-/// A key and the value found there, if any. `with_value: false` says nothing of the value's bytes.
+/// A key and its value, if any, as JSON. `with_value: false` omits the value's bytes.
 pub(crate) fn row_json(form: KeyForm, key: &[u8], value: Option<&Value>, with_value: bool) -> Json {
     let mut object = Map::new();
     form.put_into(&mut object, key);
@@ -69,7 +69,7 @@ pub(crate) fn row_json(form: KeyForm, key: &[u8], value: Option<&Value>, with_va
     Json::Object(object)
 }
 
-/// A key and the version a put or a delete gave it.
+/// A key and the version of its put or delete, as JSON.
 pub(super) fn write_json(form: KeyForm, key: &Bytes, version: WriteTime) -> Json {
     let mut object = Map::new();
     form.put_into(&mut object, key);
@@ -77,7 +77,7 @@ pub(super) fn write_json(form: KeyForm, key: &Bytes, version: WriteTime) -> Json
     Json::Object(object)
 }
 
-/// The lines of a value that is printed alone; of a register, its bytes on one line.
+/// The lines of a value that is printed without its key. A register is escaped onto one line.
 pub(crate) fn value_lines(value: &TypedValue) -> Vec<String> {
     match value {
         TypedValue::Register(value) => value.iter().map(|value| one_line(value)).collect(),
@@ -99,14 +99,14 @@ pub(crate) fn value_lines(value: &TypedValue) -> Vec<String> {
 /// A key and its value on one line.
 pub(crate) fn value_row(form: KeyForm, key: &[u8], value: &TypedValue) -> String {
     let parts = value_lines(value).into_iter().map(|line| match value {
-        // What separates the fields separates a field from its value in the lines of a map alone.
+        // In a row, tabs separate the fields, so `=` separates a field from its value.
         TypedValue::Map(_) => line.replacen('\t', "=", 1),
         _ => line,
     });
     std::iter::once(form.line(key)).chain(parts).collect::<Vec<_>>().join("\t")
 }
 
-/// A key and its value, with its type.
+/// A key, its type and its value as JSON.
 pub(crate) fn value_json(form: KeyForm, key: &[u8], held: &Held) -> Json {
     let mut object = Map::new();
     form.put_into(&mut object, key);
@@ -136,7 +136,7 @@ pub(crate) fn value_json(form: KeyForm, key: &[u8], held: &Held) -> Json {
     Json::Object(object)
 }
 
-/// Bytes in a list: text, or an object with `base64` for what is no UTF-8.
+/// A list element as JSON: a string, or an object with `base64` if it is not UTF-8.
 fn element(bytes: &Bytes) -> Json {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
@@ -214,7 +214,7 @@ pub(crate) mod tests {
         Bytes::from_static(text)
     }
 
-    /// Every type: a value, its lines, its row and its JSON.
+    /// For each type: a value, its lines, its row and its JSON.
     fn values() -> Vec<(TypedValue, &'static [&'static str], &'static str, &'static str)> {
         let siblings = Siblings {
             values: vec![Sibling { value: bytes(b"a"), version: version() }],

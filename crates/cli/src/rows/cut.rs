@@ -1,16 +1,16 @@
-//! Where in a text one row ends and the next one begins.
+//! Finds the boundaries between rows.
 //!
 //! ```text
-//!   lines   a row to a line
-//!   table   a row to a line, but for line ends in quotes
-//!   items   JSON objects, in an array or one after the other, over as many lines as they like
+//!   lines   one row per line
+//!   table   one row per line, except for newlines in quoted cells
+//!   items   JSON objects, in an array or in sequence, each over any number of lines
 //! ```
 
-/// Finds the ends of rows in a text that comes part by part.
+/// Finds the ends of rows in text that arrives in chunks.
 #[derive(Clone, Debug)]
 pub(crate) struct Cut {
     kind: Kind,
-    /// The byte that ends a line: `\n`, or `\r` in files of old Macs.
+    /// The byte that ends a line: `\n`, or `\r` in classic Mac OS files.
     line_end: u8,
 }
 
@@ -21,28 +21,27 @@ enum Kind {
     Items { item: Item, in_array: bool },
 }
 
-/// What separates the cells of a table.
+/// The cell separator of a table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Separators {
-    /// One byte of ASCII.
+    /// An ASCII byte.
     pub separator: u8,
-    /// Whether spaces after it are a part of it, as people type them.
+    /// Whether spaces after the separator are skipped, as in hand-written files.
     pub is_spaced: bool,
 }
 
-/// Where in a cell of a table the text is. As the crate `csv` reads it: a quote opens a cell only at its
-/// beginning.
+/// The scanner's state within a cell. As in the `csv` crate, a quote is special only at the start of a cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Cell {
     Begins,
     Plain,
     Quoted,
-    /// After a quote in quotes: it ends them, unless another one follows.
+    /// After a quote in a quoted cell. It closes the cell unless another quote follows.
     Quote,
 }
 
 impl Cell {
-    /// Where it is after this byte, which is no line end unless it is in quotes.
+    /// The state after `byte`, which must not be an unquoted line ending.
     pub(super) fn after(self, byte: u8, separators: Separators) -> Self {
         match (self, byte) {
             (Self::Begins | Self::Quote, b'"') => Self::Quoted,
@@ -55,20 +54,20 @@ impl Cell {
     }
 }
 
-/// Where in JSON the text is.
+/// The scanner's state within JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Item {
     Between,
-    /// In an object or array, so many levels deep.
+    /// Inside an object or an array, at this depth.
     Inside {
         depth: u32,
         text: Text,
     },
-    /// In what is neither, and hence no row.
+    /// Inside any other value, which cannot be a row.
     Other,
 }
 
-/// Whether braces are part of a text in quotes.
+/// The scanner's state relative to a JSON string, in which brackets do not count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Text {
     Outside,
@@ -77,20 +76,20 @@ enum Text {
     Escape,
 }
 
-/// What a part of the text is to the row under way.
+/// The result of scanning one chunk for the current row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Step {
-    /// Bytes before the row, which are none of it, and line ends in them.
+    /// The bytes skipped before the row, and the line endings among them.
     pub(super) skipped: usize,
     pub(super) skipped_lines: u64,
-    /// Bytes of the row after those, and line ends in them.
+    /// The bytes that belong to the row, and the line endings among them.
     pub(super) taken: usize,
     pub(super) taken_lines: u64,
-    /// Whether the row ends here; if a line end does it, that follows and is no part of the row.
+    /// Set if the row ends in this chunk. A terminating line ending follows the row, and is not part of it.
     pub(super) ends: Option<EndedBy>,
 }
 
-/// What ends a row.
+/// The terminator of a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum EndedBy {
     Itself,
@@ -98,22 +97,22 @@ pub(super) enum EndedBy {
 }
 
 impl Cut {
-    /// A row to a line.
+    /// One row per line.
     pub(crate) fn lines(line_end: u8) -> Self {
         Self { kind: Kind::Lines, line_end }
     }
 
-    /// Rows of cells, which quotes may surround.
+    /// Rows of cells, which may be quoted.
     pub(crate) fn table(separators: Separators, line_end: u8) -> Self {
         Self { kind: Kind::Table { separators, cell: Cell::Begins }, line_end }
     }
 
-    /// JSON that does not keep to lines.
+    /// JSON values that may span lines.
     pub(crate) fn items(line_end: u8) -> Self {
         Self { kind: Kind::Items { item: Item::Between, in_array: false }, line_end }
     }
 
-    /// Goes on through the text, to the end of the row at most.
+    /// Scans a chunk, and stops at the end of the current row.
     pub(super) fn step(&mut self, text: &[u8]) -> Step {
         let line_end = self.line_end;
         match &mut self.kind {
@@ -126,7 +125,7 @@ impl Cut {
         }
     }
 
-    /// The text has ended: whether something that was opened is not closed. Asked again, nothing is.
+    /// At the end of the input, returns whether a quote or a bracket is still open, and resets that state.
     pub(super) fn ends_open(&mut self) -> bool {
         match &mut self.kind {
             Kind::Lines => false,

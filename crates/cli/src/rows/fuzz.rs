@@ -1,4 +1,4 @@
-//! Files as people's programs write them, and damaged ones.
+//! Fuzzes the parsers with valid and corrupted files.
 
 use encoding_rs::Encoding;
 use latitude_kit::fuzz::fuzz;
@@ -6,14 +6,14 @@ use tokio::io::BufReader;
 
 use super::*;
 
-/// What a file says: of each row its line, and the row or what is wrong with it.
+/// The result of parsing a file: for each row, its line number and the row or its error.
 type Said = Vec<(u64, Result<Option<(bytes::Bytes, Value)>, Damage>)>;
 
 const LEN_MAX: usize = 2048;
-/// Writing a row and reading it again takes longer than reading it in its file.
+/// The number of rows per file that get a round trip, which is slower than parsing.
 const ROWS_WRITTEN: usize = 20;
 
-/// Reads a file that comes so many bytes at once.
+/// Parses a file that arrives in chunks of `at_once` bytes.
 fn read(
     file: &[u8],
     layout: &Layout,
@@ -36,16 +36,16 @@ fn read(
     })
 }
 
-/// Reads a file in each way it may be asked for, and checks what it says. Whether it holds a row.
+/// Parses a file with several option sets, and checks the results. Returns whether it contains a row.
 fn check(file: &[u8], format: RowFormat) -> bool {
     let named = |value: Option<&str>| {
         Some(Columns { key: "key".into(), value: value.map(ToString::to_string) })
     };
-    // A file is read eight times and more: shorter ones try more in the same time.
+    // Each file is parsed at least eight times, so shorter files cover more cases in the same time.
     if file.len() > LEN_MAX {
         return false;
     }
-    // So that each type has its turn. Whole rows are values of two types alone.
+    // The length selects the type, so that all are covered. Only registers and maps can store whole rows.
     let value_type = ["register", "siblings", "counter", "set", "map", "flag"][file.len() % 6];
     let value_type = ValueType::from_name(value_type).expect("it is the name of one");
     let of_whole_rows = [ValueType::Register, ValueType::Map][file.len() % 2];
@@ -65,7 +65,7 @@ fn check(file: &[u8], format: RowFormat) -> bool {
         for row in said.into_iter().filter_map(|(_, row)| row.transpose()).take(ROWS_WRITTEN) {
             let Ok((key, value)) = row else { continue };
             holds_rows = true;
-            // What is read is a row, which is written and read as the same.
+            // Every accepted row survives a round trip.
             let mut again = format.above().to_vec();
             if key.is_empty() || format.write(&key, &value, &mut again).is_err() {
                 continue;

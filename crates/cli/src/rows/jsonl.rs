@@ -1,5 +1,6 @@
-//! `{"key":"…","value":"…"}`, and of any other type than register `{"key":"…","type":"counter","value":42}`.
-//! Other fields are passed over, so that what `scan --output json` prints is read too.
+//! The JSON Lines format: `{"key":"…","value":"…"}` for a register, and
+//! `{"key":"…","type":"counter","value":42}` for other types. Unknown fields are ignored, so the output of
+//! `scan --output json` can be imported too.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -38,7 +39,7 @@ fn write_field(name: &str, bytes: &[u8], to: &mut Vec<u8>) {
     }
 }
 
-/// The row that an object is: of the fields named, or, where the value has no name, all of it.
+/// Parses an object as a row. Without a value column, the whole object is the value.
 pub(super) fn read(
     json: &[u8],
     columns: &Columns,
@@ -55,7 +56,7 @@ pub(super) fn read(
         return Ok((key, whole));
     };
     let value = match object.get(name)? {
-        // Which is what base64 stands for, too.
+        // A string is parsed like a table cell, as is a base64 value. `null` fails here.
         Some(value) if value.get().starts_with(['"', 'n']) => {
             Value::from_cell(value_type, object.bytes(name)?)?
         }
@@ -68,7 +69,7 @@ pub(super) fn read(
     Ok((key, value))
 }
 
-/// What `export` and `scan` wrote of a keyspace says its type.
+/// Checks the `type` field that `export` and `scan` write.
 fn check_type(object: &Object<'_>, wanted: ValueType) -> Result<(), Damage> {
     let said = object.get("type")?.map(text_of).transpose()?.unwrap_or_default();
     match std::str::from_utf8(&said).ok().and_then(ValueType::from_name) {
@@ -105,7 +106,7 @@ mod tests {
         assert_eq!(line, b"{\"key\":\"likes\",\"type\":\"counter\",\"value\":-3}\n");
         assert_eq!(read_as(&line, ValueType::Counter), Ok(("likes".into(), Value::Counter(-3))));
         assert_eq!(read_as(&line, ValueType::Register).unwrap_err().name(), "LINE_TYPE");
-        // Other programs have types, too.
+        // The files of other programs may have an unrelated `type` field.
         let line = br#"{"key":"a","type":"set","value":"b"}"#;
         assert_eq!(read_as(line, ValueType::Register), Ok(("a".into(), register("b"))));
     }

@@ -1,4 +1,4 @@
-//! JSON objects, field by field, each as it is written.
+//! Parses JSON objects into fields that keep their original text.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::Damage;
 
-/// An object's fields, in their order.
+/// The fields of an object, in their original order.
 #[derive(Debug)]
 pub(super) struct Object<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
@@ -24,7 +24,7 @@ impl<'a> Object<'a> {
         self.0.iter().map(|(name, value)| (name.as_ref(), *value))
     }
 
-    /// The field of this name. One that is `null` is there.
+    /// Returns the field with this name. A `null` field counts as present.
     pub(super) fn get(&self, name: &str) -> Result<Option<&'a RawValue>, Damage> {
         let mut found = self.fields().filter(|(of, _)| *of == name).map(|(_, value)| value);
         let value = found.next();
@@ -46,7 +46,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The bytes that the field holds in base64, if it is there.
+    /// Decodes a base64 field, if it is present.
     pub(super) fn base64(&self, name: &str) -> Result<Option<Bytes>, Damage> {
         let Some(value) = self.get(name)? else { return Ok(None) };
         match BASE64.decode(text_of(value)?) {
@@ -80,7 +80,7 @@ impl<'a, 'de: 'a> Deserialize<'de> for Object<'a> {
     }
 }
 
-/// A name that is borrowed where nothing in it is escaped.
+/// A field name, which is borrowed unless it contains escapes.
 struct Name<'a>(Cow<'a, str>);
 
 impl<'de> Deserialize<'de> for Name<'de> {
@@ -107,13 +107,13 @@ impl<'de> Deserialize<'de> for Name<'de> {
     }
 }
 
-/// A text that holds one JSON value.
+/// Parses one JSON value.
 pub(super) fn parse(json: &str) -> Result<&RawValue, Damage> {
     serde_json::from_str(json).map_err(|error| Damage::Json(error.to_string()))
 }
 
-/// The bytes a value stands for: a text's own; of any other value what is written there, without the spaces
-/// between, so that no number loses a digit.
+/// Converts a value to bytes: the content of a string, or the original text of any other value without white
+/// space, so that no number loses a digit.
 pub(super) fn text_of(value: &RawValue) -> Result<Bytes, Damage> {
     match value.get() {
         "null" => Err(Damage::Null { name: "a value".to_string() }),
@@ -124,7 +124,7 @@ pub(super) fn text_of(value: &RawValue) -> Result<Bytes, Damage> {
     }
 }
 
-/// JSON without the spaces and line ends between its parts.
+/// Removes the white space outside of strings.
 pub(super) fn compact(json: &str) -> String {
     let (mut in_text, mut escaped) = (false, false);
     let keeps = |character: &char| {

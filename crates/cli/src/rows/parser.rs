@@ -1,4 +1,4 @@
-//! From a file to its rows: what its beginning says of how the rest is to be read.
+//! Detects the layout of a file from its beginning, and parses its rows.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -14,26 +14,25 @@ use super::source::Source;
 use super::table::{Header, NoTable, Table};
 use super::{Columns, Damage, Doubt, LINE_LEN_MAX, RowFormat, Value, ValueType, jsonl, tsv};
 
-/// Keys that are remembered, to notice when one comes again: about 70 MB of them.
+/// The number of keys that are remembered to detect duplicates. They take about 70 MB.
 const KEYS_REMEMBERED: usize = (4 << 20) / 8 * 7;
 
-/// What is known of a file before it is read.
+/// The layout of a file, as given by the user.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
-    /// How its rows are written.
     pub format: RowFormat,
-    /// Which columns or fields make a row, if it is said.
+    /// The key and value columns, if given.
     pub columns: Option<Columns>,
-    /// What separates the cells of a table, if it is said.
+    /// The cell separator, if given.
     pub separator: Option<u8>,
 }
 
-/// Reads the rows of one file.
+/// Parses the rows of one file.
 #[derive(Debug)]
 pub(crate) struct Parser {
     kind: Kind,
     value_type: ValueType,
-    /// The lines on which keys were found, if each must come only once.
+    /// The keys seen so far, if duplicates are errors.
     seen: Option<Seen>,
     doubt: Option<Doubt>,
 }
@@ -46,25 +45,25 @@ enum Kind {
     },
     Table {
         table: Table,
-        /// The line of names, as it stands in the file.
+        /// The original header line.
         names: Vec<u8>,
     },
 }
 
-/// Why a file cannot be read from its beginning.
+/// The reason why a file cannot be opened for import.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreadable {
-    /// The file cannot be read.
+    /// Reading failed.
     #[error("{0}")]
     Source(#[from] io::Error),
-    /// It is no table.
+    /// The table has no usable header.
     #[error("{0}")]
     Table(#[from] NoTable),
 }
 
 impl Parser {
-    /// Looks at the beginning of a file. Its values are those of registers, unless it is told
-    /// [otherwise](Self::of).
+    /// Inspects the beginning of a file. Values are parsed as registers, unless [`Self::of`] sets another
+    /// type.
     pub(crate) async fn open<R: AsyncRead + Unpin>(
         mut source: Source<R>,
         layout: Layout,
@@ -101,13 +100,13 @@ impl Parser {
         Ok((Self { kind, value_type: ValueType::Register, seen, doubt: None }, pieces))
     }
 
-    /// The same, with values of this type.
+    /// Sets the type of the values.
     #[must_use]
     pub(crate) fn of(self, value_type: ValueType) -> Self {
         Self { value_type, ..self }
     }
 
-    /// The row that a piece is; `None` if nothing is there.
+    /// Parses a piece as a row. Returns `None` for a blank line.
     pub(crate) fn read(&mut self, piece: &Piece) -> Result<Option<(Bytes, Value)>, Damage> {
         self.doubt = None;
         match (piece.ending, &self.kind) {
@@ -116,10 +115,10 @@ impl Parser {
             (Ending::Open, _) => return Err(Damage::CutOff),
             (Ending::Whole | Ending::FileEnd, _) => {}
         }
-        // Of the line end of Windows, half is left.
+        // Remove the rest of a CR LF line ending.
         let line = piece.bytes.strip_suffix(b"\r").unwrap_or(&piece.bytes);
         let row = match &self.kind {
-            // Tabs alone are what a spreadsheet leaves of an empty row.
+            // A spreadsheet saves an empty row as tabs only.
             Kind::Tsv if line.iter().all(|byte| *byte == b'\t') => None,
             Kind::Tsv if line.iter().all(|byte| *byte == b' ') => None,
             Kind::Json { .. } if line.iter().all(u8::is_ascii_whitespace) => None,
@@ -146,17 +145,17 @@ impl Parser {
         Ok(row)
     }
 
-    /// Whether a value that was cut off with the file would look like a shorter one.
+    /// Whether a truncated last value would still parse.
     pub(crate) fn hides_a_cut(&self) -> bool {
         !matches!(self.kind, Kind::Json { .. })
     }
 
-    /// Why the row that was read last looks like a mistake, if it does.
+    /// The warning for the most recent row, if it has one.
     pub(crate) fn doubt(&self) -> Option<Doubt> {
         self.doubt
     }
 
-    /// What stands above rows that are copied from this file to another, which is to be read as this one.
+    /// The header for a file of rows that are copied from this one.
     pub(crate) fn above(&self) -> &[u8] {
         match &self.kind {
             Kind::Table { names, .. } => names,
@@ -164,7 +163,7 @@ impl Parser {
         }
     }
 
-    /// A piece as it was in the file, on lines of its own. Of JSON, on one.
+    /// The original text of a piece, with a newline. Multi-line JSON is compacted to one line.
     pub(crate) fn copy(&self, piece: Piece) -> Bytes {
         let mut line = piece.bytes;
         if piece.ending == Ending::Whole {
@@ -177,7 +176,7 @@ impl Parser {
     }
 }
 
-/// Whether JSON has a row to a line. It does not if it begins with an array, or with a brace alone on its
+/// Whether the JSON has one row per line. It does not if it starts with an array, or with a brace alone on a
 /// line.
 fn keeps_to_lines(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
     let begins = head.iter().position(|byte| !byte.is_ascii_whitespace())?;
@@ -192,8 +191,8 @@ fn keeps_to_lines(head: &[u8], is_all: bool, line_end: u8) -> Option<bool> {
     Some(text[..end.unwrap_or(text.len())].trim_ascii() != b"{")
 }
 
-/// Keys by hash, each with its line. That two of four million have one hash of 64 bits happens once in two
-/// million files; then a good row is refused.
+/// The line number of each key, by its 64-bit hash. With four million keys, one file in two million has a
+/// collision, which rejects a valid row.
 #[derive(Debug, Default)]
 struct Seen {
     lines: HashMap<u64, u64>,
@@ -218,7 +217,7 @@ mod tests {
     use super::super::tests::rows;
     use super::*;
 
-    /// Rows of registers as `key=value`, by comma.
+    /// Parses rows of registers, and formats them as comma-separated `key=value`.
     async fn read(file: &[u8], format: RowFormat, columns: Option<(&str, Option<&str>)>) -> String {
         let rows = rows(file, format, columns, ValueType::Register).await;
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -232,7 +231,7 @@ mod tests {
         }
     }
 
-    /// As Notepad, PowerShell and old Macs save it, and without its last line end.
+    /// The text as Notepad, PowerShell and classic Mac OS save it, and without its final newline.
     fn saved(text: &str) -> [Vec<u8>; 7] {
         let windows = text.replace('\n', "\r\n");
         let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes);
@@ -291,7 +290,7 @@ mod tests {
                 assert_eq!(read, "1=Rome, 2=Lima", "{}", file.escape_ascii());
             }
         }
-        // The same file, named for its tabs.
+        // A tab-separated table in TSV format.
         let read = read(b"id\tcity\n1\t\"Rome\"\n", RowFormat::Tsv, city).await;
         assert_eq!(read, "1=Rome");
     }
@@ -329,7 +328,7 @@ mod tests {
             ("id,n\n1,2\n3,a\rb\n", "3 LINE_CARRIAGE_RETURN"),
             ("id,n\n1,\"a\nb\"\n2,3\n1,4\n", "5 LINE_KEY_TWICE: the key 1 was in line 2 already"),
         ] {
-            // In Latin-1, so that ÿ is no UTF-8.
+            // Encode as Latin-1, so that ÿ is invalid UTF-8.
             let file: Vec<u8> = text.chars().map(|c| u8::try_from(c).unwrap()).collect();
             let read = read(&file, RowFormat::Csv, Some(("id", None))).await;
             assert!(read.starts_with("error: ") && read.contains(why), "{text:?}: {read}");

@@ -1,4 +1,4 @@
-//! Rows of a file as they stand there, in bounded memory.
+//! Splits a file into unparsed rows, in bounded memory.
 
 use std::io;
 
@@ -10,28 +10,27 @@ use super::source::Source;
 /// How a piece of a file ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
-    /// As a row does.
+    /// At the end of a row.
     Whole,
-    /// With the file, where a line end would be.
+    /// At the end of the file, without a newline.
     FileEnd,
-    /// With the file, and something that was opened is not closed.
+    /// At the end of the file, inside an open quote or bracket.
     Open,
-    /// Where a row became too long; the next piece is the rest of it.
+    /// At the length limit. The next piece continues the row.
     Limit,
 }
 
-/// A row as it stands in the file, or a part of one that is too long.
+/// An unparsed row, or a part of a row that is too long.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Piece {
-    /// The line it begins on, from 1.
+    /// The number of its first line, from 1.
     pub number: u64,
-    /// The line it ends on.
+    /// The number of its last line.
     pub last: u64,
-    /// Without the line end.
+    /// The content, without the line ending.
     pub bytes: Vec<u8>,
-    /// Whether this is the beginning of its row.
+    /// Whether this piece starts its row.
     pub begins: bool,
-    /// How it ended.
     pub ending: Ending,
 }
 
@@ -39,41 +38,42 @@ pub(crate) struct Piece {
 pub(crate) struct Pieces<R> {
     source: Source<R>,
     cut: Cut,
-    /// What has been read of the current piece.
+    /// The bytes of the current piece so far.
     piece: Vec<u8>,
-    /// The longest piece.
+    /// The maximum length of a piece.
     limit: usize,
-    /// The line the current piece begins on, and the one that is read, from 1.
+    /// The first line of the current piece, and the line being read, from 1.
     number: u64,
     line: u64,
-    /// Whether the current piece is the beginning of its row.
+    /// Whether the current piece starts its row.
     begins: bool,
 }
 
 impl<R: AsyncRead + Unpin> Pieces<R> {
-    /// The rows of a source, whose next line is `line`; those longer than `limit` come in pieces.
+    /// Reads the rows of a source whose next line number is `line`. Rows longer than `limit` arrive in
+    /// several pieces.
     pub(crate) fn new(source: Source<R>, cut: Cut, line: u64, limit: usize) -> Self {
         Self { source, cut, piece: Vec::new(), limit, number: line, line, begins: true }
     }
 
-    /// The lines of a source.
+    /// Reads a source line by line.
     pub(crate) async fn lines(mut source: Source<R>, limit: usize) -> io::Result<Self> {
         let cut = Cut::lines(source.line_end().await?);
         Ok(Self::new(source, cut, 1, limit))
     }
 
-    /// The same, with another longest piece.
+    /// Sets the maximum length of a piece.
     #[cfg(test)]
     pub(crate) fn limit(self, limit: usize) -> Self {
         Self { limit, ..self }
     }
 
-    /// How many bytes of the file have been read.
+    /// The number of bytes read from the file.
     pub(crate) fn bytes_read(&self) -> u64 {
         self.source.bytes_read()
     }
 
-    /// The next piece; `None` when the file has ended. May be dropped and called again: nothing is lost.
+    /// Returns the next piece, or `None` at the end of the file. Cancel-safe.
     pub(crate) async fn next(&mut self) -> io::Result<Option<Piece>> {
         loop {
             let chunk = self.source.fill().await?;
@@ -88,7 +88,7 @@ impl<R: AsyncRead + Unpin> Pieces<R> {
                 let ending = if open { Ending::Open } else { Ending::FileEnd };
                 return Ok(Some(self.take(ending, self.line)));
             }
-            // One more than the limit shows that it is passed.
+            // Read one byte beyond the limit, to detect that it is exceeded.
             let room = self.limit + 1 - self.piece.len();
             let chunk = &chunk[..chunk.len().min(room)];
             let step = self.cut.step(chunk);
@@ -129,8 +129,8 @@ mod tests {
     use super::super::cut::Separators;
     use super::*;
 
-    /// Pieces as `number:bytes` and how they end: `.` whole, `$` file, `?` open, `…` limit; `+` continues a
-    /// row. A row of several lines says the last one too.
+    /// Formats pieces as `number:bytes` and their ending: `.` whole, `$` file end, `?` open, `…` limit. `+`
+    /// marks the continuation of a row. A row of several lines also shows its last line.
     async fn pieces(text: &str, buffer: usize, cut: Cut, limit: usize) -> Vec<String> {
         let file = BufReader::with_capacity(buffer, text.as_bytes());
         let source = Source::open(file, None).await.unwrap();
@@ -192,7 +192,7 @@ mod tests {
             let rows = ["2-3:{\"a\":\n  [\"}\\\"]\"]}.", "4:7.", "4:{\"b\":{}}."];
             assert_eq!(pieces(text).await, rows);
             assert_eq!(pieces("{\n}\n{\n}").await, ["1-2:{\n}.", "3-4:{\n}."]);
-            // Without its end, an array may lack rows.
+            // An array without its closing bracket may be missing rows.
             assert_eq!(pieces("[{}\n").await, ["1:{}.", "2:?"]);
             assert_eq!(pieces("[{}, {\"a\"").await, ["1:{}.", "1:{\"a\"?"]);
         }

@@ -1,45 +1,44 @@
-//! A file as UTF-8, as programs of all kinds save it, in bounded memory.
+//! Decodes a file to UTF-8, in bounded memory.
 //!
-//! A byte-order mark says UTF-8 or UTF-16 and is no part of the text. Without one it is UTF-8, unless every
-//! other byte at the beginning is zero, as in UTF-16, or the caller knows better. Code pages cannot be told
-//! from each other, so none is guessed: the line with the first byte that is no UTF-8 is refused where it is
-//! read.
+//! A byte-order mark selects UTF-8 or UTF-16, and is removed. Without one, the encoding is the one that the
+//! caller gives, or UTF-16 if every other byte at the start is zero, or else UTF-8. Code pages cannot be
+//! distinguished, so none is guessed: the parser rejects a line that is not valid UTF-8.
 
 use std::io;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// How much of a file is read at once.
+/// The size of one read.
 const READ_BYTES: usize = 256 << 10;
 
-/// The longest beginning of a file that is looked at before any of it is read.
+/// The maximum lookahead for detecting the layout of a file.
 pub(super) const HEAD_BYTES: usize = 64 << 10;
 
-/// Stands in the text for what is no character in the file's encoding. No UTF-8 has it, so the reader of the
-/// line there refuses it.
+/// Replaces bytes that are invalid in the file's encoding. It is invalid in UTF-8 too, so the parser rejects
+/// the line.
 const NO_CHARACTER: u8 = 0xff;
 
 /// Reads a file as UTF-8.
 pub(crate) struct Source<R> {
     file: R,
-    /// What is read at once.
+    /// The read buffer.
     raw: Vec<u8>,
-    /// Read and decoded. What is before `at` is used up.
+    /// The decoded text. The bytes before `at` are consumed.
     text: Vec<u8>,
     at: usize,
     /// `None`: the file is UTF-8.
     decoder: Option<Decoder>,
-    /// How much of the file has been read, in bytes.
+    /// The number of bytes read from the file.
     read: u64,
     ended: bool,
 }
 
 impl<R: AsyncRead + Unpin> Source<R> {
-    /// Looks how the file begins. `encoding` is what it is in, if that is known.
+    /// Reads the start of the file, and detects its encoding. A byte-order mark overrides `encoding`.
     ///
     /// # Errors
-    /// If the file cannot be read, or is no text but an archive or a workbook.
+    /// If the file cannot be read, or is an archive or a workbook.
     pub(crate) async fn open(file: R, encoding: Option<&'static Encoding>) -> io::Result<Self> {
         let mut source = Self {
             file,
@@ -71,12 +70,12 @@ impl<R: AsyncRead + Unpin> Source<R> {
         Ok(source)
     }
 
-    /// How much of the file has been read, in bytes.
+    /// The number of bytes read from the file.
     pub(crate) fn bytes_read(&self) -> u64 {
         self.read
     }
 
-    /// What comes next; empty when the file has ended. May be dropped and called again: nothing is lost.
+    /// Returns the next decoded bytes; empty at the end of the file. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> io::Result<&[u8]> {
         while self.at == self.text.len() && !self.ended {
             self.more().await?;
@@ -84,13 +83,13 @@ impl<R: AsyncRead + Unpin> Source<R> {
         Ok(&self.text[self.at..])
     }
 
-    /// So many bytes are used up.
+    /// Marks bytes as consumed.
     pub(crate) fn consume(&mut self, bytes: usize) {
         self.at += bytes;
     }
 
-    /// Reads on until `find` finds something in what comes next, or is told that there is no more of it: the
-    /// file has ended, or this is all that is looked at. Uses nothing up.
+    /// Reads ahead until `find` returns a value, without consuming anything. The second argument of `find` is
+    /// true on the last call: at the end of the file, or at [`HEAD_BYTES`].
     pub(super) async fn look<T>(
         &mut self,
         mut find: impl FnMut(&[u8], bool) -> Option<T>,
@@ -115,7 +114,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
         Ok(found.await?.unwrap_or(b'\n'))
     }
 
-    /// Reads some more behind what is there.
+    /// Reads and decodes another chunk.
     async fn more(&mut self) -> io::Result<()> {
         let length = self.file.read(&mut self.raw).await?;
         self.ended = length == 0;
@@ -126,15 +125,15 @@ impl<R: AsyncRead + Unpin> Source<R> {
         Ok(())
     }
 
-    /// Appends to the text what a part of `raw` says.
+    /// Decodes `raw[from..to]`, and appends it to the text.
     fn decode(&mut self, mut from: usize, to: usize) {
         let Some(decoder) = &mut self.decoder else {
             self.text.extend_from_slice(&self.raw[from..to]);
             return;
         };
-        // Made once: what is no character may come very often.
+        // Reserve the space once, because invalid bytes may be frequent.
         let room = decoder.max_utf8_buffer_length_without_replacement(to - from);
-        // Only a length near the end of the address space has no such bound.
+        // The bound is missing only if it overflows `usize`.
         let room = room.unwrap_or(READ_BYTES) + (to - from);
         let mut length = self.text.len();
         self.text.resize(length + room, 0);
@@ -160,7 +159,7 @@ impl<R: AsyncRead + Unpin> Source<R> {
     }
 }
 
-/// What a file is that holds no text, and what to do.
+/// Detects a file in an unsupported binary format, and returns the error message.
 fn no_text(start: &[u8]) -> Option<&'static str> {
     let kinds: [(&[u8], &str); 5] = [
         (b"PK\x03\x04", "it is a workbook or a ZIP archive: save the sheet as CSV, or unpack it"),
@@ -175,7 +174,7 @@ fn no_text(start: &[u8]) -> Option<&'static str> {
     kinds.iter().find(|(mark, _)| start.starts_with(mark)).map(|(_, why)| *why)
 }
 
-/// UTF-16 whose first two characters are ASCII. No text in UTF-8 begins like that.
+/// Detects UTF-16 whose first two characters are ASCII. UTF-8 text does not start with such zero bytes.
 fn utf16_without_mark(start: &[u8]) -> Option<&'static Encoding> {
     match start {
         [1..=0x7f, 0, 1..=0x7f, 0, ..] => Some(UTF_16LE),
@@ -190,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    /// The text of a file that is read a few bytes at a time.
+    /// Decodes a file that is read a few bytes at a time.
     async fn text(file: &[u8], at_once: usize, label: Option<&str>) -> io::Result<Vec<u8>> {
         let encoding = label.map(|label| Encoding::for_label(label.as_bytes()).unwrap());
         let mut source = Source::open(BufReader::with_capacity(at_once, file), encoding).await?;
@@ -220,7 +219,7 @@ mod tests {
             ([b"\xef\xbb\xbf", said.as_bytes()].concat(), None),
             ([&b"\xff\xfe"[..], &little].concat(), None),
             ([b"\xfe\xff".to_vec(), utf16(said, u16::to_be_bytes)].concat(), None),
-            // What the file says counts, not what is said about it.
+            // The byte-order mark overrides the given encoding.
             ([&b"\xff\xfe"[..], &little].concat(), Some("windows-1252")),
             (little, Some("utf-16le")),
         ] {
@@ -241,7 +240,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_no_character_is_no_text_and_stays_in_its_place() {
         assert_eq!(text(b"a\xffb", 1, None).await.unwrap(), b"a\xffb");
-        // Half of a pair, and half of a character at the end.
+        // An unpaired surrogate, and half of a code unit at the end.
         let file = b"\xff\xfea\0\x00\xd8b\0c";
         assert_eq!(text(file, 3, None).await.unwrap(), b"a\xffb\xff");
     }
@@ -253,7 +252,7 @@ mod tests {
             assert!(refused.to_string().contains(word), "{refused}");
         }
     }
-    /// With work for all that follows at each of them, this would take minutes.
+    /// This would take minutes if each invalid byte cost time proportional to the rest of the chunk.
     #[tokio::test]
     async fn a_file_of_nothing_but_damage_is_read_as_fast_as_any() {
         let file = vec![0xff; 1 << 20];

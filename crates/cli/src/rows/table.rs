@@ -1,5 +1,5 @@
-//! Tables as spreadsheets save them: a line of column names, then a row to a line, with quotes around cells
-//! that need them. What separates the cells shows in the names.
+//! Parses tables as spreadsheets save them: a header, then one row per line, with quoted cells where
+//! necessary. The separator is detected from the header.
 
 use std::borrow::Cow;
 
@@ -11,19 +11,19 @@ use super::source::HEAD_BYTES;
 use super::{Columns, Damage, Doubt, RowFormat, Value, ValueType, formula};
 use crate::message::excerpt;
 
-/// What may separate cells where it is not said.
+/// The separators to try if none is given.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// At most so many lines stand above the names: a title, who made the table and when.
+/// The number of lines that are searched for the header. A title, an author or a date may precede it.
 const LINES_ABOVE: usize = 20;
 
-/// How a table is to be read, as its names say it.
+/// The layout of a table, as detected from its header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Table {
-    /// Of all columns in their order; empty for one that has none.
+    /// The column names in order; empty for an unnamed column.
     names: Vec<String>,
     key: usize,
-    /// `None`: all columns together are the value.
+    /// `None`: the whole row is the value.
     value: Option<usize>,
     separators: Separators,
     /// Whether the header is spelled as `export` writes it. Only such a table can have escaped formulas.
@@ -37,41 +37,39 @@ pub(super) struct Row {
     pub(super) doubt: Option<Doubt>,
 }
 
-/// The line of column names, and where it is.
+/// The header of a table, and its position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Header {
     pub(super) table: Table,
-    /// Where it begins in the file, and where the rows begin.
+    /// The byte offsets of the header and of the first row.
     pub(super) begins: usize,
     pub(super) ends: usize,
-    /// The line after it, from 1.
+    /// The number of the line after the header, from 1.
     pub(super) next_line: u64,
 }
 
-/// Why a table cannot be read.
+/// The reason why a table has no usable header.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum NoTable {
-    /// There is nothing.
+    /// The file is empty.
     #[error("it is empty: a table begins with the names of its columns")]
     Empty,
-    /// No column has a name that is wanted.
+    /// A required column is missing.
     #[error("line {line}: no column is named {wanted:?}; there are: {}", listed(.names))]
     Missing {
-        /// The line.
         line: u64,
-        /// The name.
         wanted: String,
-        /// The names there are.
+        /// The columns of the table.
         names: Vec<String>,
     },
-    /// The wanted columns are below a line that could be a header too.
+    /// The required columns are below a line that could also be a header.
     #[error(
         "line {line} looks like a title, and line {header} like the header: remove the lines above the header"
     )]
     Title {
         /// The line of the title.
         line: u64,
-        /// The line that has the wanted columns.
+        /// The line that has the required columns.
         header: u64,
     },
     /// The header does not end in the part of the file that is searched for it.
@@ -79,30 +77,25 @@ pub(crate) enum NoTable {
         "line {line} does not end within the first {HEAD_BYTES} bytes, so it is not a header: is this a table?"
     )]
     TooLong {
-        /// The line.
         line: u64,
     },
-    /// Two columns have a name that must be one's.
+    /// A required name belongs to two columns.
     #[error("line {line}: two columns are named {}: rename one of them", quoted(.name))]
     Twice {
-        /// The line.
         line: u64,
-        /// The name.
         name: String,
     },
-    /// A line cannot be read.
+    /// A line is malformed.
     #[error("line {line}: {damage}")]
     Damaged {
-        /// The line.
         line: u64,
-        /// What is wrong with it.
         damage: Damage,
     },
 }
 
 impl Header {
-    /// Finds the names in the beginning of a file. `None`: more of it is needed; there is no more if
-    /// `is_all`.
+    /// Finds the header at the start of a file. Returns `None` if it needs more input; `is_all` means that
+    /// there is no more.
     pub(super) fn find(
         head: &[u8],
         is_all: bool,
@@ -110,7 +103,7 @@ impl Header {
         separator: Option<u8>,
         line_end: u8,
     ) -> Option<Result<Self, NoTable>> {
-        // Tells a spreadsheet what separates the cells.
+        // Spreadsheets accept a first line `sep=X` that names the separator.
         let said = head.strip_prefix(b"sep=").filter(|rest| matches!(rest, [_, b'\r' | b'\n', ..]));
         let said = separator.or(said.map(|rest| rest[0]));
         let mut best = None;
@@ -118,7 +111,7 @@ impl Header {
             match Self::separated(head, is_all, columns, separator, line_end)? {
                 Ok(header) => return Some(Ok(header)),
                 Err((width, failure)) => {
-                    // What separates the most names is most likely it.
+                    // The separator that gives the most columns is the most likely one.
                     if best.as_ref().is_none_or(|(most, _)| width > *most) {
                         best = Some((width, failure));
                     }
@@ -128,7 +121,7 @@ impl Header {
         best.map(|(_, failure)| Err(failure))
     }
 
-    /// The same for one separator. A failure comes with how many columns there seem to be.
+    /// Finds the header for one separator. An error comes with the apparent number of columns.
     fn separated(
         head: &[u8],
         is_all: bool,
@@ -153,7 +146,7 @@ impl Header {
             let fail =
                 |failure, width, why| Some(Err(if has_header { failure } else { (width, why) }));
             if step.ends.is_none() && cut.ends_open() {
-                // A quote is seen as one only if what is before it separates cells.
+                // A quote is recognized only at the start of a cell, so this separator is probably right.
                 return fail(failure, 2, NoTable::Damaged { line, damage: Damage::QuoteOpen });
             }
             if step.ends.is_none() && head.len() >= HEAD_BYTES {
@@ -207,7 +200,7 @@ impl Table {
         Ok(Self { names, key, value, separators, is_export })
     }
 
-    /// How its rows are told apart.
+    /// A splitter for the rows of this table.
     pub(super) fn cut(&self, line_end: u8) -> Cut {
         Cut::table(self.separators, line_end)
     }
@@ -224,8 +217,8 @@ impl Table {
         })
     }
 
-    /// The row on a line; `None` if nothing is in its cells. Spaces are something if they are in quotes.
-    /// `ends_in_cr`: the line ended in CR LF, and the header did not.
+    /// Parses a row. Returns `None` if all cells are blank; quoted spaces are not blank. `ends_in_cr`: the
+    /// line ended in CR LF, and the header did not.
     pub(super) fn read(
         &self,
         line: &[u8],
@@ -261,7 +254,7 @@ impl Table {
         Ok(Some(Row { key: cell(self.key), value, doubt }))
     }
 
-    /// Why a row looks like a mistake, if it does. It has a cell for each column.
+    /// The warning for a row that looks like a mistake. `cells` has one cell per column.
     fn doubt(&self, line: &[u8], cells: &[&[u8]]) -> Option<Doubt> {
         if cells.iter().zip(&self.names).all(|(cell, name)| cell.trim_ascii() == name.as_bytes()) {
             return Some(Doubt::Header);
@@ -279,7 +272,7 @@ impl Table {
     }
 }
 
-/// A whole row as a value: a map has its fields, a register is a JSON object of texts.
+/// Converts a whole row to a value: the fields of a map, or a JSON object of strings for a register.
 fn whole<'a>(cells: impl Iterator<Item = (&'a str, Bytes)>, value_type: ValueType) -> Value {
     if value_type == ValueType::Map {
         return Value::Map(
@@ -292,7 +285,7 @@ fn whole<'a>(cells: impl Iterator<Item = (&'a str, Bytes)>, value_type: ValueTyp
     Value::Register(Json::Object(object).to_string().into())
 }
 
-/// The column of this name; if there is none, the one whose name differs only in capitals.
+/// Finds a column by its exact name, or else ignoring case.
 fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, NoTable> {
     let same = |name: &&String| **name == wanted;
     let alike = |name: &&String| name.to_lowercase() == wanted.to_lowercase();
@@ -310,7 +303,7 @@ fn find(names: &[String], wanted: &str, line: u64) -> Result<usize, NoTable> {
     }
 }
 
-/// Names in a sentence; of very many, the first.
+/// Formats the first 30 names for an error message.
 fn listed(names: &[String]) -> String {
     names.iter().take(30).map(|name| quoted(name)).collect::<Vec<_>>().join(", ")
 }
@@ -319,7 +312,7 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", excerpt(name.as_bytes()))
 }
 
-/// The names on a line, without spaces around them, and whether a space follows each separator.
+/// Parses the trimmed column names, and detects whether a space follows each separator.
 fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), Damage> {
     super::text(line, RowFormat::Csv)?;
     let plain = Separators { separator, is_spaced: false };
@@ -333,7 +326,7 @@ fn names(line: &[u8], separator: u8) -> Result<(Vec<String>, Separators), Damage
     Ok((found.iter().map(name).collect(), separators))
 }
 
-/// The cells on a line.
+/// Splits a line into cells.
 fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, Damage> {
     let line = if separators.is_spaced { unspaced(line, separators) } else { Cow::Borrowed(line) };
     let mut reader = csv::ReaderBuilder::new()
@@ -343,17 +336,17 @@ fn cells(line: &[u8], separators: Separators) -> Result<csv::ByteRecord, Damage>
         .buffer_capacity(line.len().clamp(64, 8 << 10))
         .from_reader(&*line);
     let (mut cells, mut rest) = (csv::ByteRecord::new(), csv::ByteRecord::new());
-    // A slice can be read, and rows may have any number of cells.
+    // This cannot fail: the input is a slice, and rows may have any number of cells.
     let mut read = |record: &mut csv::ByteRecord| reader.read_byte_record(record).unwrap_or(false);
     read(&mut cells);
-    // For the reader a carriage return ends a row.
+    // The reader treats a carriage return as the end of a row.
     if read(&mut rest) {
         return Err(Damage::CarriageReturn);
     }
     Ok(cells)
 }
 
-/// The line without the spaces that follow separators.
+/// Removes the spaces that follow separators.
 fn unspaced(line: &[u8], separators: Separators) -> Cow<'_, [u8]> {
     let mut cell = Cell::Begins;
     let keeps = |byte: &u8| {

@@ -1,4 +1,4 @@
-//! `key<TAB>value`.
+//! The TSV format: `key<TAB>value`, with backslash escapes.
 
 use bytes::Bytes;
 
@@ -28,14 +28,14 @@ pub(super) fn read(line: &[u8], value_type: ValueType) -> Result<(Bytes, Value),
         Some(_) => return Err(Damage::TwoTabs),
         None => rest,
     };
-    // The line ends of other systems are gone by now.
+    // CR LF and CR line endings were removed earlier, so this one is inside the line.
     if line.contains(['\r', '\n']) {
         return Err(Damage::CarriageReturn);
     }
     Ok((unescaped(key)?, Value::from_cell(value_type, unescaped(value)?)?))
 }
 
-/// Why a line looks like a mistake, if it does.
+/// The warning for a line that looks like a mistake.
 pub(super) fn doubt(line: &[u8]) -> Option<Doubt> {
     let line = line.trim_ascii_end();
     let is_quoted =
@@ -46,7 +46,7 @@ pub(super) fn doubt(line: &[u8]) -> Option<Doubt> {
     line.split(|byte| *byte == b'\t').all(is_quoted).then_some(Doubt::Quoted)
 }
 
-/// What [`one_line`] wrote.
+/// Reverses [`one_line`].
 fn unescaped(text: &str) -> Result<Bytes, Damage> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -65,7 +65,7 @@ fn unescaped(text: &str) -> Result<Bytes, Damage> {
     Ok(bytes.into())
 }
 
-/// The byte that what follows a backslash stands for, and how long that is.
+/// Decodes the escape after a backslash. Returns the byte and the length of the escape.
 fn escape(after: &str) -> Option<(u8, usize)> {
     match after.as_bytes() {
         [b'\\', ..] => Some((b'\\', 1)),
@@ -85,7 +85,7 @@ fn escape(after: &str) -> Option<(u8, usize)> {
 mod tests {
     use super::*;
 
-    /// The row may be the first of its file.
+    /// The row may be the first in its file, where a byte-order mark is skipped.
     #[test]
     fn a_key_that_begins_like_a_file_survives() {
         let mut row = Vec::new();

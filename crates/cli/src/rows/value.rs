@@ -1,4 +1,4 @@
-//! What a key holds, as it stands in a file.
+//! The representation of values in files.
 //!
 //! ```text
 //!              JSON                                              also read
@@ -10,7 +10,7 @@
 //!   siblings   [{"value":"one"},{"value_base64":"/w=="}]         ["one"]
 //! ```
 //!
-//! A cell of a table holds a register's bytes as they are, and of any other type the JSON.
+//! A table cell holds the plain bytes of a register, and the JSON of any other type.
 
 use std::borrow::Cow;
 
@@ -24,12 +24,12 @@ use serde_json::{Map, Value as Json, json};
 use super::Damage;
 use super::object::{Object, compact, parse, text_of};
 
-/// What all keys of a keyspace hold.
+/// The type of a keyspace's values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ValueType {
     /// Bytes.
     Register,
-    /// Several values, each bytes.
+    /// Several concurrent values.
     Siblings,
     /// A number.
     Counter,
@@ -45,7 +45,7 @@ impl ValueType {
     const ALL: [Self; 6] =
         [Self::Register, Self::Siblings, Self::Counter, Self::Set, Self::Map, Self::Flag];
 
-    /// As keyspaces are created with it.
+    /// The name, as in `keyspace create --type`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
@@ -57,12 +57,12 @@ impl ValueType {
         }
     }
 
-    /// The type of this name.
+    /// Parses a name.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|found| found.name() == name)
     }
 
-    /// What a file must say, for people.
+    /// The expected syntax, for error messages.
     fn shape(self) -> &'static str {
         match self {
             Self::Register => "text",
@@ -75,12 +75,12 @@ impl ValueType {
     }
 }
 
-/// What a key holds.
+/// The value of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Value {
     /// A register's bytes.
     Register(Bytes),
-    /// All values that were written unseen of each other, in the order of their bytes.
+    /// All concurrent values, sorted by their bytes.
     Siblings(Vec<Bytes>),
     /// A counter's sum.
     Counter(i64),
@@ -101,7 +101,7 @@ impl From<TypedValue> for Value {
             TypedValue::Map(fields) => Self::Map(fields),
             TypedValue::Flag(on) => Self::Flag(on),
             TypedValue::Siblings(siblings) => {
-                // They come by age, which is another one once they were imported.
+                // The node returns siblings by age, which an import changes. Sorting keeps exports equal.
                 let mut values: Vec<_> =
                     siblings.values.into_iter().map(|sibling| sibling.value).collect();
                 values.sort_unstable();
@@ -112,7 +112,6 @@ impl From<TypedValue> for Value {
 }
 
 impl Value {
-    /// Its type.
     pub(crate) fn value_type(&self) -> ValueType {
         match self {
             Self::Register(_) => ValueType::Register,
@@ -124,7 +123,7 @@ impl Value {
         }
     }
 
-    /// About how many bytes it has.
+    /// The approximate size in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Register(value) => value.len(),
@@ -136,7 +135,7 @@ impl Value {
         }
     }
 
-    /// As it stands in a cell of a table.
+    /// The value as a table cell.
     pub(super) fn cell(&self) -> Cow<'_, [u8]> {
         match self {
             Self::Register(bytes) => Cow::Borrowed(bytes),
@@ -144,7 +143,7 @@ impl Value {
         }
     }
 
-    /// As it stands in JSON. A register's bytes must be text.
+    /// The value as JSON. A register's bytes must be UTF-8.
     pub(super) fn json(&self) -> Json {
         match self {
             Self::Register(value) => json!(String::from_utf8_lossy(value)),
@@ -167,7 +166,7 @@ impl Value {
         }
     }
 
-    /// What a cell of a table says.
+    /// Parses a table cell.
     pub(super) fn from_cell(value_type: ValueType, cell: Bytes) -> Result<Self, Damage> {
         if value_type == ValueType::Register {
             return Ok(Self::Register(cell));
@@ -181,7 +180,7 @@ impl Value {
         }
     }
 
-    /// What a JSON value says.
+    /// Parses a JSON value.
     pub(super) fn from_json(value_type: ValueType, json: &RawValue) -> Result<Self, Damage> {
         let wrong = || Damage::value(value_type, json.get());
         let is_text = json.get().starts_with('"');
@@ -216,7 +215,7 @@ impl Value {
 }
 
 impl Damage {
-    /// A value that is none of its keyspace's type.
+    /// The error for a value that does not match the keyspace's type.
     fn value(value_type: ValueType, found: &str) -> Self {
         let found = crate::message::excerpt(found.as_bytes());
         Self::Value { wanted: value_type.name(), shape: value_type.shape(), found }
@@ -262,7 +261,7 @@ fn field(json: &RawValue) -> Result<(Bytes, Bytes), Damage> {
     Ok((object.bytes("field")?, object.bytes("value")?))
 }
 
-/// An object of bytes, each under its name as text, or with `_base64` if it is none.
+/// Builds an object of byte strings. A field that is not UTF-8 gets the suffix `_base64`.
 fn object<const N: usize>(fields: [(&str, &Bytes); N]) -> Json {
     let mut object = Map::new();
     for (name, bytes) in fields {

@@ -49,7 +49,7 @@ fn configuration_files() {
             }
             Err(error) => {
                 let error = error.to_string();
-                // The library gives no place for tables that are nested too deeply.
+                // The TOML library reports no position for tables that are nested too deeply.
                 if error.contains("recursion limit") {
                     return false;
                 }

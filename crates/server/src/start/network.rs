@@ -49,8 +49,8 @@ pub(super) fn advertised(
     Ok((is_known || !from_region.is_empty()).then_some(directory::Address { default, from_region }))
 }
 
-/// The address of `--listen` as it is written. A host name gives way to its IP address if the certificate is valid
-/// only for that.
+/// The address of `--listen` as written. A host name is replaced by its IP address if the certificate is
+/// valid only for the IP address.
 fn listen_address(listen: &Address, tls: Option<&Tls>) -> String {
     let ip = tls.filter(|tls| tls.check_address(listen.as_str()).is_err()).and_then(|tls| {
         let resolved = listen.as_str().to_socket_addrs().ok()?.next()?.to_string();

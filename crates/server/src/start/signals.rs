@@ -10,7 +10,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Installs the handlers. From here on no signal of the three kills the process.
+    /// Installs the handlers. Afterwards, none of the three signals kills the process.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,

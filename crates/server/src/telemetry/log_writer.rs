@@ -19,7 +19,7 @@ const LINES_MAX: usize = 4096;
 /// How long an exiting process waits for its last lines.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Takes log lines. Never fails and never waits. Clones write to the same place.
+/// Queues log lines. It never fails and never blocks. Clones share the queue.
 #[derive(Clone, Debug)]
 pub(crate) struct LogWriter {
     queue: SyncSender<Item>,
@@ -29,12 +29,12 @@ pub(crate) struct LogWriter {
 #[derive(Debug)]
 enum Item {
     Line(Vec<u8>),
-    /// Everything before it is written, or lost, when this is dropped.
+    /// Dropping this sender signals that all earlier lines were written or lost.
     Flush(SyncSender<()>),
 }
 
 impl LogWriter {
-    /// Starts the thread that writes; it ends when the last clone is dropped.
+    /// Starts the writer thread, which ends when the last clone is dropped.
     #[expect(clippy::disallowed_methods, reason = "what it writes to may block")]
     pub(crate) fn start(out: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
@@ -57,7 +57,7 @@ impl LogWriter {
 }
 
 impl Write for LogWriter {
-    /// Takes one line, or several that belong together.
+    /// Queues one line, or several that belong together.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.queue.try_send(Item::Line(line.to_vec())).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk that is full until it has room.
+    /// A disk that is full until the test sets `has_room`.
     #[derive(Clone, Default)]
     struct Disk {
         has_room: Arc<Mutex<bool>>,

@@ -19,10 +19,10 @@ use crate::units::duration;
 /// The arguments of `latitude admin audit`.
 #[derive(Args, Debug)]
 pub(crate) struct AuditArgs {
-    /// Only this keyspace's ranges
+    /// Audit only the ranges of this keyspace
     #[arg(long, short, value_name = "NAME", conflicts_with = "range")]
     keyspace: Option<String>,
-    /// Only this range, as `latitude admin ranges` prints it
+    /// Audit only this range, such as r7
     #[arg(long, value_name = "RANGE", value_parser = parse_range)]
     range: Option<RangeId>,
     /// How long to wait for the replicas of each range
@@ -30,10 +30,10 @@ pub(crate) struct AuditArgs {
     wait: Duration,
 }
 
-/// Ranges audited at the same time.
+/// The number of ranges that are audited concurrently.
 const AUDITS_AT_ONCE: usize = 4;
 
-/// Audits ranges, some at a time, and prints each as it is known, in order.
+/// Audits ranges concurrently, and prints the results in order.
 pub(super) async fn run(
     args: AuditArgs,
     admin: &Admin,
@@ -64,7 +64,7 @@ pub(super) async fn run(
             }
             Err(error) if only.is_some() => return Err(error.into()),
             Err(error) => {
-                // What the other ranges hold is worth as much without it.
+                // The results of the other ranges are still useful.
                 exit = worse(exit, Exit::of(&error));
                 output.error_line(&format!("{range} is not audited: {error}"))?;
             }
@@ -73,7 +73,7 @@ pub(super) async fn run(
     Ok(exit)
 }
 
-/// What a script must know of an audit.
+/// The exit code for a verdict.
 fn of_verdict(verdict: AuditVerdict) -> Exit {
     match verdict {
         AuditVerdict::Equal => Exit::Success,
@@ -82,7 +82,7 @@ fn of_verdict(verdict: AuditVerdict) -> Exit {
     }
 }
 
-/// Of two ranges' exits the one to be told: that replicas differ before that something was not looked at.
+/// The more serious of two exit codes. Differing replicas outrank an incomplete audit.
 fn worse(one: Exit, other: Exit) -> Exit {
     match (one, other) {
         (Exit::No, _) | (_, Exit::No) => Exit::No,
@@ -91,7 +91,7 @@ fn worse(one: Exit, other: Exit) -> Exit {
     }
 }
 
-/// What an audit of one range found: a line of it all, and a table of the replicas.
+/// The audit of one range as text: a summary line and a table of the replicas.
 fn audit_text(found: &AuditReply) -> String {
     let range = format!("{}{}", RangeId(found.range_id), Epoch(found.epoch));
     let replicas = found.replicas.iter();
@@ -141,7 +141,8 @@ fn role(replica: &ReplicaAudit) -> Option<&'static str> {
     }
 }
 
-/// What an audit of one range found, as JSON. Checksums are text: they do not fit a number of every reader.
+/// The audit of one range as JSON. Checksums are strings, because some JSON parsers cannot hold 64-bit
+/// integers.
 fn audit_json(found: &AuditReply) -> Json {
     let replica = |replica: &ReplicaAudit| {
         let counted = |count: u64| replica.checksum.map(|_| count);

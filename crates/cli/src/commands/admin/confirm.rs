@@ -5,7 +5,7 @@ use std::io::BufRead;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Asks a person to type a name before something that cannot be undone; without a person, refuses.
+/// Prompts the user to type `name` before an irreversible change. Fails if there is no terminal.
 pub(super) fn confirm(
     what: &str,
     name: &str,

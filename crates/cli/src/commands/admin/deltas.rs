@@ -14,12 +14,12 @@ use crate::output::{Format, Output};
 /// The arguments of `latitude admin deltas`.
 #[derive(Args, Debug)]
 pub(crate) struct DeltasArgs {
-    /// Only this keyspace's
+    /// Show only this keyspace
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
 }
 
-/// What each node holds: none sees all of it.
+/// Queries every node, because no single node knows all unfolded writes.
 pub(super) async fn run(
     args: DeltasArgs,
     client: &Client,
@@ -32,7 +32,7 @@ pub(super) async fn run(
         match client.deltas_at(&node.address, &keyspace).await {
             Ok(reply) => rows.extend(reply.deltas.into_iter().map(|of| (NodeId(reply.node), of))),
             Err(error) => {
-                // What the others hold is worth as much as without it.
+                // The results of the other nodes are still useful.
                 exit = Exit::Unavailable;
                 output.error_line(&format!("{} cannot be asked: {error}", NodeId(node.node)))?;
             }

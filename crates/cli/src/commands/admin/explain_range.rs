@@ -18,7 +18,7 @@ use crate::text::parse_range;
 /// The arguments of `latitude admin explain-range`.
 #[derive(Args, Debug)]
 pub(crate) struct ExplainRangeArgs {
-    /// The range, as `latitude admin ranges` prints it
+    /// The range ID, such as r7; see `latitude admin ranges`
     #[arg(value_name = "RANGE", value_parser = parse_range)]
     range: RangeId,
 }
@@ -36,7 +36,7 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-/// Where a range is, why there, and what would improve it.
+/// The placement of a range as text, with its reasons and possible improvements.
 fn explanation(reply: &ExplainRangeReply) -> String {
     let leader = reply.range.as_ref().map(|range| range.leader);
     let replica = |of: &ReplicaPlace| {
@@ -58,7 +58,7 @@ fn explanation(reply: &ExplainRangeReply) -> String {
     parts.join("\n\n")
 }
 
-/// The same as JSON.
+/// The placement of a range as JSON.
 fn explanation_json(reply: &ExplainRangeReply) -> Json {
     let replica = |of: &ReplicaPlace| {
         json!({

@@ -13,10 +13,10 @@ use crate::output::{Format, Output};
 /// The arguments of `latitude admin hot`.
 #[derive(Args, Debug)]
 pub(crate) struct HotArgs {
-    /// Only this keyspace's
+    /// Show only this keyspace
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
-    /// At most so many ranges and keys
+    /// The maximum number of ranges and of keys to show
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
 }

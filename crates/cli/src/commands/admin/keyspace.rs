@@ -22,25 +22,25 @@ use crate::output::table::{print_all, table, yes};
 use crate::output::{Format, Output};
 use crate::units::ByteCount;
 
-/// What an operator does with keyspaces.
+/// The subcommands of `latitude admin keyspace`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyspaceCommand {
-    /// Make a keyspace
+    /// Create a keyspace
     #[command(after_help = CREATE_EXAMPLES)]
     Create(CreateKeyspaceArgs),
-    /// Change what a keyspace asks for; replicas follow by themselves
+    /// Change the settings of a keyspace; replicas move automatically to match
     Set(SetKeyspaceArgs),
     /// List the keyspaces
     List,
-    /// Remove a keyspace and all its keys, for good
+    /// Permanently delete a keyspace and all its keys
     ///
-    /// Asks on a terminal; elsewhere it refuses without --yes.
+    /// On a terminal, the command prompts for confirmation. In a script, it requires --yes.
     #[command(visible_alias = "delete")]
     Drop {
         /// The keyspace
         #[arg(value_name = "NAME")]
         name: String,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
@@ -56,37 +56,40 @@ Examples:
 /// The arguments of `latitude admin keyspace create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateKeyspaceArgs {
-    /// The name: 1 to 64 letters, digits, '-', '_' and '.', beginning with a letter
+    /// The name: 1 to 64 letters, digits, '-', '_' and '.', starting with a letter
     #[arg(value_name = "NAME")]
     name: String,
-    /// The type of all its values, for ever
+    /// The type of all values in the keyspace. It cannot be changed later
     #[arg(long = "type", value_name = "TYPE", default_value = "register")]
     value_type: ValueTypeArg,
-    /// Cut the keys into so many ranges, evenly over keys of letters and digits [default: 1]
+    /// Pre-split into N ranges, evenly over alphanumeric keys [default: 1]
     #[arg(long, value_name = "N", conflicts_with = "split_at", value_parser = clap::value_parser!(u32).range(1..=1024))]
     ranges: Option<u32>,
-    /// Cut the keys here; repeatable, in ascending order
+    /// Pre-split at this key; repeat the flag with keys in ascending order
     #[arg(long, value_name = "KEY")]
     split_at: Vec<String>,
-    /// Replicas by region, the preferred leader's first [default: three, spread over regions, then zones]
+    /// Voting replicas per region; the first region is preferred for leaders [default: three replicas, spread
+    /// over regions, then zones]
     #[arg(long, value_name = "REGION=N", value_delimiter = ',', value_parser = by_region::<u32>)]
     place: Vec<PlaceArg>,
-    /// Replicas without a vote, by region, beside those above: they serve reads near by, and no write waits for them
+    /// Additional non-voting replicas per region. They serve nearby reads, and writes do not wait for them
     #[arg(long, value_name = "REGION=N", value_delimiter = ',', value_parser = by_region::<u32>)]
     learners: Vec<PlaceArg>,
-    /// Every write goes through the log, so that none passes under the condition of a `cas`
+    /// Allow only writes through the Raft log, so that no local write can overwrite a `cas`
     #[arg(long)]
     log_only: bool,
-    /// The level of requests that name none [default: strict]
+    /// The consistency level of requests that do not specify one [default: strict]
     #[arg(long, value_name = "LEVEL", value_parser = level())]
     default_level: Option<Level>,
-    /// The longest value, at most 8MiB [default: 1MiB]
+    /// The maximum size of a value, up to 8MiB [default: 1MiB]
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
-    /// Where leaders go: a region, `follow-load` for the region that sends most strict requests, or `none`
+    /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
+    /// requests) or `none`
     #[arg(long, value_name = "REGION")]
     prefer: Option<PlaceName>,
-    /// Give a range a learner in a region for as long as that reads it much [default: true without --place]
+    /// Add a learner to a range in any region that reads it heavily, while the load lasts [default: true
+    /// without --place]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     follow_readers: Option<bool>,
 }
@@ -94,21 +97,21 @@ pub(crate) struct CreateKeyspaceArgs {
 /// The type of a keyspace's values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum ValueTypeArg {
-    /// A value that is overwritten.
+    /// A single value; the last write wins.
     Register,
-    /// A value that is overwritten by who has read it; what was written unseen of each other is all kept.
+    /// Keeps all concurrent values until a client reads and replaces them.
     Siblings,
-    /// A number; every add counts, once.
+    /// An integer; every add counts exactly once.
     Counter,
-    /// Elements; an add wins over a remove that had not seen it.
+    /// A set of elements; an add wins over a concurrent remove.
     Set,
-    /// Fields, each with a value; a put that a remove had not seen survives it.
+    /// Fields with values; a put wins over a concurrent remove.
     Map,
-    /// On or off; an enable wins over a disable that had not seen it.
+    /// On or off; an enable wins over a concurrent disable.
     Flag,
 }
 
-/// A region and how many replicas of each range it holds.
+/// A region and its number of replicas for each range.
 pub(super) type PlaceArg = (PlaceName, u32);
 
 /// The arguments of `latitude admin keyspace set`.
@@ -117,22 +120,24 @@ pub(crate) struct SetKeyspaceArgs {
     /// The keyspace
     #[arg(value_name = "NAME")]
     name: String,
-    /// Replicas by region, the preferred leader's first; `spread`: three, spread over regions, then zones
+    /// Voting replicas per region; the first region is preferred for leaders. `spread` means three replicas,
+    /// spread over regions, then zones
     #[arg(long, value_name = "REGION=N")]
     place: Option<String>,
-    /// Replicas without a vote, by region; `none`: no such replicas
+    /// Non-voting replicas per region, or `none`
     #[arg(long, value_name = "REGION=N")]
     learners: Option<String>,
-    /// The level of requests that name none
+    /// The consistency level of requests that do not specify one
     #[arg(long, value_name = "LEVEL", value_parser = level())]
     default_level: Option<Level>,
-    /// The longest value, at most 8MiB; longer values that are there stay
+    /// The maximum size of a value, up to 8MiB. Existing larger values are kept
     #[arg(long, value_name = "BYTES")]
     value_limit: Option<ByteCount>,
-    /// Where leaders go: a region, `follow-load` for the region that sends most strict requests, or `none`
+    /// The preferred region for leaders: a region, `follow-load` (the region that sends the most strict
+    /// requests) or `none`
     #[arg(long, value_name = "REGION")]
     prefer: Option<PlaceName>,
-    /// Give a range a learner in a region for as long as that reads it much
+    /// Add a learner to a range in any region that reads it heavily, while the load lasts
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     follow_readers: Option<bool>,
 }
@@ -213,7 +218,7 @@ fn alter_request(args: SetKeyspaceArgs) -> Result<AlterKeyspaceRequest, Failure>
     })
 }
 
-/// A keyspace's replicas by region; `none` stands for no regions.
+/// Parses replicas per region. The keyword in `none` means an empty list.
 fn placement(text: &str, none: &str) -> Result<Placement, Failure> {
     let regions = text.split(',').filter(|_| text != none).map(|part| {
         let (region, replicas) = by_region::<u32>(part).map_err(Failure::Usage)?;
@@ -252,7 +257,7 @@ fn optional_settings(keyspace: &KeyspaceStatus) -> Option<String> {
             .then(|| format!("learners {}", regions(&keyspace.learners))),
         keyspace.log_only.then(|| "log only".to_string()),
         (!keyspace.prefer.is_empty()).then(|| format!("prefer {}", keyspace.prefer)),
-        // Named only if it differs from the default.
+        // Shown only if it differs from the default.
         (keyspace.follow_readers != keyspace.place.is_empty())
             .then(|| format!("follow readers: {}", yes(keyspace.follow_readers))),
     ];
@@ -299,7 +304,7 @@ pub(crate) fn value_type(keyspace: &KeyspaceStatus) -> &'static str {
     }
 }
 
-/// `None` also for a level this version does not know.
+/// Returns `None` if the level is unset or unknown to this version.
 fn default_level(keyspace: &KeyspaceStatus) -> Option<Level> {
     Option::<Level>::from_wire(keyspace.default_level).ok().flatten()
 }

@@ -22,7 +22,7 @@ use crate::output::{Format, Output};
 use crate::text::parse_node;
 use crate::units::duration;
 
-/// What an operator does with one node.
+/// The subcommands of `latitude admin node`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum NodeCommand {
     /// Check whether every range keeps its quorum if a node stops now
@@ -30,47 +30,48 @@ pub(crate) enum NodeCommand {
     /// Exits with 0 if every range with a voter on the node has a majority of live, caught-up and undamaged voters on
     /// other nodes, and with 1 otherwise.
     CanStop {
-        /// The node
+        /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]
         node: NodeId,
-        /// Wait this long until the node can be stopped
+        /// Wait up to this long until the node can be stopped
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         wait: Option<Duration>,
     },
-    /// Move every replica off a node, so that it can be stopped for good
+    /// Move all replicas off a node and remove it from the cluster
     ///
-    /// Ends when the node has left the cluster, or says what keeps it. If the command is stopped, or not done in
-    /// time, the rest goes on by itself.
+    /// The command waits until the node has left the cluster, or reports why its replicas cannot move. If you
+    /// interrupt the command or it times out, the decommission continues in the background.
     Decommission {
-        /// The node
+        /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]
         node: NodeId,
-        /// How long to wait
+        /// How long to wait for the node to leave
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
         wait: Duration,
     },
-    /// Keep a node that was to leave
+    /// Cancel the decommission of a node
     Recommission {
-        /// The node
+        /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]
         node: NodeId,
     },
-    /// Give up a node that is lost with its store
+    /// Remove a node that is permanently lost, together with its store
     ///
-    /// Other nodes replace its replicas at once. Causal and eventual writes that it had acknowledged and not passed
-    /// on yet are lost. It must never run again on its store: the others refuse it.
+    /// Other nodes replace its replicas immediately. Causal and eventual writes that the node acknowledged
+    /// but had not replicated yet are lost. Never restart the node with its old store: the cluster rejects
+    /// it.
     Forget {
-        /// The node
+        /// The node ID, such as n2; see `latitude admin nodes`
         #[arg(value_name = "NODE", value_parser = parse_node)]
         node: NodeId,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(long)]
         yes: bool,
     },
 }
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// If no replica has left the node for so long, it is asked what is in the way.
+/// If no replica leaves the node for this long, the command checks for blocked moves.
 const STANDS_STILL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
@@ -115,7 +116,7 @@ fn print(status: &NodeStatus, text: &str, output: &mut Output<'_>) -> Result<(),
     }
 }
 
-/// Has a node leave, and waits until it has.
+/// Starts the decommission of a node, and waits until the node has left.
 async fn decommission(
     node: NodeId,
     wait: Duration,
@@ -132,7 +133,7 @@ async fn decommission(
                 output.note(&format!("{node} holds {}", count(held.into(), "replica")))?;
             }
         }
-        // A node that is down cannot pass on its local writes, so waiting has no use.
+        // A node that is down cannot replicate its local writes, so there is no point in waiting.
         let stands_still = since.elapsed() >= STANDS_STILL || !status.live;
         let blocked = if stands_still { blocked(admin).await? } else { Vec::new() };
         if !blocked.is_empty() || begun.elapsed() >= wait {
@@ -168,7 +169,7 @@ async fn decommission(
     Ok(Exit::Success)
 }
 
-/// What keeps replicas from moving, a line for each reason.
+/// The reasons why replicas cannot move, one per line.
 async fn blocked(admin: &Admin) -> Result<Vec<String>, Failure> {
     let plan = admin.plan(PlanRequest::default()).await?;
     Ok(blocked_lines(&plan.blocked))

@@ -21,7 +21,7 @@ use crate::units::duration;
 /// The arguments of `latitude admin origins`.
 #[derive(Args, Debug)]
 pub(crate) struct OriginsArgs {
-    /// Only this keyspace's ranges
+    /// Show only the ranges of this keyspace
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
 }
@@ -29,16 +29,16 @@ pub(crate) struct OriginsArgs {
 /// The arguments of `latitude admin seal` and `latitude admin admit`.
 #[derive(Args, Debug)]
 pub(crate) struct SetOriginArgs {
-    /// The node
+    /// The node ID, such as n2; see `latitude admin nodes`
     #[arg(value_name = "NODE", value_parser = parse_node)]
     node: NodeId,
-    /// Only in this range, as `latitude admin ranges` prints it [default: in all]
+    /// Apply only to this range, such as r7 [default: all ranges]
     #[arg(long, value_name = "RANGE", value_parser = parse_range, conflicts_with = "keyspace")]
     range: Option<RangeId>,
-    /// Only in this keyspace's ranges
+    /// Apply only to the ranges of this keyspace
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
-    /// How long to wait
+    /// How long to wait for the change to complete
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     wait: Duration,
 }
@@ -53,7 +53,8 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-/// Of each range what the node says that has applied most of its log; nodes that do not answer are named.
+/// Returns the origins of each range, as reported by the node with the highest applied index. Prints an error
+/// for each node that cannot be queried.
 async fn list(
     client: &Client,
     keyspace: &str,
@@ -88,12 +89,12 @@ async fn list(
     }
 }
 
-/// How far the answering node has applied the range's log.
+/// The highest log index that the reporting node has applied.
 fn applied(origins: &[OriginStatus]) -> Option<u64> {
     origins.iter().map(|origin| origin.applied_index).max()
 }
 
-/// Has a node sealed, or admitted again, in all ranges that were asked for at once; each is printed as it is done.
+/// Seals or admits a node in all selected ranges concurrently, and prints each result as it arrives.
 pub(super) async fn set(
     client: &Client,
     wanted: OriginState,
@@ -141,7 +142,7 @@ pub(super) async fn set(
     Ok(exit)
 }
 
-/// Who takes local writes, as a table.
+/// Origins as a table.
 fn origins_table(origins: &[OriginStatus]) -> String {
     let header = ["RANGE", "KEYSPACE", "NODE", "STATE", "IN THE LOG UP TO", "AGE", "LAST"];
     let row = |of: &OriginStatus| {
@@ -158,7 +159,7 @@ fn origins_table(origins: &[OriginStatus]) -> String {
     table(header, origins.iter().map(row))
 }
 
-/// Where it stands, and for what a seal waits.
+/// The state of an origin and, while it is sealing, the pending step.
 fn origin_state(of: &OriginStatus) -> String {
     match (of.state(), of.last) {
         (OriginState::Unspecified, _) => "-".into(),
@@ -171,7 +172,7 @@ fn origin_state(of: &OriginStatus) -> String {
     }
 }
 
-/// An origin that has been changed, as a line.
+/// The result of a seal or an admit, as one line.
 fn origin_line(of: &OriginStatus) -> String {
     let (node, range, keyspace) = (NodeId(of.node), RangeId(of.range_id), &of.keyspace);
     match (of.state(), of.last) {

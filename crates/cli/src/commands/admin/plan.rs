@@ -18,10 +18,10 @@ use crate::text::parse_node;
 /// The arguments of `latitude admin plan`.
 #[derive(Args, Debug)]
 pub(crate) struct PlanArgs {
-    /// Suppose that so many nodes join in a region, by comma or repeated
+    /// Assume that N nodes join in a region; comma-separated or repeated
     #[arg(long, value_name = "REGION:N", value_delimiter = ',', value_parser = joining)]
     join: Vec<PlaceArg>,
-    /// Suppose that a node leaves; repeatable
+    /// Assume that this node is decommissioned; repeatable
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     decommission: Vec<NodeId>,
 }
@@ -49,7 +49,7 @@ pub(super) async fn run(
     Ok(Exit::Success)
 }
 
-/// What would move: a table, its sum, and what cannot.
+/// A plan as text: a table of moves, their total, and the blocked moves.
 fn plan_text(plan: &PlanReply) -> String {
     let is_new = |id: u32| plan.new_nodes.iter().find(|new| new.node == id);
     let to = |of: &PlannedMove| match is_new(of.to_node) {
@@ -87,7 +87,7 @@ fn plan_text(plan: &PlanReply) -> String {
     text.trim_end().into()
 }
 
-/// What keeps replicas from moving: a line for each reason, with the ranges that it concerns.
+/// One line for each reason that blocks moves, with the affected ranges.
 pub(super) fn blocked_lines(all: &[BlockedMove]) -> Vec<String> {
     let mut reasons: Vec<(&BlockedMove, Vec<String>)> = Vec::new();
     for of in all {
@@ -112,7 +112,7 @@ pub(super) fn blocked_lines(all: &[BlockedMove]) -> Vec<String> {
     reasons.into_iter().map(line).collect()
 }
 
-/// What would move, as JSON.
+/// A plan as JSON.
 fn plan_json(plan: &PlanReply) -> Json {
     let known = |number: u64| (number != 0).then_some(number);
     let one = |of: &PlannedMove| {

@@ -13,28 +13,29 @@ use crate::output::{Format, Output};
 use crate::text::{self, parse_node, parse_range};
 use crate::units::duration;
 
-/// What an operator does with one range.
+/// The subcommands of `latitude admin range`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum RangeCommand {
-    /// Move a replica to another node, while clients go on
+    /// Move a replica to another node, without downtime
     ///
-    /// Waits until the replica is there and the old one is gone. A move that is not done in time goes on
-    /// by itself; `latitude admin moves` shows how far it is.
+    /// The command waits until the new replica is in place and the old one is removed. If it times out, the
+    /// move continues in the background; `latitude admin moves` shows the progress.
     Move(MoveReplicaArgs),
-    /// Take back the move that is under way
+    /// Cancel the replica move that is in progress
     CancelMove {
-        /// The range, as `latitude admin ranges` prints it
+        /// The range ID, such as r7; see `latitude admin ranges`
         #[arg(value_name = "RANGE", value_parser = parse_range)]
         range: RangeId,
     },
-    /// Split the range that holds a key, while clients go on
+    /// Split a range at a key, without downtime
     ///
-    /// The new range begins at the key, on the same nodes. No data is copied. Ranges never merge again.
+    /// The new range starts at the key and stays on the same nodes, so no data is copied. A split is
+    /// permanent: ranges never merge.
     Split {
         /// The first key of the new range
         #[arg(value_name = "KEY")]
         key: String,
-        /// The keyspace the key is in
+        /// The keyspace that contains the key
         #[arg(
             long,
             short,
@@ -43,29 +44,30 @@ pub(crate) enum RangeCommand {
             default_value = "default"
         )]
         keyspace: String,
-        /// The key is given in hexadecimal
+        /// Read KEY as hexadecimal
         #[arg(long)]
         hex: bool,
     },
-    /// Hand the leadership to another replica
+    /// Transfer leadership to another replica
     ///
-    /// For the moment: by itself it returns to the replica that is printed first by `latitude admin ranges`.
+    /// The transfer is temporary: leadership returns automatically to the first replica that `latitude admin
+    /// ranges` lists.
     TransferLeader(TransferLeaderArgs),
 }
 
 /// The arguments of `latitude admin range move`.
 #[derive(Args, Debug)]
 pub(crate) struct MoveReplicaArgs {
-    /// The range, as `latitude admin ranges` prints it
+    /// The range ID, such as r7; see `latitude admin ranges`
     #[arg(value_name = "RANGE", value_parser = parse_range)]
     range: RangeId,
-    /// The node that has the replica
+    /// The node that holds the replica
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     from_node: NodeId,
-    /// The node that is to have it
+    /// The node to move the replica to
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     to_node: NodeId,
-    /// How long to wait
+    /// How long to wait for the move to complete
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     wait: Duration,
 }
@@ -73,10 +75,10 @@ pub(crate) struct MoveReplicaArgs {
 /// The arguments of `latitude admin range transfer-leader`.
 #[derive(Args, Debug)]
 pub(crate) struct TransferLeaderArgs {
-    /// The range, as `latitude admin ranges` prints it
+    /// The range ID, such as r7; see `latitude admin ranges`
     #[arg(value_name = "RANGE", value_parser = parse_range)]
     range: RangeId,
-    /// The node that is to lead; it must hold a replica of the range
+    /// The new leader; it must hold a replica of the range
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     to_node: NodeId,
 }
@@ -97,7 +99,7 @@ pub(super) async fn run(
             }
         }
         RangeCommand::Split { key, keyspace, hex } => {
-            // The commands beside this one take a range, and a split cannot be undone.
+            // The other subcommands take a range ID here, and a mistaken split cannot be undone.
             if !hex && key.starts_with('r') && parse_range(&key).is_ok() {
                 let hex = hex::encode(&key);
                 return Err(Failure::Usage(format!(

@@ -17,7 +17,7 @@ use crate::text::{one_line, to_base64};
 /// The arguments of `latitude admin ranges`.
 #[derive(Args, Debug)]
 pub(crate) struct RangesArgs {
-    /// Only this keyspace's
+    /// Show only this keyspace
     #[arg(long, short, value_name = "NAME")]
     keyspace: Option<String>,
 }
@@ -45,11 +45,11 @@ fn ranges_table(ranges: &[RangeStatus]) -> String {
             replicas.join(" "),
             leader(range).map_or("?".to_string(), |node| node.to_string()),
             range.term.to_string(),
-            // The node that was asked may have no replica.
+            // The contacted node may have no replica of this range.
             if range.applied_index == 0 { "-".into() } else { range.applied_index.to_string() },
         ]
     };
-    // Keyspaces in the order of their first ranges, and the ranges of each by key.
+    // Sort keyspaces by their first range, and their ranges by start key.
     let first: BTreeMap<_, _> =
         ranges.iter().rev().map(|range| (&range.keyspace, range.range_id)).collect();
     let mut sorted: Vec<_> = ranges.iter().collect();
@@ -67,7 +67,7 @@ fn leader(range: &RangeStatus) -> Option<NodeId> {
     (range.leader != 0).then_some(NodeId(range.leader))
 }
 
-/// A range as JSON. Its bounds are bytes of any value, so beside the text there is always base64.
+/// A range as JSON. Its bounds can be any bytes, so they appear both as text and as base64.
 fn range_json(range: &RangeStatus) -> Json {
     let replica = |replica: &latitude_client::wire::ReplicaStatus| {
         json!({

@@ -8,15 +8,15 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-/// The note for a cluster in which no replica moves by itself.
+/// The notice that automatic moves are paused.
 pub(super) const PAUSED: &str = "the rebalancer is paused: `latitude admin rebalancer resume`";
 
-/// What an operator does with the rebalancer.
+/// The subcommands of `latitude admin rebalancer`.
 #[derive(Subcommand, Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RebalancerCommand {
-    /// Move no replicas, except off nodes that are to leave
+    /// Pause automatic moves and splits. Decommissions continue
     Pause,
-    /// Move replicas again
+    /// Resume automatic moves and splits
     Resume,
 }
 

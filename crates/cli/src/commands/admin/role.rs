@@ -15,13 +15,13 @@ use crate::output::table::{or_dash, print_all, table};
 use crate::output::{Format, Output};
 use crate::text::one_line;
 
-/// What an operator does with roles.
+/// The subcommands of `latitude admin role`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum RoleCommand {
-    /// Make a role
+    /// Create a role
     #[command(after_help = USER_EXAMPLES)]
     Create(CreateRoleArgs),
-    /// Remove a role, also from the users that have it
+    /// Drop a role, and revoke it from all users
     Drop {
         /// The role
         #[arg(value_name = "ROLE")]
@@ -31,14 +31,14 @@ pub(crate) enum RoleCommand {
     List,
 }
 
-/// Something that a role allows.
+/// A permission that a role can grant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum RightArg {
     /// Read keys
     Read,
     /// Write keys
     Write,
-    /// See the cluster's status, nodes, ranges and metrics
+    /// View the cluster's status, nodes, ranges and metrics
     Monitor,
     /// Change the cluster: keyspaces, nodes, ranges, users
     Admin,
@@ -47,22 +47,22 @@ pub(crate) enum RightArg {
 /// The arguments of `latitude admin role create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateRoleArgs {
-    /// The name
+    /// The name of the role
     #[arg(value_name = "ROLE")]
     name: String,
-    /// What it allows, by comma or repeated
+    /// The permissions to grant; comma-separated or repeated
     #[arg(long, value_name = "RIGHT", value_delimiter = ',', required = true)]
     allow: Vec<RightArg>,
-    /// The keyspace to read and write [default: all]
+    /// Limit reads and writes to this keyspace [default: all keyspaces]
     #[arg(long, short, value_name = "NAME")]
     pub(crate) keyspace: Option<String>,
-    /// Only keys that begin like this
+    /// Limit reads and writes to keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
-    /// The strongest level that requests may ask for [default: strict]
+    /// The strongest consistency level that requests may use [default: strict]
     #[arg(long, value_name = "LEVEL", value_parser = level())]
     max_level: Option<Level>,
-    /// Change a role that exists, for all its users
+    /// Replace the role if it exists. The change applies to all its users
     #[arg(long)]
     replace: bool,
 }

@@ -22,7 +22,7 @@ use crate::units::{ByteCount, duration};
 /// The arguments of `latitude admin status`.
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Wait this long for the cluster to become healthy, and for the node to start
+    /// Wait up to this long for the node to start and the cluster to become healthy
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
 }
@@ -51,7 +51,8 @@ pub(super) async fn run(
     Ok(if is_healthy(&status) { Exit::Success } else { Exit::No })
 }
 
-/// Requests the status until it `is_final` or `wait` is over, and returns the last one. Reports changes on stderr.
+/// Polls the status until it `is_final` or `wait` has elapsed, and returns the last one. Reports changes on
+/// stderr.
 pub(super) async fn poll(
     client: &Client,
     wait: Option<Duration>,
@@ -80,8 +81,8 @@ pub(super) async fn poll(
     }
 }
 
-/// The status of the first node that answers. A node of an earlier release sees no damage and no lag, so its verdict
-/// is replaced by that of an upgraded node, if there is one.
+/// The status of the first reachable node. A node of an earlier release detects neither damage nor lag, so
+/// its verdict is replaced by that of an upgraded node, if there is one.
 async fn request(client: &Client) -> Result<StatusReply, Error> {
     let mut status = client.admin().status().await?;
     let is_complete = |health: &ClusterHealth| health.healthy.is_some();
@@ -97,9 +98,8 @@ async fn request(client: &Client) -> Result<StatusReply, Error> {
     Ok(status)
 }
 
-/// What a node says of itself: the first one that answers or, where a region is named, one of that region. A single
-/// address is that of the node that is meant, wherever that is. If the node is in another region than the one named,
-/// this is said.
+/// Returns the status of a node in `--region` if `--to` lists several nodes, and otherwise `first`: a single
+/// address always selects that node. Prints a note if the result is from another region.
 async fn in_region(
     first: StatusReply,
     client: &Client,
@@ -131,7 +131,8 @@ async fn in_region(
     Ok(first)
 }
 
-/// Whether the cluster is healthy. A node of an earlier release only counts the nodes that answer.
+/// Whether the cluster is healthy. A node of an earlier release reports only unreachable nodes and missing
+/// replicas.
 pub(crate) fn is_well(health: &ClusterHealth) -> bool {
     health.healthy.unwrap_or(health.silent_nodes.is_empty() && health.under_replicated.is_empty())
 }
@@ -161,7 +162,7 @@ fn health(status: &StatusReply) -> String {
     format!("NOT HEALTHY: {}{advice}", health.problems.join("; "))
 }
 
-/// A node's status as an aligned block, and the nodes it sees. First the condition of the cluster.
+/// The status as text: the health of the cluster, the details of the node, and a table of all nodes.
 fn status_text(status: &StatusReply) -> String {
     let cluster = if status.cluster_id.is_empty() && !status.not_serving.is_empty() {
         "not yet".to_string()

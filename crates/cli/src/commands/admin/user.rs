@@ -27,19 +27,18 @@ Examples:
   latitude admin user set shop --token --revoke-token 3fa94c07
   latitude admin user revoke ada app";
 
-/// What an operator does with users.
+/// The subcommands of `latitude admin user`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum UserCommand {
-    /// Make a user
+    /// Create a user
     #[command(after_help = USER_EXAMPLES)]
     Create {
-        /// The name
+        /// The name of the user
         #[arg(value_name = "USER")]
         name: String,
-        /// Its roles, by comma or repeated
+        /// The roles to grant; comma-separated or repeated
         #[arg(long, value_name = "ROLE", value_delimiter = ',')]
         role: Vec<String>,
-        /// How it logs in, and its limits.
         #[command(flatten)]
         settings: UserSettings,
     },
@@ -49,21 +48,20 @@ pub(crate) enum UserCommand {
         /// The user
         #[arg(value_name = "USER")]
         name: String,
-        /// What changes.
         #[command(flatten)]
         settings: UserSettings,
-        /// Remove its password
+        /// Remove the user's password
         #[arg(long, conflicts_with = "password")]
         no_password: bool,
-        /// Revoke tokens, by the ids that `user list` shows
+        /// Revoke the tokens with these IDs, which `user list` shows
         #[arg(long, value_name = "ID", value_delimiter = ',')]
         revoke_token: Vec<String>,
     },
-    /// Give a user roles
+    /// Grant roles to a user
     Grant(GrantArgs),
-    /// Take roles away from a user
+    /// Revoke roles from a user
     Revoke(GrantArgs),
-    /// Remove a user: its certificates, password and tokens open nothing any more
+    /// Drop a user. Its certificates, password and tokens stop working
     Drop {
         /// The user
         #[arg(value_name = "USER")]
@@ -73,30 +71,30 @@ pub(crate) enum UserCommand {
     List,
 }
 
-/// How a user logs in, and its limits.
+/// The credentials and limits of a user.
 #[derive(Args, Default, Debug)]
 pub(crate) struct UserSettings {
-    /// Give it a password of at least 8 characters: asked for on a terminal, else the first line of stdin
+    /// Set a password of at least 8 characters, from a prompt or the first line of stdin
     #[arg(long)]
     password: bool,
-    /// Make a token for it, which is shown once
+    /// Create a token. It is shown only once
     #[arg(long)]
     token: bool,
-    /// The common name of its certificates; empty: the user's name
+    /// The common name in the user's certificates; an empty value means the user's name
     #[arg(long, value_name = "NAME")]
     cert_subject: Option<String>,
-    /// The limit of its operations on all nodes together, like 1000/s, or none
+    /// Limit the user's operations across all nodes, such as 1000/s, or `none`
     #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
     rate: Option<Rate>,
-    /// The most operations that it saves up [default: the count of --rate]
+    /// The maximum burst of operations [default: the count in --rate]
     #[arg(long, value_name = "COUNT", requires = "rate", value_parser = value_parser!(u64).range(1..))]
     burst: Option<u64>,
-    /// The limit of the bytes that it writes and reads, like 10MiB/s, or none
+    /// Limit the bytes that the user reads and writes, such as 10MiB/s, or `none`
     #[arg(long, value_name = "RATE", value_parser = rate_or_none)]
     bandwidth: Option<Rate>,
 }
 
-/// A user and some roles.
+/// The arguments of `latitude admin user grant` and `revoke`.
 #[derive(Args, Debug)]
 pub(crate) struct GrantArgs {
     /// The user

@@ -1,4 +1,4 @@
-//! A certificate authority of one's own: signs certificates for nodes and clients, and revokes them.
+//! A private certificate authority: signs and revokes the certificates of nodes and clients.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,15 +14,13 @@ use time::{Duration, OffsetDateTime};
 
 /// An authority is valid for ten years.
 const DAYS: u32 = 3650;
-/// Clocks of machines differ: a new certificate is valid since then.
+/// A new certificate is backdated by this much, to allow for clock skew.
 const EARLIER: Duration = Duration::hours(1);
 
 /// A certificate and its key, in PEM.
 #[derive(Debug)]
 pub(super) struct Pair {
-    /// The certificate.
     pub certificate: String,
-    /// The key.
     pub key: String,
 }
 
@@ -34,16 +32,17 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// Makes a new one.
+    /// Creates a self-signed authority.
     ///
     /// # Errors
-    /// If no key can be made.
+    /// If key generation fails.
     pub(super) fn create() -> Result<Pair, rcgen::Error> {
         let mut params = valid_for(CertificateParams::default(), DAYS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
-        // While a cluster changes its authority it trusts two, and some TLS libraries tell them apart only by name.
+        // A cluster trusts two authorities during a rotation, and some TLS libraries distinguish them only by
+        // name.
         let tag: Vec<u8> = key.public_key_raw().iter().rev().take(4).copied().collect();
         let name = format!("Latitude certificate authority {}", hex::encode(tag));
         params.distinguished_name.push(DnType::CommonName, name);
@@ -51,10 +50,10 @@ impl Authority {
         Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// The authority among `certificates` that has this key, in PEM.
+    /// Loads the authority among `certificates` that matches the PEM key `key`.
     ///
     /// # Errors
-    /// If the key is unusable, or belongs to none of them.
+    /// If the key is unusable, or matches no certificate.
     pub(super) fn read(certificates: Vec<Certificate>, key: &str) -> anyhow::Result<Self> {
         let key = KeyPair::from_pem(key).ok().context(
             "ca.key is not a usable key: it must be ECDSA, Ed25519 or RSA, in PEM and without a password",
@@ -69,12 +68,12 @@ impl Authority {
         Ok(Self { issuer, certificate })
     }
 
-    /// Its own certificate.
+    /// The authority's own certificate.
     pub(super) fn certificate(&self) -> &Certificate {
         &self.certificate
     }
 
-    /// Signs a certificate for a node that is reached by these names and addresses, and by those of its own machine.
+    /// Signs a node certificate that is valid for `hosts` and for localhost.
     ///
     /// # Errors
     /// If a host is neither a name nor an address.
@@ -105,7 +104,7 @@ impl Authority {
     /// Signs a certificate for a client.
     ///
     /// # Errors
-    /// If no key can be made.
+    /// If key generation fails.
     pub(super) fn client(&self, name: &str, days: u32) -> Result<Pair, rcgen::Error> {
         let mut params = CertificateParams::default();
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
@@ -171,7 +170,7 @@ fn valid_for(mut params: CertificateParams, days: u32) -> CertificateParams {
     let now = OffsetDateTime::now_utc();
     params.not_before = now - EARLIER;
     params.not_after = now + Duration::days(days.into());
-    // The library names certificates that have no name.
+    // The library sets a default name, which must not remain.
     params.distinguished_name = rcgen::DistinguishedName::new();
     params
 }

@@ -32,7 +32,7 @@ pub(super) fn run(
         revoked.push(serial(text)?);
         lines.push(format!("revoked serial {text}"));
     }
-    // Two commands at once would each drop the entries of the other.
+    // Without the lock, two concurrent commands would overwrite each other's entries.
     let key = dir.join(AUTHORITY.1);
     let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
     let _lock = lock.with_context(|| format!("{} cannot be locked", key.display()))?;
@@ -73,7 +73,7 @@ fn save(dir: &Path, lists: &[RevocationList]) -> Result<(), Failure> {
     Ok(write(&dir.join(FILE), &text, 0o644, true)?)
 }
 
-/// The certificate that a file or a client's name stands for. `authority` must have signed it.
+/// Finds a certificate by its path or its client name. `authority` must have signed it.
 fn find(dir: &Path, target: &Path, authority: &Certificate) -> Result<Certificate, Failure> {
     let name = target.display();
     let in_dir = [format!("client.{name}.crt"), format!("{name}.crt")].map(|file| dir.join(file));

@@ -1,17 +1,17 @@
-//! A table without the columns that are looked for: the command line that reads it.
+//! Suggests a corrected command line when a table lacks the expected columns.
 
 use crate::message::command_line;
 use crate::rows::Columns;
 
-/// What people call a column that tells rows apart.
+/// Common names of key columns.
 const LIKE_A_KEY: [&str; 5] = ["id", "key", "uuid", "code", "email"];
 
-/// Where it is not clear what to type.
+/// The hint if no specific command can be suggested.
 const IN_GENERAL: &str = "name the column of the keys with --key-column, and that of the values with --value; if these are \
                           not the columns, say what separates them with --separator";
 
-/// What to do about a table that has columns of these `names` and none that is `wanted`: a line to type instead of
-/// `typed`, if there is one.
+/// The hint for a table that has the columns `names` but not `wanted`. If possible, it is a corrected form of
+/// the command line `typed`.
 pub(super) fn advice(wanted: &str, names: &[String], typed: &[String]) -> String {
     if wanted.ends_with(".key") || wanted.ends_with(".pem") {
         return format!(
@@ -27,8 +27,8 @@ fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
         let assigned = format!("{flag}=");
         typed.iter().any(|word| word == flag || word.starts_with(&assigned))
     };
-    // One column is most often several that are separated by something unusual. And which column is meant by a wrong
-    // name for the values, only the caller knows.
+    // A single column usually means an unusual separator. And only the user knows which column a wrong
+    // `--value` was meant to name.
     if names.len() < 2
         || named("--value") && (named("--key") || named("--key-column") || wanted != default.key)
     {
@@ -38,12 +38,12 @@ fn command(wanted: &str, names: &[String], typed: &[String]) -> Option<String> {
         Some(key) => (key, "store each row as a whole"),
         None => (like_a_key(names)?, "say which column holds the keys"),
     };
-    // A name that would be escaped or cut in a message cannot be typed from it.
+    // A name that the message would escape or truncate cannot be copied from it.
     let can_be_typed = column.len() <= 100 && !column.contains(char::is_control);
     can_be_typed.then(|| format!("{what}: {}", command_line(&with_key(typed, wanted, column))))
 }
 
-/// The first column whose name ends in a word for a key, or else the first.
+/// The first column whose name ends in a common key name, or else the first column.
 fn like_a_key(names: &[String]) -> Option<&String> {
     let is_like_one = |name: &&String| {
         let name = name.to_lowercase();
@@ -53,12 +53,12 @@ fn like_a_key(names: &[String]) -> Option<&String> {
     names.iter().find(is_like_one).or(names.first())
 }
 
-/// The same words, with `column` as the key column in place of `wrong`.
+/// The command line with `column` as the key column instead of `wrong`.
 fn with_key(typed: &[String], wrong: &str, column: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut typed = typed.iter().peekable();
     while let Some(word) = typed.next_if(|word| *word != "--") {
-        // Another value of --key is the TLS key.
+        // Any other value of `--key` is the TLS key.
         let is_replaced = |flag: &str, value: &str| {
             let is_column = value == wrong || value.eq_ignore_ascii_case(column);
             flag == "--key-column" || flag == "--key" && is_column

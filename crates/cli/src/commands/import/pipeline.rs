@@ -1,11 +1,11 @@
-//! From the rows of a file to writes: many at once, in memory that is bounded.
+//! Writes the rows of a file concurrently, in bounded memory.
 //!
 //! ```text
 //!   pieces ─▶ a row waits ─▶ in flight: at most N rows, 32 MiB, each key once ─▶ tally, rejects
 //!             until there is room and its key is free
 //! ```
 //!
-//! Invariant: two rows of one key are written one after the other, in their order, so the later one wins.
+//! Invariant: rows with the same key are written sequentially in file order, so the last one wins.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -22,31 +22,31 @@ use super::tally::Tally;
 use crate::output::progress::Progress;
 use crate::rows::{Ending, Parser, Piece, Pieces, VALUE_LEN_MAX, Value};
 
-/// About the most bytes of lines and rows in flight; one row alone may have more.
+/// The approximate limit on the bytes of lines and rows in flight. A single row may exceed it.
 const BYTES_IN_FLIGHT: usize = 32 << 20;
 
-/// How to import.
+/// The options of an import.
 pub(super) struct Options<'a> {
     pub(super) parser: Parser,
     pub(super) concurrency: usize,
     pub(super) on_error: OnError,
-    /// Where lines that failed go.
+    /// The destination for lines that failed.
     pub(super) rejects: Option<&'a mut dyn Write>,
     pub(super) progress: &'a Progress,
 }
 
-/// What ended an import before its lines did.
+/// The reason why an import ended before its input did.
 #[derive(Debug)]
 pub(super) enum Broken {
-    /// The file cannot be read on.
+    /// Reading the input failed.
     Source(io::Error),
-    /// The file for rejected lines cannot be written.
+    /// Writing the file for rejected lines failed.
     Rejects(io::Error),
-    /// A person pressed Ctrl-C.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
-/// Writes all rows by `put`, and counts into `tally` what became of them.
+/// Writes all rows with `put`, and counts the outcomes in `tally`.
 pub(super) async fn run<'a, R, P, F>(
     pieces: &mut Pieces<R>,
     options: Options<'a>,
@@ -88,11 +88,11 @@ where
 }
 
 struct Row {
-    /// Of the line it begins on.
+    /// The number of the row's first line.
     number: u64,
     key: Bytes,
     value: Value,
-    /// The line as it was, if it may be wanted for the rejects.
+    /// The original line; empty without `--rejects`.
     line: Bytes,
 }
 
@@ -105,29 +105,29 @@ impl Row {
 struct Pipeline<'a> {
     options: Options<'a>,
     tally: &'a mut Tally,
-    /// Read, and not in flight yet.
+    /// The row that has been parsed but not sent yet.
     waiting: Option<Row>,
     /// The keys in flight.
     keys: BTreeSet<Bytes>,
-    /// The size of all in flight.
+    /// The total size of the rows in flight.
     bytes: usize,
-    /// Whether something was rejected.
+    /// Whether any line has been written to the rejects.
     has_rejected: bool,
-    /// Whether the last piece was not the end of its row.
+    /// Whether the last piece ended in the middle of its row.
     mid_line: bool,
-    /// Whether there are no more lines.
+    /// Whether the input has ended.
     ended: bool,
     stopped: bool,
     broken: Option<Broken>,
 }
 
 impl Pipeline<'_> {
-    /// Whether it wants the next piece.
+    /// Whether the pipeline is ready for the next piece.
     fn reads(&self) -> bool {
         self.waiting.is_none() && !self.ended && !self.stopped
     }
 
-    /// The row that waits, if there is room for it.
+    /// Takes the waiting row if the limits allow it and its key is not in flight.
     fn next_to_fly(&mut self, flying: usize) -> Option<Row> {
         let row = self.waiting.take_if(|row| {
             flying < self.options.concurrency
@@ -164,7 +164,7 @@ impl Pipeline<'_> {
         self.mid_line = piece.ending == Ending::Limit;
         let Piece { number, last, begins, ending, .. } = piece;
         self.tally.lines = last;
-        // A file that ends in the middle of a line ends here.
+        // These two endings occur only at the end of the file.
         let is_last = matches!(ending, Ending::FileEnd | Ending::Open);
         if !begins {
             self.reject_piece(piece);
@@ -235,7 +235,7 @@ impl Pipeline<'_> {
         }
         match self.waiting.take() {
             Some(row) => {
-                // It was read and will not be tried.
+                // The waiting row was read but will not be sent.
                 self.tally.lines = row.number - 1;
                 self.tally.stopped_after = Some(row.number - 1);
             }
@@ -245,7 +245,7 @@ impl Pipeline<'_> {
     }
 }
 
-/// Whether it is not the row's fault nor the moment's: going on would give the same answer each time.
+/// Whether the error is permanent and independent of the row, so that every later row would fail too.
 fn befalls_every_row(error: &Error) -> bool {
     matches!(error.kind(), Kind::NotFound | Kind::Unimplemented)
         || matches!(
@@ -270,12 +270,12 @@ mod tests {
     use crate::output::Format;
     use crate::rows::{Doubt, Layout, RowFormat, Source};
 
-    /// Keeps what is written. A value that names a reason is refused with it, `?` before it means that
-    /// the outcome is unknown; one with `@N` takes N turns, any other five.
+    /// An in-memory store. A value that is the name of a reason fails with that reason; a leading `?` makes
+    /// the outcome unknown. A write yields N times if its value has `@N`, and otherwise five times.
     #[derive(Default)]
     struct Store {
         rows: RefCell<BTreeMap<Bytes, Bytes>>,
-        /// How many are under way, and the most that ever were.
+        /// The current and the peak number of writes in flight.
         busy: RefCell<(usize, usize)>,
     }
 
@@ -363,7 +363,7 @@ mod tests {
         let (tally, rejects) = import(&text, &store, OnError::Continue, 1).await;
         assert_eq!((tally.lines, tally.written, tally.exit()), (9, 2, Exit::OutcomeUnknown));
         assert_eq!(store.get("d").as_deref(), Some("4"));
-        // Lines that are none are known at once, the others when they are answered.
+        // Malformed lines are rejected immediately and other rows on their reply, so the order varies.
         let mut rejected: Vec<_> = rejects.split_inclusive('\n').collect();
         rejected.sort_unstable();
         let mut expected: Vec<_> = text.split_inclusive('\n').collect();

@@ -1,4 +1,4 @@
-//! What became of an import's rows.
+//! Counts the outcomes of an import's rows, and formats the summary.
 
 use std::collections::BTreeMap;
 
@@ -9,34 +9,34 @@ use crate::exit::Exit;
 use crate::message::shorten;
 use crate::rows::{Damage, Doubt};
 
-/// The most characters of a message. A parser's message can quote a whole line.
+/// The maximum length of a message, in characters. A parser's message can quote a whole line.
 const MESSAGE_LEN_MAX: usize = 600;
 
-/// Counts of an import.
+/// The counts of an import.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// Lines read.
     pub(super) lines: u64,
     /// Rows written.
     pub(super) written: u64,
-    /// By what is certain of them and why, in an order of its own.
+    /// Failures by outcome and reason, in the order of the summary.
     failures: BTreeMap<(Fate, &'static str), Failures>,
-    /// Whether the last line has no line end, and would look the same if its value were cut off.
+    /// Whether the last line lacks a newline, so that its value may be truncated.
     pub(super) last_line_open: bool,
-    /// The first line of each kind that looks like a mistake.
+    /// The first line with each kind of warning.
     pub(super) doubts: BTreeMap<Doubt, u64>,
-    /// The last line that was tried, if the import stopped and did not look whether others follow.
+    /// The last line that was attempted, if the import stopped before the end of the file.
     pub(super) stopped_after: Option<u64>,
 }
 
-/// What is certain of a row that was not written, or of a line.
+/// The outcome of a row that did not succeed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Fate {
-    /// It may have been written, or may be yet.
+    /// The write may have been applied, or may still be.
     Unknown,
-    /// It certainly was not.
+    /// The write was not applied.
     NotApplied,
-    /// The line is no row.
+    /// The line could not be parsed.
     Malformed,
 }
 
@@ -50,12 +50,12 @@ impl Fate {
     }
 }
 
-/// Those that failed for one reason.
+/// The rows that failed for one reason.
 #[derive(Debug)]
 struct Failures {
     count: u64,
     first_line: u64,
-    /// What was wrong with the first.
+    /// The error message of the first line.
     message: String,
     exit: Exit,
 }
@@ -78,14 +78,14 @@ impl Tally {
             exit,
         };
         let failures = self.failures.entry(why).or_insert_with(|| of(line));
-        // Answers do not come in the order of the lines.
+        // Replies do not arrive in line order.
         if line < failures.first_line {
             *failures = Failures { count: failures.count, ..of(line) };
         }
         failures.count += 1;
     }
 
-    /// Whether a row was not written because there is no such keyspace.
+    /// Whether a row failed because the keyspace does not exist.
     pub(super) fn lacks_keyspace(&self) -> bool {
         self.failures.keys().any(|(_, reason)| *reason == Reason::KeyspaceUnknown.name())
     }
@@ -95,14 +95,14 @@ impl Tally {
         of_fate.map(|(_, failures)| failures.count).sum()
     }
 
-    /// How the import ended: as its worst row did.
+    /// The most serious exit code of any row.
     pub(super) fn exit(&self) -> Exit {
         let worst = [Exit::OutcomeUnknown, Exit::Fault, Exit::Refused, Exit::Unavailable];
         let ended = |exit: &Exit| self.failures.values().any(|failures| failures.exit == *exit);
         worst.into_iter().find(ended).unwrap_or(Exit::Success)
     }
 
-    /// For people; `file` is what they call it.
+    /// The summary as text. `file` is the display name of the input.
     pub(super) fn text(&self, file: &str) -> String {
         let mut text = format!("{} rows written of {} lines", self.written, self.lines);
         for (fate, what) in [

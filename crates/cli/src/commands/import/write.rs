@@ -1,9 +1,8 @@
-//! One row written: afterwards its key holds what the file says, not what it held before, however often the row was
+//! Writes one row idempotently: afterwards the key has exactly the file's value, however often the row is
 //! written.
 //!
-//! A value of several parts is read first, and only what differs is written. An import that is repeated
-//! finds what the one before it has written only if it reads through the log: so these are strict unless a
-//! level is asked for.
+//! A value with several parts is read first, and only the difference is written. A repeated import sees the
+//! writes of the previous one only if it reads through the log, so these types default to the strict level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +13,14 @@ use tokio::sync::Semaphore;
 
 use crate::rows::Value;
 
-/// How many parts of values are written at once, of all rows together: far below what a node takes.
+/// The maximum number of element and field writes in flight, over all rows. It is far below a node's request
+/// limit.
 const PARTS_IN_FLIGHT: usize = 1024;
 
-/// How often a counter is tried to be set, while others add to it.
+/// The maximum number of attempts to set a counter while other clients add to it.
 const ATTEMPTS: usize = 16;
 
-/// A context names so many siblings at most.
+/// The maximum number of siblings that one context covers.
 const SIBLINGS_NAMED: usize = 1000;
 
 /// Writes rows to a keyspace.
@@ -34,7 +34,7 @@ impl Writer {
         Self { keyspace, parts: Semaphore::new(PARTS_IN_FLIGHT) }
     }
 
-    /// Has the key hold this value.
+    /// Sets the key to this value.
     pub(super) async fn write(&self, key: Bytes, value: Value) -> Result<(), Error> {
         match value {
             Value::Register(value) => self.keyspace.put(key, value).await.map(drop),
@@ -47,10 +47,10 @@ impl Writer {
         }
     }
 
-    /// Adds what is missing, on the condition that the sum comes out right: then an add of an import that
-    /// was killed, and that is still on its way, is refused instead of counted.
+    /// Adds the difference, on the condition that the result is `sum`. A delayed add from a killed import
+    /// then fails its condition instead of counting twice.
     async fn count(&self, key: &Bytes, sum: i64) -> Result<(), Error> {
-        // Most often nothing was there.
+        // Usually the counter does not exist yet.
         let mut missing = sum;
         for _ in 0..ATTEMPTS {
             let added = self.keyspace.add_within(key, missing, Some(sum), Some(sum)).await?.value;
@@ -58,8 +58,7 @@ impl Writer {
             if found == sum {
                 return Ok(());
             }
-            // A sum beyond 64 bits is shown as the last number that has them, and what is missing is not
-            // known.
+            // A sum beyond 64 bits is reported saturated, so the difference is unknown.
             let is_known = found != i64::MIN && found != i64::MAX;
             match sum.checked_sub(found).filter(|_| is_known) {
                 Some(difference) => missing = difference,
@@ -69,7 +68,7 @@ impl Writer {
                 }
             }
         }
-        // Others add all the time: what they add counts on top, as it would a moment later.
+        // Other clients keep adding. Their adds count on top, as they would a moment later.
         self.keyspace.add(key, missing).await.map(drop)
     }
 
@@ -92,7 +91,7 @@ impl Writer {
         self.all(gone.chain(new).collect()).await
     }
 
-    /// Each value takes the place of all that was read, and of none of the others.
+    /// Each new value replaces all siblings that were read, but none of the other new values.
     async fn siblings(&self, key: &Bytes, wanted: Vec<Bytes>) -> Result<(), Error> {
         let read = loop {
             let read = self.keyspace.siblings(key).await?.value;
@@ -116,8 +115,7 @@ impl Writer {
         self.all(wanted.into_iter().map(put).collect()).await
     }
 
-    /// Runs operations that do not depend on each other, many at once, and all of them, also after a failure of
-    /// one.
+    /// Runs independent operations concurrently. A failure does not stop the others.
     async fn all(&self, operations: Vec<Operation>) -> Result<(), Error> {
         let parts = operations.len();
         let run = |operation| async {
@@ -129,7 +127,7 @@ impl Writer {
         let mut failures: Vec<Error> =
             answers.into_iter().flatten().filter_map(Result::err).collect();
         let failed = failures.len();
-        // What may have happened is what counts.
+        // Report an unknown outcome in preference to a definite failure.
         failures.sort_by_key(|error| !error.may_have_applied());
         match failures.into_iter().next() {
             None => Ok(()),

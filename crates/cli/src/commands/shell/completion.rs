@@ -1,8 +1,8 @@
-//! What may stand at the cursor.
+//! Tab completion.
 //!
 //! ```text
-//!   line up to the cursor ─▶ words ─▶ grammar ─▶ Wanted: words known here │ keyspaces │ keys │ files
-//!                                                                       └── Lookup asks the cluster
+//!   line up to the cursor ─▶ words ─▶ grammar ─▶ Wanted: fixed words │ keyspaces │ keys │ files
+//!                                                                     └── Lookup queries the cluster
 //! ```
 
 use std::ops::ControlFlow;
@@ -18,37 +18,37 @@ use super::state::State;
 use crate::context::Context;
 use crate::flags::KeyspaceArgs;
 
-/// A person who pressed Tab does not wait longer than this.
+/// The longest time that a Tab waits for the cluster.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
-/// More keys are no help.
+/// The maximum number of keys to offer.
 const KEYS_MAX: usize = 50;
 
-/// What the word at the cursor is.
+/// The word at the cursor, and the kind of its candidates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Wanted {
-    /// Where it begins, in bytes.
+    /// The byte offset of the word.
     pub(super) start: usize,
-    /// As far as it is written, without quotation marks.
+    /// The text typed so far, without quotes.
     pub(super) word: String,
     pub(super) kind: Kind,
 }
 
-/// What it can become.
+/// The source of the candidates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// One of these.
+    /// A fixed list of words.
     OneOf(Vec<String>),
     Keyspace,
-    /// A key of the line's keyspace, if the line names one.
+    /// A key. `keyspace` is set if the line names one.
     Key {
         keyspace: Option<String>,
     },
     File,
-    /// Not known.
+    /// No completion is available.
     Anything,
 }
 
-/// What the last word of a line is. `grammar` is what lines are parsed by.
+/// Determines how to complete the last word of a line.
 pub(super) fn wanted(grammar: &Command, line: &str) -> Wanted {
     let (words, start, word) = split(line);
     let mut context = WordsRead { command: grammar, positionals: 0, open: None, keyspace: None };
@@ -60,11 +60,11 @@ pub(super) fn wanted(grammar: &Command, line: &str) -> Wanted {
     context.at_cursor(start, word)
 }
 
-/// What the words before the cursor have settled.
+/// The parser state after the words before the cursor.
 struct WordsRead<'a> {
-    /// The innermost command named.
+    /// The innermost subcommand.
     command: &'a Command,
-    /// How many of its positional arguments are given.
+    /// The number of its positional arguments so far.
     positionals: usize,
     /// The flag whose value comes next.
     open: Option<&'a Arg>,
@@ -72,7 +72,7 @@ struct WordsRead<'a> {
 }
 
 impl<'a> WordsRead<'a> {
-    /// Breaks when no such command exists.
+    /// Consumes one word. Breaks on an unknown command.
     fn read(&mut self, word: &str) -> ControlFlow<()> {
         if let Some(flag) = self.open.take() {
             if flag.get_id() == "keyspace" {
@@ -100,7 +100,7 @@ impl<'a> WordsRead<'a> {
         ControlFlow::Continue(())
     }
 
-    /// The flag a word names, and the value it has by `=`.
+    /// The flag that a word names, and its value after `=`.
     fn flag<'w>(&self, word: &'w str) -> Option<(&'a Arg, Option<&'w str>)> {
         let (name, value) = match word.split_once('=') {
             Some((name, value)) => (name, Some(value)),
@@ -119,7 +119,7 @@ impl<'a> WordsRead<'a> {
         }
         if word.starts_with('-') {
             if let Some((flag, Some(value))) = self.flag(&word) {
-                // Only what follows the `=` is replaced.
+                // Only the text after `=` is replaced.
                 let start = start + word.len() - value.len();
                 return Wanted { kind: self.values(flag), start, word: value.to_string() };
             }
@@ -160,7 +160,8 @@ impl<'a> WordsRead<'a> {
     }
 }
 
-/// The words before the last one, where that begins, and what it says so far.
+/// Splits a line into its complete words, the offset of the last word, and the unquoted text of the last
+/// word.
 fn split(line: &str) -> (Vec<String>, usize, String) {
     let (mut start, mut quote, mut escaped) = (0, None, false);
     for (at, character) in line.char_indices() {
@@ -183,7 +184,7 @@ fn split(line: &str) -> (Vec<String>, usize, String) {
     (words, start, word.unwrap_or_default())
 }
 
-/// Asks the cluster what there is.
+/// Fetches completion candidates from the cluster.
 pub(super) struct Lookup {
     runtime: Handle,
     context: Rc<Context>,
@@ -194,7 +195,7 @@ impl Lookup {
         Self { runtime, context }
     }
 
-    /// The existing keyspaces; none if no node answers at once.
+    /// The names of the keyspaces; empty on an error or a timeout.
     pub(super) fn keyspaces(&self, state: &State) -> Vec<String> {
         let Ok(client) = self.context.client(&state.connect()) else { return Vec::new() };
         let admin = client.admin();
@@ -204,7 +205,7 @@ impl Lookup {
         keyspaces.into_iter().map(|keyspace| keyspace.name).collect()
     }
 
-    /// Some keys that begin with `prefix`, of those that can be typed; none if no node answers at once.
+    /// Some printable keys that start with `prefix`; empty on an error or a timeout.
     pub(super) fn keys(
         &self,
         state: &State,
@@ -280,7 +281,7 @@ mod tests {
         assert_eq!(wants("get -k us").kind, Kind::Keyspace);
         assert_eq!(wants("scan --prefix u").kind, Kind::Key { keyspace: None });
         assert_eq!(wants("put k --file ph").kind, Kind::File);
-        // A flag whose value is optional takes it by `=` only.
+        // A flag with an optional value accepts it only after `=`.
         assert_eq!(wants("get --receipt a").kind, Kind::Key { keyspace: None });
     }
 

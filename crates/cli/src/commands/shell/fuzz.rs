@@ -1,4 +1,4 @@
-//! Lines as people type them.
+//! Fuzzes the parsing and completion of shell lines.
 
 use clap::Parser;
 use latitude_kit::fuzz::fuzz;
@@ -44,7 +44,7 @@ fn lines() {
     });
 }
 
-/// What a word is replaced by begins at a character of the line.
+/// The replaced word must start at a character boundary.
 #[test]
 fn lines_to_complete() {
     let grammar = grammar(&state());

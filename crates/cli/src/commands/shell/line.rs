@@ -1,4 +1,4 @@
-//! A line: words as a Unix shell splits them, then the grammar of the command line.
+//! Parses a shell line: splits it like a Unix shell, then applies the grammar of the command line.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::flags::url::parse_with_url;
 use crate::grammar::tips::with_tip;
 use crate::message::{of_parser, shorten};
 
-/// Stands for the keyspace's own level.
+/// The name for the keyspace's default level.
 const LEVEL_DEFAULT: &str = "default";
 
 #[derive(Parser, Debug)]
@@ -27,84 +27,84 @@ struct Grammar {
     line: Line,
 }
 
-/// What a line says.
+/// A command in the shell.
 #[derive(Subcommand, Debug)]
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
 pub(super) enum Line {
-    /// What asks the cluster.
+    /// The commands that also work on the command line.
     #[command(flatten)]
     Ask(Ask),
-    /// Go to another keyspace
+    /// Switch to another keyspace
     #[command(visible_alias = "keyspace")]
     Use {
-        /// Its name
+        /// The keyspace
         #[arg(value_name = "NAME")]
         keyspace: String,
     },
-    /// Ask at another level from now on
+    /// Set the consistency level for the following commands
     Level {
-        /// The level; `default` is each keyspace's own
+        /// The level; `default` uses the default level of each keyspace
         #[arg(value_name = "LEVEL", value_parser = level())]
         level: LevelChoice,
     },
-    /// What commands have seen and done here, which each later one takes into account
+    /// Show, save, load, reset or turn off the shell's session
     #[command(subcommand)]
     Session(SessionCommand),
-    /// Print receipts from now on, or no more
+    /// Turn receipts on or off. A receipt shows how a request was served
     Receipt {
-        /// How much of them
+        /// The level of detail
         #[arg(value_name = "DETAIL")]
         detail: ReceiptArg,
     },
-    /// Say how long each command took, or no more
+    /// Turn the timing of commands on or off
     Timing {
-        /// Whether to
+        /// The new setting
         #[arg(value_name = "SWITCH")]
         switch: Switch,
     },
-    /// Leave the shell
+    /// Exit the shell
     #[command(alias = "exit")]
     Quit,
 }
 
-/// What is done with the session.
+/// The subcommands of `session` in the shell.
 #[derive(Subcommand, Debug)]
 pub(super) enum SessionCommand {
-    /// Begin one that has seen nothing
+    /// Start a new, empty session
     New,
-    /// Make each command a session of its own from now on, until `session new` or `session load`
+    /// Run commands without a session, until `session new` or `session load`
     Off,
-    /// Print its token, with which another program goes on from here
+    /// Print the session token, with which another client can continue the session
     Show,
-    /// Write its token to a file
+    /// Write the session token to a file
     Save {
-        /// The file
+        /// The file to write
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Go on from where the token in a file was made
+    /// Continue the session whose token is in a file
     Load {
-        /// The file
+        /// The file to read
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
 }
 
-/// A level, or `None` for the keyspace's own.
+/// A level, or `None` for the keyspace's default.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LevelChoice(pub(super) Option<Level>);
 
 fn level() -> impl TypedValueParser<Value = LevelChoice> {
     let names = Level::ALL.map(Level::name).into_iter().chain([LEVEL_DEFAULT]);
-    // Of these names only the last is no level.
+    // Only `default` fails to parse as a level.
     PossibleValuesParser::new(names).map(|name| LevelChoice(name.parse().ok()))
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Switch {
-    /// From now on.
+    /// Print the duration of each command.
     On,
-    /// No more.
+    /// Do not print durations.
     Off,
 }
 
@@ -114,12 +114,12 @@ impl Switch {
     }
 }
 
-/// A line, read.
+/// A parsed line.
 #[derive(Debug)]
 pub(super) enum Parsed {
-    /// It is empty, or a comment.
+    /// An empty line or a comment.
     Nothing,
-    /// It asks for this text.
+    /// A request for this help text.
     Help(String),
     Line(Box<Line>),
 }
@@ -137,7 +137,7 @@ pub(super) fn parse(text: &str, state: &State) -> Result<Parsed, Failure> {
     match matches.and_then(|matches| Grammar::from_arg_matches(&matches)) {
         Ok(Grammar { line }) => Ok(Parsed::Line(Box::new(line))),
         Err(error) if !error.use_stderr() => Ok(Parsed::Help(of_parser(&error))),
-        // Clap would print all of the help, which is no error message.
+        // Clap would print the whole help instead of an error message.
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             Err(Failure::Usage("the command lacks an argument: `help` explains it".to_string()))
         }
@@ -170,7 +170,7 @@ pub(super) fn grammar(state: &State) -> Command {
     grammar
 }
 
-/// Examples without the name of the program, and without those that need pipes and redirections.
+/// Adapts examples to the shell: removes the program name, and the lines that need pipes or redirections.
 fn as_typed_here(examples: &str) -> String {
     let of_unix = |line: &&str| [" | ", " < ", " > "].iter().any(|sign| line.contains(sign));
     let lines: Vec<&str> = examples.lines().filter(|line| !of_unix(line)).collect();
@@ -186,11 +186,11 @@ fn with_value(arg: Arg, value: Option<impl AsRef<OsStr>>) -> Arg {
 }
 
 fn with_default(arg: Arg, state: &State, patient: bool) -> Arg {
-    // A positional keyspace or level is what the line is about.
+    // A positional keyspace or level is the argument of `use` or `level`, and has no default.
     if arg.is_positional() {
         return arg;
     }
-    // The environment has had its say when the shell was started.
+    // The state already includes the environment variables from the start of the shell.
     let no_env = None::<&'static str>;
     match arg.get_id().as_str() {
         "keyspace" => arg.env(no_env).default_value(state.keyspace.clone()),

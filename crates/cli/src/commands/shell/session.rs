@@ -1,4 +1,4 @@
-//! The shell's session: shown, begun again, carried to and from files as its token.
+//! The `session` commands of the shell.
 
 use latitude_client::Session;
 use serde_json::json;
@@ -16,7 +16,7 @@ pub(super) fn run(
     state: &State,
     output: &mut Output<'_>,
 ) -> Result<(), Failure> {
-    // `None` while it has seen nothing.
+    // `None` while the session is empty.
     let token = context.session().and_then(|session| session.token());
     match command {
         SessionCommand::New => context.begin_session(state.to.clone(), Session::new()),

@@ -1,4 +1,4 @@
-//! What stays from one line to the next.
+//! The state that the shell keeps between lines.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::flags::url::UrlArg;
 use crate::flags::{ConnectArgs, KeyspaceArgs, OutputArgs};
 use crate::output::Format;
 
-/// The state of a shell: what the flags of its lines are, unless a line says otherwise.
+/// The state of a shell: the defaults for the flags of each line.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) keyspace: String,
@@ -20,7 +20,7 @@ pub(super) struct State {
     pub(super) level: Option<Level>,
     pub(super) receipt: ReceiptArg,
     pub(super) format: Format,
-    /// Whether to say how long each command took.
+    /// Whether to print the duration of each command.
     pub(super) timing: bool,
     pub(super) to: Vec<Address>,
     pub(super) region: Option<PlaceName>,
@@ -37,7 +37,7 @@ impl State {
         Self { keyspace, level, receipt, format, timing: false, to, region, timeout, tls }
     }
 
-    /// Where the shell's own requests go.
+    /// The connection flags for the shell's own requests.
     pub(super) fn connect(&self) -> ConnectArgs {
         let Self { to, region, timeout, tls, .. } = self.clone();
         ConnectArgs { to, url: UrlArg::default(), region, timeout, tls }

@@ -1,4 +1,4 @@
-//! A person's terminal: prompt, history, completion.
+//! The interactive terminal: prompt, history and completion.
 
 use std::borrow::Cow;
 use std::fs::DirBuilder;
@@ -20,7 +20,7 @@ use super::state::State;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Lines kept from one shell to the next.
+/// The maximum number of lines in the history file.
 const HISTORY_LINES: usize = 10_000;
 
 /// The terminal of a shell.
@@ -29,12 +29,12 @@ pub(super) struct Terminal {
     history: Option<PathBuf>,
 }
 
-/// What a person did at the prompt.
+/// The user's input at the prompt.
 pub(super) enum Read {
     Line(String),
-    /// Ctrl-C: the line is thrown away.
+    /// Ctrl-C: the line is discarded.
     Interrupted,
-    /// Ctrl-D: no more lines.
+    /// Ctrl-D: the end of input.
     End,
 }
 
@@ -68,7 +68,7 @@ impl Terminal {
         Ok(Self { editor, history })
     }
 
-    /// Asks for a line.
+    /// Prompts for a line.
     pub(super) fn read(&mut self, state: &State) -> Result<Read, Failure> {
         if let Some(assistant) = self.editor.helper_mut() {
             assistant.state = Some(state.clone());
@@ -79,12 +79,11 @@ impl Terminal {
             Err(ReadlineError::Eof) => return Ok(Read::End),
             Err(error) => return Err(broken(error)),
         };
-        // A URL with a user may have its password too.
+        // A URL with a user may also contain a password.
         let is_secret = line.contains("latitude://") && line.contains('@');
         let added = !is_secret && self.editor.add_history_entry(line.as_str()).map_err(broken)?;
         if let Some(path) = self.history.as_deref().filter(|_| added) {
-            // At once, so that it is there however the shell ends. A full disk does not stop the
-            // work.
+            // Append immediately, so that the line survives a crash. A full disk must not stop the shell.
             let _ = self.editor.append_history(path);
         }
         Ok(Read::Line(line))
@@ -95,7 +94,7 @@ fn broken(error: ReadlineError) -> Failure {
     anyhow::anyhow!("the terminal cannot be used: {error}").into()
 }
 
-/// Where history is kept; `None` if the environment names no place.
+/// The path of the history file; `None` if neither `XDG_STATE_HOME` nor `HOME` is usable.
 fn history_file() -> Option<PathBuf> {
     let directory =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
@@ -104,12 +103,12 @@ fn history_file() -> Option<PathBuf> {
     Some(state?.join("latitude").join("history"))
 }
 
-/// Values are typed into a shell: other users must not read them.
+/// The history contains values, which other users must not read.
 fn make_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// Completes and hints.
+/// Provides completions and hints to the line editor.
 struct Assistant {
     lookup: Lookup,
     /// The shell's state at the prompt.
@@ -140,7 +139,7 @@ impl Completer for Assistant {
     }
 }
 
-/// The words that begin as the one at the cursor does, quoted so that each is one word.
+/// The words that start with the typed text, each quoted as one shell word.
 fn candidates(words: Vec<String>, begun: &str) -> Vec<Pair> {
     let fits = words.into_iter().filter(|word| word.starts_with(begun));
     let mut candidates: Vec<Pair> = fits
@@ -165,7 +164,7 @@ impl Hinter for Assistant {
 
 impl Highlighter for Assistant {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
-        // Dim.
+        // The escape sequence for dim text.
         Cow::Owned(format!("\x1b[2m{hint}\x1b[0m"))
     }
 }

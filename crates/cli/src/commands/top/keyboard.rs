@@ -10,10 +10,10 @@ use rustix::termios::{
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Waits for `q` or for a signal to stop. The terminal gets its mode back when this returns or is dropped.
+/// Waits for `q` or a signal to stop. Restores the terminal mode when it returns or is dropped.
 pub(super) async fn quit() {
     tokio::select! {
-        // The handlers come first, so that no signal finds the mode changed without one.
+        // Install the handlers first, so that no signal can kill the process while the mode is changed.
         biased;
         () = received(SignalKind::interrupt()) => {}
         () = received(SignalKind::terminate()) => {}
@@ -34,7 +34,7 @@ async fn q_pressed() {
     while keys.read_u8().await.is_ok_and(|key| !key.eq_ignore_ascii_case(&b'q')) {}
 }
 
-/// Makes the terminal deliver each key at once and without echo. Holds the mode to restore.
+/// Makes the terminal deliver each key immediately and without echo. Holds the mode to restore.
 struct SingleKeys(Termios);
 
 impl SingleKeys {

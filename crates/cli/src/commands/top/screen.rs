@@ -1,4 +1,4 @@
-//! The whole cluster on one screen.
+//! Lays out the view of `latitude top`.
 
 #[cfg(test)]
 mod tests;
@@ -17,18 +17,16 @@ use crate::output::grid::{Grid, cut};
 use crate::output::human::{count, node, number, size, span};
 use crate::output::load::{self, hot_json, rates_json, reads_and_writes, region_json};
 
-/// From so many columns on, two tables stand side by side.
+/// The minimum width for two tables side by side.
 const WIDE: usize = 164;
 const BETWEEN: &str = "    ";
-/// Up to so many nodes are listed by number. Of more, silent and busy ones come first.
+/// Up to this many nodes are listed by ID. With more, unreachable and busy nodes come first.
 const FEW_NODES: usize = 5;
 
-/// The room for a view; `usize::MAX`: no limit.
+/// The space for a view. `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Screen {
-    /// Its width.
     pub columns: usize,
-    /// Its height.
     pub lines: usize,
     /// Whether headers may be bold.
     pub is_styled: bool,
@@ -41,7 +39,7 @@ pub(super) fn top(
     health: &ClusterHealth,
     screen: Screen,
 ) -> Vec<String> {
-    // Each with the number of its rows: the reply lists only some ranges.
+    // Each table comes with its total number of rows, because the reply lists only some ranges.
     let nodes = (nodes(&load.nodes), load.nodes.len());
     let regions = (load::regions(&load.regions), load.regions.len());
     let ranges = (load::ranges(&load.ranges), load.range_count as usize);
@@ -108,7 +106,7 @@ fn summary(load: &LoadReply, moves: &ListMovesReply, health: &ClusterHealth) -> 
     format!("{}: {}", if is_well(health) { "healthy" } else { "NOT HEALTHY" }, parts.join(", "))
 }
 
-/// Tables below each other, each after an empty line. The longest give up rows until all fit.
+/// Stacks tables vertically, each after an empty line. Removes rows from the longest tables until all fit.
 fn stack(tables: &[(Grid, usize)], screen: Screen) -> Vec<String> {
     let tables = tables.iter().map(|(grid, rows)| (grid.lines(screen.columns), *rows));
     let tables: Vec<_> = tables.filter(|(lines, _)| !lines.is_empty()).collect();
